@@ -180,7 +180,8 @@ impl KeyRange {
 
     /// True if a key is inside both ranges.
     pub fn overlaps(&self, other: &Self) -> bool {
-        !self.intersect(other).is_empty()
+        let start = (&self.start).max(&other.start);
+        [&self.end, &other.end].iter().all(|end| end.is_empty() || start < *end)
     }
 }
 

@@ -41,7 +41,7 @@ pub struct MemoryEngine {
 /// State shared by handles, snapshots and iterators.
 #[derive(Default)]
 struct Shared {
-    /// Iterators take the lock for one step at a time, so no writer waits for a scan.
+    /// Iterators take the lock for a few pairs at a time, so no writer waits for a scan.
     state: RwLock<State>,
     filter: Option<Arc<dyn CompactionFilterFactory>>,
 }
@@ -407,17 +407,25 @@ impl EngineSnapshot for MemorySnapshot {
                 to: upper_bound(range.end()).map(Bytes::copy_from_slice),
             }),
             order,
+            read_ahead: VecDeque::new(),
+            chunk: 1,
         })
     }
 }
 
-/// Iterator that searches its position again at every step, so that it holds no lock in between.
+/// Most pairs that an iterator reads under the lock at a time.
+const READ_AHEAD_MAX: usize = 64;
+
+/// Iterator that searches its position again for every chunk, so that it holds no lock in between.
 struct MemoryIter {
     pinned: Arc<PinnedBatch>,
     cf: Cf,
     /// The remaining range; `None` at the end.
     rest: Option<RemainingRange>,
     order: Order,
+    read_ahead: VecDeque<(Bytes, Bytes)>,
+    /// Pairs to read next time. Grows, because most iterators are asked for one pair only.
+    chunk: usize,
 }
 
 struct RemainingRange {
@@ -427,26 +435,35 @@ struct RemainingRange {
 
 impl Iter for MemoryIter {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        let Some(rest) = &mut self.rest else {
-            return Ok(None);
-        };
+        if self.read_ahead.is_empty() {
+            self.read_chunk();
+        }
+        Ok(self.read_ahead.pop_front())
+    }
+}
+
+impl MemoryIter {
+    fn read_chunk(&mut self) {
+        let Some(rest) = &mut self.rest else { return };
         let number = self.pinned.number;
         let state = self.pinned.shared.read();
         let mut range = state.families[self.cf.index()].range::<[u8], _>((
             rest.from.as_ref().map(|key| &key[..]),
             rest.to.as_ref().map(|key| &key[..]),
         ));
-        let mut visible = std::iter::from_fn(|| match self.order {
+        let visible = std::iter::from_fn(|| match self.order {
             Order::Forward => range.next(),
             Order::Reverse => range.next_back(),
         })
-        .filter_map(|(key, versions)| Some((key.clone(), value_at(versions, number)?.clone())));
-        let found = visible.next();
-        match (&found, self.order) {
+        .filter_map(|(key, versions)| {
+            value_at(versions, number).map(|it| (key.clone(), it.clone()))
+        });
+        self.read_ahead.extend(visible.take(self.chunk));
+        match (self.read_ahead.get(self.chunk - 1), self.order) {
             (None, _) => self.rest = None,
             (Some((key, _)), Order::Forward) => rest.from = Bound::Excluded(key.clone()),
             (Some((key, _)), Order::Reverse) => rest.to = Bound::Excluded(key.clone()),
         }
-        Ok(found)
+        self.chunk = (self.chunk * 4).min(READ_AHEAD_MAX);
     }
 }
