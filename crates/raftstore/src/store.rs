@@ -75,6 +75,8 @@ pub struct StoreLoop {
     /// Peers with smaller ids may have lost log entries, and take no part any more.
     lost_peers_below: u64,
     dirty: Vec<RegionId>,
+    /// Regions that were dirty in the last iteration.
+    stepped: Vec<RegionId>,
     /// Regions that were offered a snapshot in this iteration.
     offered_snapshots: Vec<RegionId>,
     pending_peers: PendingPeers,
@@ -136,6 +138,7 @@ impl StoreLoop {
             tombstones: BTreeMap::new(),
             lost_peers_below: 0,
             dirty: Vec::new(),
+            stepped: Vec::new(),
             offered_snapshots: Vec::new(),
             pending_peers: PendingPeers::default(),
             merged_sources: BTreeMap::new(),
@@ -323,6 +326,7 @@ impl StoreLoop {
             next += 1;
             self.end_peer_iteration(region);
         }
+        std::mem::swap(&mut self.dirty, &mut self.stepped);
         self.dirty.clear();
         self.hibernate_idle();
         for region in std::mem::take(&mut self.offered_snapshots) {
@@ -358,6 +362,11 @@ impl StoreLoop {
     /// Returns the status of all peers, to check invariants in tests.
     pub fn statuses(&self) -> impl Iterator<Item = crate::message::PeerStatus> {
         self.peers.all().map(PeerFsm::status)
+    }
+
+    /// Returns the status of the peers that the last iteration has stepped.
+    pub fn stepped_statuses(&self) -> impl Iterator<Item = crate::message::PeerStatus> {
+        self.stepped.iter().filter_map(|region| self.peers.get(region)).map(PeerFsm::status)
     }
 
     /// Returns the delay of committed entries that wait for the engine.

@@ -24,7 +24,7 @@ const WALL_START_MS: u64 = 1_700_000_000_000;
 
 /// Unit of clock rates: a clock that drifts by this many millionths stands still, or runs at double
 /// speed.
-const MILLION: u128 = 1_000_000;
+const MILLION: u64 = 1_000_000;
 
 /// True time of a simulation, and the clocks that follow it. Clones refer to the same time.
 #[derive(Clone, Default)]
@@ -53,6 +53,8 @@ struct ClockState {
     wall_offset_ms: i64,
     /// Wakers of sleeping futures, by the reading they wait for, then by timer id.
     timers: BTreeMap<(Moment, u64), Waker>,
+    /// True time of the first timer, which every step of a simulation asks for.
+    due: Option<Moment>,
 }
 
 impl SimTime {
@@ -76,6 +78,7 @@ impl SimTime {
             drift: 0,
             wall_offset_ms: 0,
             timers: BTreeMap::new(),
+            due: None,
         });
         LocalClock { number: state.clocks.len() - 1, shared: Arc::clone(&self.shared) }
     }
@@ -83,12 +86,7 @@ impl SimTime {
     /// Returns the true time at which the next sleeping future wakes; `None` when no future sleeps.
     /// May be now or earlier after a clock jumped ahead.
     pub fn next_at(&self) -> Option<Moment> {
-        let state = self.lock();
-        let firsts = state.clocks.iter().filter_map(|clock| {
-            let ((deadline, _), _) = clock.timers.first_key_value()?;
-            Some(clock.true_time_of(*deadline))
-        });
-        firsts.min()
+        self.lock().clocks.iter().filter_map(|clock| clock.due).min()
     }
 
     /// Advances the true time, and wakes all futures with an expired deadline.
@@ -102,10 +100,10 @@ impl SimTime {
             let mut state = self.lock();
             assert!(to >= state.now, "the time cannot go back from {:?} to {to:?}", state.now);
             state.now = to;
-            for clock in &mut state.clocks {
-                let reading = clock.reading_at(to);
-                let later = clock.timers.split_off(&(reading, u64::MAX));
-                due.extend(std::mem::replace(&mut clock.timers, later).into_values());
+            for clock in state.clocks.iter_mut().filter(|it| it.due.is_some_and(|due| due <= to)) {
+                let expired = ..(clock.reading_at(to), u64::MAX);
+                due.extend(clock.timers.extract_if(expired, |_, _| true).map(|(_, waker)| waker));
+                clock.update_due();
             }
         }
         // Wakers run other code, so the lock must be released first.
@@ -124,17 +122,21 @@ fn lock(shared: &Mutex<State>) -> MutexGuard<'_, State> {
 impl ClockState {
     /// Returns the reading at a true time that is not before `base_time`.
     fn reading_at(&self, now: Moment) -> Moment {
-        self.base_reading + nanos(now.since(self.base_time).as_nanos() * self.rate() / MILLION)
+        self.base_reading + scale(now.since(self.base_time), self.rate(), 0, MILLION)
     }
 
     /// Returns the first true time at which the clock shows `reading`.
     fn true_time_of(&self, reading: Moment) -> Moment {
-        let elapsed = reading.since(self.base_reading).as_nanos();
-        self.base_time + nanos((elapsed * MILLION).div_ceil(self.rate()))
+        let rate = self.rate();
+        self.base_time + scale(reading.since(self.base_reading), MILLION, rate - 1, rate)
+    }
+
+    fn update_due(&mut self) {
+        self.due = self.timers.keys().next().map(|(deadline, _)| self.true_time_of(*deadline));
     }
 
     /// Returns the rate, in millionths of a second per second.
-    fn rate(&self) -> u128 {
+    fn rate(&self) -> u64 {
         MILLION.saturating_add_signed(self.drift.into())
     }
 
@@ -145,8 +147,18 @@ impl ClockState {
     }
 }
 
-fn nanos(count: u128) -> Duration {
-    Duration::from_nanos(u64::try_from(count).unwrap_or(u64::MAX))
+/// Returns `(duration * factor + rounding) / divisor` in nanoseconds, without the slow division of
+/// 128 bits where possible.
+#[inline]
+fn scale(duration: Duration, factor: u64, rounding: u64, divisor: u64) -> Duration {
+    if factor == divisor {
+        return duration;
+    }
+    let product = duration.as_nanos() * u128::from(factor) + u128::from(rounding);
+    Duration::from_nanos(match u64::try_from(product) {
+        Ok(product) => product / divisor,
+        Err(_) => u64::try_from(product / u128::from(divisor)).unwrap_or(u64::MAX),
+    })
 }
 
 /// Clock of one host. Clones refer to the same clock.
@@ -195,6 +207,7 @@ impl LocalClock {
         let clock = &mut state.clocks[self.number];
         clock.rebase(now);
         change(clock);
+        clock.update_due();
     }
 }
 
@@ -238,8 +251,9 @@ impl Future for SimSleep {
             state.last_timer += 1;
             state.last_timer
         });
-        let timers = &mut state.clocks[this.clock.number].timers;
-        let replaced = timers.insert((this.deadline, timer), context.waker().clone());
+        let clock = &mut state.clocks[this.clock.number];
+        let replaced = clock.timers.insert((this.deadline, timer), context.waker().clone());
+        clock.update_due();
         drop(state);
         drop(replaced);
         Poll::Pending
@@ -252,6 +266,7 @@ impl Drop for SimSleep {
         let mut state = lock(&self.clock.shared);
         // The waker is dropped after the lock is released: it may own another sleeping task.
         let waker = state.clocks[self.clock.number].timers.remove(&(self.deadline, timer));
+        state.clocks[self.clock.number].update_due();
         drop(state);
         drop(waker);
     }

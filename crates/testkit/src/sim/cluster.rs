@@ -35,6 +35,7 @@ mod run_seed;
 mod scheduler_member;
 mod scheduler_stub;
 mod single_key_txn;
+mod store_checks;
 mod tso;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -239,7 +240,7 @@ impl SimCluster {
     }
 
     /// Calls `take` with each possible step until it returns true.
-    fn for_each_step(&self, now: Moment, take: &mut dyn FnMut(SimStep) -> bool) -> bool {
+    fn for_each_step(&self, now: Moment, take: &mut impl FnMut(SimStep) -> bool) -> bool {
         let is_due = |at: Option<Moment>| at.is_some_and(|at| at <= now);
         let has_replies = !self.replies.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         (self.calls.has_requests() && take(SimStep::SendRequests))
@@ -466,73 +467,17 @@ impl SimCluster {
         let (host, local) = (machine.host, machine.clock.now());
         let process = machine.process.as_mut().expect("the process is running");
         let chunk_size = self.config.chunk_size;
+        let has_ticked = local >= process.store.next_tick();
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
         self.delayed_requests += std::mem::take(&mut process.delayed_count);
         match output {
             Ok(output) => {
                 self.send(host, output);
-                self.check_store(position, sim);
+                self.check_store(position, has_ticked, sim);
                 self.maybe_crash(position);
             }
             Err(error) => self.end_process(position, error, sim),
-        }
-    }
-
-    /// Checks a store's invariants after an iteration.
-    fn check_store(&mut self, position: usize, sim: &SimContext) {
-        let mut leads = false;
-        let machine = &self.machines[position];
-        let Some(process) = &machine.process else { return };
-        for status in process.store.statuses() {
-            if !self.invariants.has_changed(machine.id, &status) {
-                continue;
-            }
-            let (peer, raft) = (&status.peer, &status.raft);
-            sim.trace.record(
-                self.time.now(),
-                machine.host,
-                format_args!(
-                    "peer {} of {} {:?} term {} commit {} last {} applied {}",
-                    peer.id,
-                    invariants::describe_region(status.record.as_deref()),
-                    raft.role,
-                    raft.hard_state.term,
-                    raft.hard_state.commit,
-                    raft.last,
-                    status.state.applied.index
-                ),
-            );
-            leads |= self.invariants.on_iteration(machine.id, &status);
-        }
-        if leads && let Some(process) = &mut self.machines[position].process {
-            process.events.push("becomes leader");
-        }
-        let machine = &self.machines[position];
-        let Some(process) = &machine.process else { return };
-        self.invariants.on_compared(machine.id, process.router.consistency_results());
-        if self.config.uses_transactions {
-            self.invariants.check_stale_read(machine.id, &process.router, REGION);
-        }
-        // Without a lease the store cannot conflict with another leaseholder.
-        if process.router.leased_regions().is_empty() {
-            return;
-        }
-        let running = self.machines.iter().filter_map(|it| Some((it.host, it.process.as_ref()?)));
-        let mut leased: Vec<_> = running
-            .flat_map(|(host, process)| {
-                process.router.leased_regions().into_iter().map(move |region| (region, host))
-            })
-            .collect();
-        // In this order, overlapping ranges are adjacent, or ranges between them overlap too.
-        leased.sort_by(|(one, _), (other, _)| one.range.start().cmp(other.range.start()));
-        for pair in leased.windows(2) {
-            let [(region, one), (next, other)] = pair else { continue };
-            if one != other && region.range.overlaps(&next.range) {
-                let error =
-                    format!("{one} and {other} both hold a lease for keys of region {}", next.id);
-                self.invariants.fail(error);
-            }
         }
     }
 
@@ -561,7 +506,8 @@ impl SimCluster {
     fn deliver_frame(&mut self, now: Moment, sim: &SimContext) {
         let Some(Delivery { from, to, message, .. }) = self.raft_net.deliver(now) else { return };
         let envelopes = wire::decode_frame(message).expect("our own frame is valid");
-        let names: Vec<_> = envelopes.iter().map(|envelope| envelope.content.name()).collect();
+        let names = || envelopes.iter().map(|envelope| envelope.content.name());
+        let names = std::fmt::from_fn(|f| f.debug_list().entries(names()).finish());
         self.trace(sim, to, format_args!("receives from {from}: {names:?}"));
         if let Some(process) = &self.machine(to).process {
             process.inbox.deliver(envelopes);

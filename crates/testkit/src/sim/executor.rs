@@ -101,7 +101,8 @@ impl SimExecutor {
     /// Returns true when [`SimExecutor::poll_one`] has a task to poll.
     pub fn has_ready(&mut self) -> bool {
         self.insert_spawned();
-        !self.candidates().is_empty()
+        let can_run = |task: &SimTask| !self.paused.contains(&task.owner);
+        self.shared.ready().iter().any(|id| self.tasks.get(id).is_some_and(can_run))
     }
 
     /// Drops a task after its caller disconnected. Ignored when the task has finished.

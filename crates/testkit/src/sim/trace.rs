@@ -26,6 +26,7 @@ pub const RECENT_LINES: usize = 400;
 #[derive(Clone)]
 pub struct EventTrace {
     shared: Arc<Mutex<TraceLines>>,
+    is_enabled: bool,
 }
 
 /// Lines of a trace.
@@ -48,11 +49,19 @@ impl EventTrace {
             limit: lines,
             recent: VecDeque::new(),
         };
-        Self { shared: Arc::new(Mutex::new(lines)) }
+        Self { shared: Arc::new(Mutex::new(lines)), is_enabled: true }
+    }
+
+    /// Creates a trace that records nothing. The run is the same, and faster.
+    pub fn disabled() -> Self {
+        Self { is_enabled: false, ..Self::with_limit(0) }
     }
 
     /// Appends a line.
     pub fn record(&self, at: Moment, host: Host, event: fmt::Arguments<'_>) {
+        if !self.is_enabled {
+            return;
+        }
         let mut lines = self.lock();
         // Reuses the oldest line's buffer for the new one.
         let mut line = match lines.recent.len() >= lines.limit {

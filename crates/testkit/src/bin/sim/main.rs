@@ -21,6 +21,9 @@ use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
 use options::SeededBug;
 use options::{Options, usage};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
@@ -36,10 +39,24 @@ fn main() -> ExitCode {
     let mut totals = RunTotals::default();
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let workload = workloads[(seed % workloads.len() as u64) as usize];
+        if options.quiet {
+            let trace = EventTrace::disabled();
+            match runtime::timed(|| simulate_seed(seed, workload, &options, &trace)) {
+                (Ok(summary), cpu_time) => {
+                    totals.add(&summary, cpu_time);
+                    if totals.seeds % 100 == 0 {
+                        println!("up to seed {seed}: {totals}");
+                    }
+                    continue;
+                }
+                (Err(failure), _) => println!("seed {seed} is replayed with a trace: {failure}"),
+            }
+        }
         let trace = EventTrace::with_limit(options.lines);
         let (result, cpu_time) = runtime::timed(|| simulate_seed(seed, workload, &options, &trace));
         let hash = trace.hash();
         let failure = match result {
+            Ok(_) if options.quiet => RunFailure("not deterministic: the replay passes".into()),
             Ok(summary) => {
                 println!("seed {seed} {} {hash}: {}", workload.name(), summary.verdict);
                 println!("    {}", fault_list(&summary.faults));

@@ -9,7 +9,7 @@ pub(crate) fn usage() -> String {
 
 const USAGE: &str = "\
 usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--lines N=400]
-           [--twice] [--flaw NAME]
+           [--twice] [--quiet] [--flaw NAME]
 
   --seed      first seed
   --seeds     number of seeds
@@ -20,6 +20,7 @@ usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--
   --seconds   duration of the faults, in simulated time
   --lines     number of trace lines to print after a failure
   --twice     run every seed twice and compare the trace hashes
+  --quiet     print every hundredth seed only, and record the trace only after a failure: faster
   --flaw      seeded bug; requires the feature `seeded-bugs`";
 
 /// Options of a run.
@@ -31,6 +32,7 @@ pub(crate) struct Options {
     pub(crate) seconds: u64,
     pub(crate) lines: usize,
     pub(crate) twice: bool,
+    pub(crate) quiet: bool,
     #[cfg(feature = "seeded-bugs")]
     pub(crate) flaw: Option<SeededBug>,
 }
@@ -66,6 +68,7 @@ impl Options {
             seconds: 30,
             lines: 400,
             twice: false,
+            quiet: false,
             #[cfg(feature = "seeded-bugs")]
             flaw: None,
         };
@@ -73,6 +76,10 @@ impl Options {
         while let Some(name) = arguments.next() {
             if name == "--twice" {
                 options.twice = true;
+                continue;
+            }
+            if name == "--quiet" {
+                options.quiet = true;
                 continue;
             }
             let value = arguments.next().ok_or_else(|| format!("{name} needs a value"))?;
@@ -90,6 +97,9 @@ impl Options {
                 "--workload" => options.workload = (value != "all").then_some(value),
                 _ => return Err(format!("unknown argument {name}")),
             }
+        }
+        if options.quiet && options.twice {
+            return Err("--twice compares traces, which --quiet does not record".into());
         }
         Ok(options)
     }

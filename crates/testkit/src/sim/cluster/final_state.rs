@@ -18,7 +18,9 @@ impl SimCluster {
     pub(super) fn is_converged(&self, sim: &SimContext) -> bool {
         let is_settled =
             |record: &RegionRecord| !record.membership.is_joint() && record.merge.is_none();
-        if self.scheduler.has_goals()
+        let is_idle = |machine: &super::Machine| machine.running().is_some_and(|it| it.is_idle());
+        if !self.machines.iter().all(is_idle)
+            || self.scheduler.has_goals()
             || !self.covers_all()
             || !self.scheduler.records().all(is_settled)
         {
@@ -27,9 +29,7 @@ impl SimCluster {
         let mut applied: BTreeMap<RegionId, Vec<Index>> = BTreeMap::new();
         for machine in &self.machines {
             let Some(process) = machine.running() else { return false };
-            if !process.is_idle() {
-                return false;
-            }
+
             for status in process.store.statuses() {
                 // A peer that never had data has none to delete.
                 let Some(here) = &status.record else { continue };

@@ -78,6 +78,8 @@ pub(super) struct StoreProcess {
     rng: SimRng,
     /// Names of the events since the last check, for crash injection.
     pub(super) events: Vec<&'static str>,
+    /// Regions with a lease at the last check.
+    pub(super) leased: Vec<Arc<kiva_base::Region>>,
     /// Batches for the log writer.
     log_jobs: Vec<LogJob>,
     /// Batches that are written and not synced.
@@ -184,6 +186,7 @@ impl StoreProcess {
             delayed_count: 0,
             rng: process_options.rng,
             events: Vec::new(),
+            leased: Vec::new(),
             log_jobs: Vec::new(),
             unsynced: None,
             apply_queue: VecDeque::new(),
