@@ -290,8 +290,17 @@ async fn a_key_is_locked_as_the_request_says() {
 async fn a_region_is_split_at_the_keys_of_the_request() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
+    let mut version = 0;
     let mut split = async |key: &[u8], change: fn(&mut SplitRegionRequest)| {
-        let context = Some(cluster.context_of(key).await);
+        // The scheduler learns of the last split after its response.
+        let context = loop {
+            let context = cluster.context_of(key).await;
+            let known = context.region_epoch.expect("an epoch").version;
+            if known > version {
+                version = known;
+                break Some(context);
+            }
+        };
         let mut request = SplitRegionRequest { context, ..Default::default() };
         change(&mut request);
         let answer = store.split_region(request).await.expect("an answer").into_inner();
