@@ -1,7 +1,8 @@
 //! Scheduler members and stores of one process.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
@@ -73,10 +74,27 @@ pub struct ClusterListeners {
     pub statuses: Vec<Listener>,
 }
 
+impl ClusterListeners {
+    /// Binds free ports on the loopback interface.
+    pub fn loopback(schedulers: usize, stores: usize) -> io::Result<Self> {
+        let bind = |count| -> io::Result<_> {
+            (0..count).map(|_| TcpListener::bind("127.0.0.1:0").map(Listener::from)).collect()
+        };
+        Ok(Self {
+            schedulers: bind(schedulers)?,
+            members: bind(schedulers)?,
+            stores: bind(stores)?,
+            statuses: bind(stores)?,
+        })
+    }
+}
+
 /// Running scheduler members and stores. Dropping them waits until they have stopped.
 pub struct Servers {
-    stores: Vec<RunningStore>,
-    stores_trigger: ShutdownTrigger,
+    /// Running stores by position.
+    stores: BTreeMap<usize, (ShutdownTrigger, RunningStore)>,
+    /// Settings of all stores, with the directory of the cluster.
+    store_template: StoreConfig,
     schedulers: Vec<RunningScheduler>,
     schedulers_trigger: ShutdownTrigger,
 }
@@ -95,28 +113,52 @@ impl Servers {
         options.validate()?;
         let ClusterListeners { schedulers, members, stores, statuses } = listeners;
         let (schedulers_trigger, stop_schedulers) = shutdown();
-        let (stores_trigger, stop_stores) = shutdown();
+
         let schedulers =
             start_schedulers(&options.scheduler(), path, schedulers, members, &stop_schedulers)?;
         let addresses = schedulers.iter().map(|member| member.address().to_string()).collect();
-        let template = StoreConfig {
+        let store_template = StoreConfig {
+            data_dir: path.to_owned(),
             schedulers: addresses,
             ..options.config.store.for_one_of(stores.len() as u64)
         };
         // Dropped after an error, which stops the servers that have started.
         let mut servers =
-            Self { stores: Vec::new(), stores_trigger, schedulers, schedulers_trigger };
+            Self { stores: BTreeMap::new(), store_template, schedulers, schedulers_trigger };
         let mut statuses = statuses.into_iter();
         for (position, listener) in stores.into_iter().enumerate() {
-            let config = StoreConfig {
-                data_dir: path.join(format!("store-{position}")),
-                addr: address(&listener)?,
-                ..template.clone()
-            };
-            let store = store::run(&config, listener, statuses.next(), stop_stores.clone())?;
-            servers.stores.push(store);
+            servers.start_store(position, listener, statuses.next())?;
         }
         Ok(servers)
+    }
+
+    /// Starts the store at this position, a new or a stopped one.
+    pub fn start_store(
+        &mut self,
+        position: usize,
+        listener: Listener,
+        status: Option<Listener>,
+    ) -> Result<&RunningStore, ClusterOpenError> {
+        let config = StoreConfig {
+            data_dir: self.store_template.data_dir.join(format!("store-{position}")),
+            addr: address(&listener)?,
+            ..self.store_template.clone()
+        };
+        let (trigger, stop) = shutdown();
+        let store = store::run(&config, listener, status, stop)?;
+        Ok(&self.stores.entry(position).or_insert((trigger, store)).1)
+    }
+
+    /// Stops the store at this position, if it runs.
+    pub fn stop_store(&mut self, position: usize) -> Result<(), ClusterOpenError> {
+        let Some((trigger, store)) = self.stores.remove(&position) else { return Ok(()) };
+        trigger.request();
+        Ok(store.join()?)
+    }
+
+    /// Returns the running stores, by position.
+    pub fn stores(&self) -> impl Iterator<Item = &RunningStore> {
+        self.stores.values().map(|(_, store)| store)
     }
 
     /// Returns the client addresses of the scheduler members.
@@ -126,7 +168,7 @@ impl Servers {
 
     /// Returns the API version of the cluster, which its stores know.
     pub fn api_version(&self) -> ApiVersion {
-        self.stores.first().map_or(ApiVersion::V1, RunningStore::api_version)
+        self.stores().next().map_or(ApiVersion::V1, RunningStore::api_version)
     }
 
     /// Resolves when every region has a leader. After a restart they have to be elected first.
@@ -137,7 +179,7 @@ impl Servers {
 
     /// Resolves after a fatal error of any server, such as a failed disk.
     pub fn failed(&self) -> BoxFuture<'static, ()> {
-        let stores = self.stores.iter().map(|store| store.failed().boxed());
+        let stores = self.stores().map(|store| store.failed().boxed());
         let schedulers = self.schedulers.iter().map(|scheduler| scheduler.failed().boxed());
         select_all(stores.chain(schedulers)).map(|_| ()).boxed()
     }
@@ -149,9 +191,9 @@ impl Servers {
 
     /// Stops the stores before the schedulers, which receive their last heartbeats.
     fn stop(&mut self) -> Result<(), ClusterOpenError> {
-        self.stores_trigger.request();
+        self.stores.values().for_each(|(trigger, _)| trigger.request());
         let mut outcome = Ok(());
-        for store in self.stores.drain(..) {
+        for (_, store) in std::mem::take(&mut self.stores).into_values() {
             outcome = outcome.and(store.join().map_err(ClusterOpenError::from));
         }
         self.schedulers_trigger.request();

@@ -6,27 +6,22 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
 
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{Engine, WriteBatch};
+use kiva_node::{ClusterListeners, ClusterOptions, Servers};
 use kiva_proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest};
 use kiva_proto::metapb;
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, GetRegionRequest, RequestHeader};
 use kiva_proto::tikvpb::tikv_client::TikvClient;
-use kiva_server::config::{SchedulerConfig, StoreConfig};
-use kiva_server::runtime::{ShutdownTrigger, shutdown};
-use kiva_server::scheduler::{self, RunningScheduler};
-use kiva_server::store::{self, RunningStore};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 /// Running cluster; its directory is deleted with it.
 pub(crate) struct Cluster {
     dir: TempDir,
-    scheduler: Option<(ShutdownTrigger, RunningScheduler)>,
-    store: Option<(ShutdownTrigger, RunningStore)>,
+    servers: Option<Servers>,
     pub(crate) scheduler_address: SocketAddr,
     pub(crate) store_address: SocketAddr,
     api: String,
@@ -39,33 +34,33 @@ fn listen() -> TcpListener {
 impl Cluster {
     pub(crate) fn start(api: &str) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let scheduler = start_scheduler(dir.path(), api);
-        let scheduler_address = scheduler.1.address();
-        let store = start_store(dir.path(), scheduler_address);
-        let store_address = store.1.address();
-        Self {
-            dir,
-            scheduler: Some(scheduler),
-            store: Some(store),
-            scheduler_address,
-            store_address,
-            api: api.to_owned(),
-        }
+        let mut options = ClusterOptions::default();
+        options.config.scheduler.api_version = Some(api.to_owned());
+        options.config.store.cache_bytes = Some(1 << 20);
+        options.config.store.memtable_bytes = Some(4 << 20);
+        let listeners = ClusterListeners::loopback(1, 1).expect("loopback has free ports");
+        let store_address = listeners.stores[0].address().expect("it is bound");
+        let servers = Servers::start(dir.path(), &options, listeners).expect("a cluster starts");
+        let scheduler_address = servers.addresses()[0];
+        Self { dir, servers: Some(servers), scheduler_address, store_address, api: api.to_owned() }
     }
 
     /// Stops the store cleanly and starts it again on the same directory.
     pub(crate) fn restart_store(&mut self) {
         self.stop_store();
-        let store = start_store(self.dir.path(), self.scheduler_address);
-        self.store_address = store.1.address();
-        self.store = Some(store);
+        let store = self.servers().start_store(0, listen().into(), Some(listen().into()));
+        self.store_address = store.expect("a store starts").address();
+    }
+
+    fn servers(&mut self) -> &mut Servers {
+        self.servers.as_mut().expect("they run until the end")
     }
 
     /// Restarts the store after a write to its stopped engine, with data that it would not write
     /// itself.
     pub(crate) fn restart_store_on(&mut self, batch: &WriteBatch) {
         self.stop_store();
-        let data = self.dir.path().join("store/data");
+        let data = self.dir.path().join("store-0/data");
         let engine = TreeEngine::open(data, Options::default()).expect("the store has stopped");
         engine.write(batch).and_then(|()| engine.flush()).expect("enough disk space");
         drop(engine);
@@ -73,20 +68,21 @@ impl Cluster {
     }
 
     pub(crate) fn stop_store(&mut self) {
-        if let Some((trigger, store)) = self.store.take() {
-            trigger.request();
-            store.join().expect("a clean stop");
-        }
+        self.servers().stop_store(0).expect("a clean stop");
     }
 
     /// Address of the store's status server.
     pub(crate) fn status_address(&self) -> SocketAddr {
-        self.store.as_ref().and_then(|store| store.1.status_address()).expect("it runs")
+        self.servers
+            .iter()
+            .flat_map(Servers::stores)
+            .find_map(|store| store.status_address())
+            .expect("it runs")
     }
 
     /// Size of the tables on the store's disk in bytes.
     pub(crate) fn table_bytes(&self) -> u64 {
-        let tables = self.dir.path().join("store/data/tree/tables");
+        let tables = self.dir.path().join("store-0/data/tree/tables");
         let files = fs::read_dir(tables).expect("the engine keeps them there");
         // A table that is deleted meanwhile takes no space.
         files.flatten().filter_map(|file| file.metadata().ok()).map(|data| data.len()).sum()
@@ -172,42 +168,11 @@ fn context(region: metapb::Region, peer: metapb::Peer, api: &str) -> Context {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.stop_store();
-        if let Some((trigger, scheduler)) = self.scheduler.take() {
-            trigger.request();
-            scheduler.join().expect("a clean stop");
-        }
+        self.servers.take().map(Servers::close).transpose().expect("a clean stop");
     }
 }
 
 async fn connect(address: SocketAddr) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address is a URI");
     endpoint.connect().await.expect("it listens")
-}
-
-fn start_scheduler(dir: &Path, api: &str) -> (ShutdownTrigger, RunningScheduler) {
-    let config = SchedulerConfig {
-        name: "one".to_owned(),
-        data_dir: dir.join("scheduler"),
-        api_version: Some(api.to_owned()),
-        ..SchedulerConfig::default()
-    };
-    let (trigger, shutdown) = shutdown();
-    let running =
-        scheduler::run(&config, listen(), listen(), shutdown).expect("a scheduler starts");
-    (trigger, running)
-}
-
-fn start_store(dir: &Path, scheduler: SocketAddr) -> (ShutdownTrigger, RunningStore) {
-    let config = StoreConfig {
-        data_dir: dir.join("store"),
-        schedulers: vec![scheduler.to_string()],
-        cache_bytes: Some(1 << 20),
-        memtable_bytes: Some(4 << 20),
-        ..StoreConfig::default()
-    };
-    let (trigger, shutdown) = shutdown();
-    let running = store::run(&config, listen(), Some(listen().into()), shutdown);
-    let running = running.expect("a store starts");
-    (trigger, running)
 }
