@@ -10,11 +10,13 @@
 //!   server            passes the same structs to txn and kv, which define the rules for them
 //! ```
 //!
-//! [`store`] has the requests to a store with their replies: plain data over `kiva_base`, without
-//! any behaviour. [`wire`] converts them to protobuf and back, both directions side by side.
+//! [`store`] has the requests to a store with their replies, [`placement`] those of the scheduler:
+//! plain data over `kiva_base`. [`wire`] converts them to protobuf and back, both directions side
+//! by side.
 //!
 //! Encoding is exact. Decoding is tolerant: other stores and clients of the protocol leave fields
 //! out or use older ones, and a malformed refusal is still a refusal.
 
+pub mod placement;
 pub mod store;
 pub mod wire;

@@ -6,7 +6,9 @@
 mod finish;
 mod pessimistic_lock;
 mod prewrite;
+mod raw;
 mod read;
+mod request;
 mod status;
 
 use kiva_base::KeyError;
@@ -16,7 +18,13 @@ pub use pessimistic_lock::{LockedKey, PessimisticLock, PessimisticRollback};
 pub use prewrite::{
     AssertionLevel, CommitMode, Mutation, MutationOp, PessimisticAction, Prewrite, PrewriteReply,
 };
+pub use raw::{
+    Checksum, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawBatchScan, RawChecksum,
+    RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPair, RawPut, RawResult,
+    RawScan, SwapReply,
+};
 pub use read::{BatchGet, BufferBatchGet, BufferedWrite, Get, Pair, Scan, ScanLock};
+pub use request::{KvReply, KvRequest};
 pub use status::{
     BroadcastStatus, CheckSecondaries, CheckStatus, LargeTxnStatus, Secondaries, StatusAction,
     TxnStatus,

@@ -10,30 +10,45 @@
 //! |---|---|
 //! | `read`, `prewrite`, `pessimistic_lock` | reads, prewrites and locks, with their replies |
 //! | `finish`, `status` | requests that end or check a transaction, with their replies |
+//! | `raw` | raw commands, with their replies |
+//! | `request` | any request or reply of a client, as a part of a batch stream |
+//! | `cluster`, `details`, `config` | requests to the scheduler, and its replies |
 //! | `error` | region errors, key errors and locks |
 //! | `response` | error fields of all responses |
 //! | `region` | regions and peers |
 //! | [`boundaries`] | region boundaries for each kind of client |
 
 pub mod boundaries;
+mod cluster;
+mod config;
+mod details;
 mod error;
 mod finish;
+mod invalid;
 mod pessimistic_lock;
 mod prewrite;
+mod raw;
 mod read;
 mod region;
+mod request;
 mod response;
 mod status;
 
 #[cfg(test)]
+mod placement_tests;
+#[cfg(test)]
 mod tests;
 
+pub use cluster::{decode_labels, decode_regions, decode_timestamps, encode_labels};
+pub use details::{SLOW_SCORE, SLOW_SCORE_MAX};
 pub use error::{
     decode_key_error, decode_lock, decode_region_error, encode_key_error, encode_lock,
     encode_region_error, encode_wait,
 };
+pub use invalid::{UNKNOWN, WireError, invalid};
 pub use pessimistic_lock::{LockReplyForm, decode_locked_keys, encode_locked_keys};
 pub use region::{decode_peer, decode_region, encode_epoch, encode_peer, encode_region};
+pub use request::{EncodedRequest, ResponseError, decode_response};
 pub use response::{ReplyMessage, StoreResponse};
 
 use bytes::Bytes;

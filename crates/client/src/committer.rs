@@ -67,8 +67,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, select_biased};
+use kiva_api::store::{Commit, CommitMode, KvReply, KvRequest, MutationOp};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{KeyError, Moment, Timestamp};
+use kiva_base::{Key, KeyError, Moment, Timestamp};
 
 use crate::backoff::BackoffKind;
 use crate::error::{CommitError, RetryCause};
@@ -77,9 +78,10 @@ use crate::multi_region::{
     BatchAnswers, PartialFailure, RegionBatch, group_by_region, send_batches, send_to_regions,
 };
 use crate::options::CommitModes;
+use crate::own_writes::PendingWrite;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver::unexpected_reply;
-use crate::rpc::{CallError, Change, Command, Mutation, PrewriteMode, Reply};
+use crate::rpc::CallError;
 use cleanup::CommitSecondaries;
 pub(crate) use cleanup::{RollbackKeys, lock_ttl_ms, send_heartbeat};
 pub(crate) use prewrite::Prewriter;
@@ -136,10 +138,10 @@ impl Committer {
     /// checks.
     pub(crate) async fn commit(
         self,
-        mut mutations: Vec<Mutation>,
+        mut mutations: Vec<PendingWrite>,
     ) -> Result<Option<Committed>, CommitError> {
         // A check leaves no lock, so it cannot be the primary.
-        let is_write = |mutation: &Mutation| mutation.change != Change::CheckNotExists;
+        let is_write = |mutation: &PendingWrite| mutation.change != MutationOp::CheckNotExists;
         let position = match &self.primary {
             Some(primary) => mutations.iter().position(|mutation| mutation.key == *primary),
             None => mutations.iter().position(is_write),
@@ -179,7 +181,7 @@ impl Committer {
     async fn lock_and_commit(
         &self,
         primary: &Bytes,
-        mutations: Vec<Mutation>,
+        mutations: Vec<PendingWrite>,
         is_check_only: bool,
         retry: &mut RetryState,
     ) -> Result<Option<Committed>, CommitFailure> {
@@ -188,22 +190,23 @@ impl Committer {
         let size = mutations.len() as u64;
         // A key that is only checked has no trace of the transaction afterwards, so it must be
         // checked before the commit.
-        let has_checks = mutations.iter().any(|mutation| mutation.change == Change::CheckNotExists);
+        let has_checks =
+            mutations.iter().any(|mutation| mutation.change == MutationOp::CheckNotExists);
         let batches = group_by_region(&self.core, &self.core.txn, mutations, retry)
             .await
             .map_err(without_locks)?;
-        let keys = |batches: &[RegionBatch<Mutation>]| -> Vec<Bytes> {
+        let keys = |batches: &[RegionBatch<PendingWrite>]| -> Vec<Bytes> {
             let items = batches.iter().flat_map(|batch| &batch.items);
             items
-                .filter(|item| item.change != Change::CheckNotExists && item.key != *primary)
+                .filter(|item| item.change != MutationOp::CheckNotExists && item.key != *primary)
                 .map(|item| item.key.clone())
                 .collect()
         };
         let mode = match has_checks {
-            true => PrewriteMode::TwoPhases,
+            true => CommitMode::TwoPhases,
             false => self.modes.choose(batches.len(), || keys(&batches)),
         };
-        let commits_by_prewrite = mode != PrewriteMode::TwoPhases;
+        let commits_by_prewrite = mode != CommitMode::TwoPhases;
         let prewriter = Prewriter {
             core: &self.core,
             primary: primary.clone(),
@@ -249,7 +252,7 @@ impl Committer {
     async fn commit_by_prewrite(
         &self,
         prewriter: &Prewriter<'_>,
-        batches: Vec<RegionBatch<Mutation>>,
+        batches: Vec<RegionBatch<PendingWrite>>,
         primary_batch: Vec<Bytes>,
         retry: &mut RetryState,
     ) -> Result<Committed, CommitFailure> {
@@ -279,7 +282,7 @@ impl Committer {
             return committed.map_err(|error| CommitFailure { error, has_locks: true });
         }
         let remaining = match prewriter.mode {
-            PrewriteMode::OnePhase => Vec::new(),
+            CommitMode::OnePhase => Vec::new(),
             _ => std::iter::once(prewriter.primary.clone()).chain(primary_batch).collect(),
         };
         Ok(Committed { commit_ts, secondaries: self.commit_secondaries(commit_ts, remaining) })
@@ -291,7 +294,7 @@ impl Committer {
         prewriter: &Prewriter<'_>,
         operation: impl Future<Output = Result<T, CommitFailure>>,
     ) -> Result<T, CommitFailure> {
-        if prewriter.txn_size == 1 || prewriter.mode == PrewriteMode::OnePhase {
+        if prewriter.txn_size == 1 || prewriter.mode == CommitMode::OnePhase {
             return operation.await;
         }
         let mut operation = pin!(operation.fuse());
@@ -305,7 +308,7 @@ impl Committer {
     async fn prewrite(
         &self,
         prewriter: &Prewriter<'_>,
-        batches: Vec<RegionBatch<Mutation>>,
+        batches: Vec<RegionBatch<PendingWrite>>,
     ) -> Result<(), CommitFailure> {
         match send_batches(&self.core, prewriter, batches).await {
             Ok(_) => Ok(()),
@@ -352,10 +355,11 @@ impl Committer {
                 .iter()
                 .cloned()
                 .partition(|key| route.region.contains(&core.txn.boundary(key)));
-            let keys = std::iter::once(plan.primary.clone()).chain(primary_batch).collect();
-            let command = Command::Commit { start_ts: self.start_ts, keys, commit_ts };
+            let keys =
+                std::iter::once(plan.primary.clone()).chain(primary_batch).map(Key).collect();
+            let command = KvRequest::Commit(Commit { start_ts: self.start_ts, keys, commit_ts });
             let refused = match core.call_once(&route, &core.txn, &command, retry).await {
-                Ok(Reply::Commit(Ok(committed))) => {
+                Ok(KvReply::Commit(Ok(committed))) => {
                     // The store returns the timestamp of an earlier 1PC whose answer was lost.
                     let commit_ts = if committed.is_zero() { commit_ts } else { committed };
                     let others = plan.secondaries.into_iter().chain(remaining).collect();
@@ -364,7 +368,7 @@ impl Committer {
                         secondaries: self.commit_secondaries(commit_ts, others),
                     });
                 }
-                Ok(Reply::Commit(Err(error))) => error,
+                Ok(KvReply::Commit(Err(error))) => error,
                 Ok(_) => {
                     retry.is_lost = true;
                     return Err(stopped(retry, unexpected_reply()));

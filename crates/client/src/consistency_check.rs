@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kiva_base::{Peer, RaftTerm, Region, RegionId, StoreId};
+pub use kiva_api::placement::{ColumnFamilyDigest, ReplicaDigest};
+use kiva_base::{Peer, RegionId, StoreId};
 
 use crate::Client;
 use crate::error::SchedulerError;
@@ -27,30 +28,6 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of attempts while a store is unreachable and the others are idle.
 const UNREACHABLE_ATTEMPTS_MAX: u32 = 4;
-
-/// Checksums of one replica at one log index.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicaDigest {
-    /// Region metadata as applied by the replica.
-    pub region: Region,
-    /// Term and index of the last applied entry.
-    pub applied: (RaftTerm, u64),
-    /// Checksums of all column families, in a fixed order.
-    pub families: Vec<ColumnFamilyDigest>,
-}
-
-/// Checksum of a column family within a region.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnFamilyDigest {
-    /// Name of the column family.
-    pub family: String,
-    /// Number of pairs.
-    pub pairs: u64,
-    /// Size of keys and values in bytes.
-    pub bytes: u64,
-    /// Hash over all pairs in key order.
-    pub hash: u64,
-}
 
 /// Answer of one store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -172,7 +149,7 @@ fn compare_digests(answers: &[ReplicaAnswer]) -> ComparisonVerdict {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, KeyRange, PeerId, PeerRole};
+    use kiva_base::{Epoch, KeyRange, PeerId, PeerRole, RaftTerm, Region};
 
     use super::*;
 

@@ -1,11 +1,13 @@
 //! Former names of the public interface, so that programs written against them compile unmodified.
 //! Enums are re-exported, because their variants cannot be imported through a type alias.
 
+pub(crate) mod commands;
+
 use kiva_base::{LockInfo, RegionId, StoreId, Timestamp};
 
 use crate::consistency_check::Comparison;
 use crate::error::{ConnectError, SchedulerError, TxnReadError};
-use crate::rpc::{Outcome, StoreDetail, StoreWays, Ways, WaysChange};
+use crate::rpc::{ConfigChange, DynamicConfig, FinishedOperator, StoreDetail, StoreSettings};
 use crate::{Client, LargeTransaction, Options, Ports, ProbeResult, ReadFrom, SchedulerClient};
 
 /// Former names in the root of the crate.
@@ -31,6 +33,17 @@ pub(crate) mod root {
     pub mod large {
         pub use crate::large_txn::*;
     }
+}
+
+/// Former names in [`rpc`](crate::rpc).
+pub(crate) mod placement {
+    pub use kiva_api::placement::{
+        ConfigChange as WaysChange, DynamicConfig as Ways, FinishedOperator as Outcome,
+        KeyspaceInfo as Keyspace, MemberInfo as Member, MemberList as Members,
+        OperatorInfo as Operator, RuleSpec as Rule, SettingInfo as Setting,
+        SlowStoreCause as StoreLate, StoreInfo as Store, StoreSettings as StoreWays,
+        StoreStatus as StoreState, TaskInfo as Task,
+    };
 }
 
 /// Former names in [`error`](crate::error).
@@ -134,19 +147,19 @@ impl LargeTransaction {
 impl SchedulerClient {
     /// Former name of [`SchedulerClient::operator_history`].
     #[deprecated(note = "renamed to `operator_history`")]
-    pub async fn outcomes(&self, limit: usize) -> Result<Vec<Outcome>, SchedulerError> {
+    pub async fn outcomes(&self, limit: usize) -> Result<Vec<FinishedOperator>, SchedulerError> {
         self.operator_history(limit).await
     }
 
     /// Former name of [`SchedulerClient::config`].
     #[deprecated(note = "renamed to `config`")]
-    pub async fn ways(&self) -> Result<Ways, SchedulerError> {
+    pub async fn ways(&self) -> Result<DynamicConfig, SchedulerError> {
         self.config().await
     }
 
     /// Former name of [`SchedulerClient::change_config`].
     #[deprecated(note = "renamed to `change_config`")]
-    pub async fn change_ways(&self, change: WaysChange) -> Result<Ways, SchedulerError> {
+    pub async fn change_ways(&self, change: ConfigChange) -> Result<DynamicConfig, SchedulerError> {
         self.change_config(change).await
     }
 
@@ -155,7 +168,7 @@ impl SchedulerClient {
     pub async fn treat_store(
         &self,
         id: StoreId,
-        settings: StoreWays,
+        settings: StoreSettings,
     ) -> Result<StoreDetail, SchedulerError> {
         self.set_store_settings(id, settings).await
     }

@@ -11,14 +11,14 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kiva_base::{LockInfo, Timestamp};
+use kiva_api::store::{KvReply, KvRequest, ScanLock};
+use kiva_base::{Key, LockInfo, Timestamp};
 
 use crate::Client;
 use crate::error::TxnReadError;
 use crate::limits::LOCKS_PAGE;
 use crate::region_request::{RetryPolicy, RouteLookup};
 use crate::resolver::{resolve_locks, unexpected_reply};
-use crate::rpc::{Command, Reply};
 
 impl Client {
     /// Resolves the locks of all transactions that started before `limit`, in every keyspace.
@@ -34,12 +34,12 @@ impl Client {
         let (mut boundary, mut start) = (Bytes::new(), Bytes::new());
         loop {
             let mut retry = core.retry_state(core.timeout);
-            let command = Command::ScanLock {
-                max_ts: limit.prev(),
-                start: start.clone(),
-                end: Bytes::new(),
-                limit: LOCKS_PAGE,
-            };
+            let command = KvRequest::ScanLock(ScanLock {
+                max_version: limit.prev(),
+                start: Key(start.clone()),
+                end: Key::default(),
+                limit: LOCKS_PAGE as usize,
+            });
             let (route, reply) = core
                 .send_to_region(
                     &core.txn,
@@ -50,8 +50,8 @@ impl Client {
                 )
                 .await?;
             let locks = match reply {
-                Reply::ScanLock(Ok(locks)) => locks,
-                Reply::ScanLock(Err(error)) => return Err(TxnReadError::Refused(error)),
+                KvReply::ScanLock(Ok(locks)) => locks,
+                KvReply::ScanLock(Err(error)) => return Err(TxnReadError::Refused(error)),
                 _ => return Err(unexpected_reply().into()),
             };
             let next = locks.last().filter(|_| locks.len() >= LOCKS_PAGE as usize);

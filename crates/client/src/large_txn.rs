@@ -35,6 +35,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::MutationOp;
 use kiva_base::{Key, Moment, Timestamp};
 use tracing::instrument;
 
@@ -43,8 +44,8 @@ use crate::error::{AlreadyWritten, CommitError, TxnReadError};
 use crate::limits::FLUSH_SIZE;
 use crate::options::ReadFrom;
 use crate::own_writes;
+use crate::own_writes::PendingWrite;
 use crate::raw::KvPair;
-use crate::rpc::{Change, Mutation};
 use crate::snapshot::Snapshot;
 use flush::Flusher;
 use write_buffer::WriteBuffer;
@@ -188,11 +189,11 @@ impl LargeTransaction {
         let key = key.into();
         match self.buffer.changes().contains_key(&key) {
             true => self.flusher.check(),
-            false => self.write(key, Change::Lock).await,
+            false => self.write(key, MutationOp::Lock).await,
         }
     }
 
-    async fn write(&mut self, key: Key, change: Change) -> Result<(), CommitError> {
+    async fn write(&mut self, key: Key, change: MutationOp) -> Result<(), CommitError> {
         self.flusher.check()?;
         self.buffer.set(key, change);
         if self.buffer.size() >= self.flush_size {
@@ -224,7 +225,7 @@ impl LargeTransaction {
             if rest.is_empty() {
                 return Ok(None);
             }
-            let mutation = |(key, change): (Key, Change)| Mutation {
+            let mutation = |(key, change): (Key, MutationOp)| PendingWrite {
                 key: core.txn.wire(&key),
                 change,
                 is_locked: false,
@@ -251,7 +252,7 @@ impl LargeTransaction {
     /// Value of `key` in the buffer or the last flush: `None` if unknown, `Some(None)` if deleted.
     fn buffered_value(&self, key: &Key) -> Option<Option<&Bytes>> {
         fn value_in<'p>(
-            changes: &'p BTreeMap<Key, Change>,
+            changes: &'p BTreeMap<Key, MutationOp>,
             key: &Key,
         ) -> Option<Option<&'p Bytes>> {
             own_writes::visible_value(changes.get(key)?)

@@ -10,7 +10,7 @@
 //!                  region_request ───────────┤               one request finds its region
 //!           region_cache ─ backoff ─ tso ────┘
 //!                          │
-//!                         rpc                                ports, in the client's own types
+//!                         rpc                                ports, with the types of kiva-api
 //!                          │
 //!               wire ─ grpc ─ runtime                        protobuf, sockets, tasks
 //! ```

@@ -10,15 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::error::LockInfo;
-use kiva_base::{RegionError, Timestamp};
+use kiva_base::{Key, RegionError, Timestamp};
 
 use crate::keyspace::KeyCodec;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, REGION_CONCURRENCY};
+use crate::own_writes::PendingWrite;
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver;
-use crate::rpc::{Command, Mutation, Reply};
 
 /// Part of a command that belongs to one key.
 pub(crate) trait KeyedItem: Clone + Send + Sync {
@@ -48,14 +49,19 @@ impl KeyedItem for (Bytes, Bytes) {
     }
 }
 
-impl KeyedItem for Mutation {
+impl KeyedItem for PendingWrite {
     fn key(&self) -> &Bytes {
         &self.key
     }
 
     fn size(&self) -> usize {
-        self.size()
+        self.key.len() + self.change.size()
     }
+}
+
+/// Converts the items of a batch to the keys of its request.
+pub(crate) fn to_keys(keys: &[Bytes]) -> Vec<Key> {
+    keys.iter().cloned().map(Key).collect()
 }
 
 /// Command for many keys in any number of regions.
@@ -73,9 +79,9 @@ pub(crate) trait MultiRegionCommand: Send + Sync {
         RetryPolicy::Always
     }
     /// Builds the request for items of one region.
-    fn command(&self, items: &[Self::Item]) -> Command;
+    fn command(&self, items: &[Self::Item]) -> KvRequest;
     /// Extracts the answer from a reply.
-    fn accept(&self, reply: Reply) -> Result<Self::Answer, ReplyError<Self::Error>>;
+    fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<Self::Error>>;
     /// Read timestamp; zero for writes.
     fn reads_at(&self) -> Timestamp {
         Timestamp::ZERO

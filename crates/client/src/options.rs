@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::CommitMode;
+use kiva_base::Key;
 use kiva_base::api_version::ApiVersion;
 
 use crate::limits::{ASYNC_KEY_BYTES_MAX, ASYNC_KEYS_MAX};
-use crate::rpc::PrewriteMode;
 
 /// Options of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,18 +104,18 @@ impl CommitModes {
         self,
         requests: usize,
         secondaries: impl FnOnce() -> Vec<Bytes>,
-    ) -> PrewriteMode {
+    ) -> CommitMode {
         if requests == 1 && self.one_phase {
-            return PrewriteMode::OnePhase;
+            return CommitMode::OnePhase;
         }
         if !self.async_commit {
-            return PrewriteMode::TwoPhases;
+            return CommitMode::TwoPhases;
         }
         let secondaries = secondaries();
         let bytes: usize = secondaries.iter().map(Bytes::len).sum();
         match secondaries.len() < ASYNC_KEYS_MAX && bytes <= ASYNC_KEY_BYTES_MAX {
-            true => PrewriteMode::Async { secondaries },
-            false => PrewriteMode::TwoPhases,
+            true => CommitMode::Async { secondaries: secondaries.into_iter().map(Key).collect() },
+            false => CommitMode::TwoPhases,
         }
     }
 }

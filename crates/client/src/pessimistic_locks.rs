@@ -22,6 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{KvReply, KvRequest, LockedKey, MutationOp, PessimisticLock};
 use kiva_base::{Key, KeyError, Moment, RegionError, Timestamp};
 
 use crate::backoff::BackoffKind;
@@ -31,7 +32,6 @@ use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, HEARTBEAT_INTERVAL, LOCK_TTL
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver::{resolve_or_wait, unexpected_reply};
-use crate::rpc::{Change, Command, LockedKey, PessimisticLock, Reply};
 
 /// Pessimistic locks of one transaction.
 pub(crate) struct PessimisticLocks {
@@ -83,7 +83,7 @@ impl PessimisticLocks {
     pub(crate) async fn lock(
         &mut self,
         keys: &[Key],
-        writes: &mut BTreeMap<Key, Change>,
+        writes: &mut BTreeMap<Key, MutationOp>,
         timeout: Duration,
     ) -> Result<(), CommitError> {
         let core = self.core.clone();
@@ -101,7 +101,7 @@ impl PessimisticLocks {
             let count = remaining.len().min(at_once).min(self.keys_per_request(&route, &remaining));
             let command = self.command(&remaining[..count]);
             let locked = match core.call_once(&route, &core.txn, &command, &retry).await {
-                Ok(Reply::PessimisticLock(locked)) => locked,
+                Ok(KvReply::PessimisticLock(locked)) => locked,
                 Ok(_) => return Err(unexpected_reply().into()),
                 Err(error) => {
                     match core.handle_error(&route, error, RetryPolicy::Always, &mut retry).await {
@@ -124,7 +124,7 @@ impl PessimisticLocks {
             match locked {
                 Ok(locked) if locked.len() == count => {
                     for (key, locked) in remaining.drain(..count).zip(locked) {
-                        writes.entry(key.clone()).or_insert(Change::Lock);
+                        writes.entry(key.clone()).or_insert(MutationOp::Lock);
                         self.add(key, locked);
                     }
                     at_once = fitting;
@@ -148,14 +148,13 @@ impl PessimisticLocks {
         1 + keys.iter().skip(1).take_while(follows).count()
     }
 
-    fn command(&self, keys: &[Key]) -> Command {
-        let keys: Vec<Bytes> = keys.iter().map(|key| self.core.txn.wire(key)).collect();
-        Command::PessimisticLock(PessimisticLock {
-            primary: self.primary.clone().unwrap_or_else(|| keys[0].clone()),
-            keys,
+    fn command(&self, keys: &[Key]) -> KvRequest {
+        let keys: Vec<Key> = keys.iter().map(|key| Key(self.core.txn.wire(key))).collect();
+        KvRequest::PessimisticLock(PessimisticLock {
+            primary: self.primary.clone().map_or_else(|| keys[0].clone(), Key),
             start_ts: self.start_ts,
-            for_update_ts: self.for_update_ts,
             ttl_ms: lock_ttl_ms(&self.core, self.began, LOCK_TTL),
+            ..PessimisticLock::for_update(keys, self.for_update_ts)
         })
     }
 

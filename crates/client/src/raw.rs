@@ -22,19 +22,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Key, KeyRange};
+use kiva_api::store::{
+    KvReply, KvRequest, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawChecksum,
+    RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPut, SwapReply,
+};
+use kiva_base::{Key, KeyRange, Order};
 use tracing::instrument;
 
 use crate::error::RawError;
 use crate::keyspace::KeyCodec;
-use crate::multi_region::{MultiRegionCommand, PartialFailure, ReplyError, send_to_regions};
+use crate::multi_region::{
+    MultiRegionCommand, PartialFailure, ReplyError, send_to_regions, to_keys,
+};
 use crate::options::ReadFrom;
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver::{unexpected_reply, unexpected_write_reply};
-pub use crate::rpc::Checksum;
-use crate::rpc::{Command, Direction, Reply, Span};
-use crate::scan::{PagedScan, ScanRange, scan};
+use crate::scan::{PagedScan, ScanPage, ScanRange, scan};
+pub use kiva_api::store::Checksum;
 
 /// Handle for raw reads and writes. Cheap to clone.
 #[derive(Clone)]
@@ -108,9 +113,9 @@ impl Raw {
     #[instrument(level = "debug", skip_all)]
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>, RawError> {
         let key = self.wire(key);
-        let command = Command::RawGet { key: key.clone(), cf: self.cf.clone() };
+        let command = KvRequest::RawGet(RawGet { key: Key(key.clone()), cf: self.cf.to_string() });
         match self.read(&key, &command).await? {
-            Reply::RawGet(value) => value.map_err(RawError::Refused),
+            KvReply::RawGet(value) => value.map_err(RawError::Refused),
             _ => Err(unexpected_reply().into()),
         }
     }
@@ -120,14 +125,14 @@ impl Raw {
     #[instrument(level = "debug", skip_all, fields(keys = keys.len()))]
     pub async fn batch_get(&self, keys: Vec<Key>) -> Result<Vec<KvPair>, RawError> {
         let wire: Vec<Bytes> = keys.iter().map(|key| self.core.raw.wire(key)).collect();
-        let command = RawBatchGet { cf: &self.cf };
+        let command = BatchGetTemplate { cf: &self.cf };
         let retry = self.retry_state();
         let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
             .await
             .map_err(|failure| failure.error)?;
-        let found: BTreeMap<Bytes, Bytes> = answers.into_iter().flatten().collect();
+        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
         let pair = |(key, wire): (Key, Bytes)| {
-            let value = found.get(&wire)?.clone();
+            let value = found.get(&Key(wire))?.clone();
             Some(KvPair { key, value })
         };
         Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
@@ -137,8 +142,9 @@ impl Raw {
     #[instrument(level = "debug", skip_all)]
     pub async fn get_ttl(&self, key: impl Into<Key>) -> Result<Option<Ttl>, RawError> {
         let key = self.wire(key);
-        let command = Command::RawGetTtl { key: key.clone(), cf: self.cf.clone() };
-        let Reply::RawGetTtl(ttl) = self.read(&key, &command).await? else {
+        let command =
+            KvRequest::RawGetTtl(RawGetTtl { key: Key(key.clone()), cf: self.cf.to_string() });
+        let KvReply::RawGetTtl(ttl) = self.read(&key, &command).await? else {
             return Err(unexpected_reply().into());
         };
         Ok(ttl.map_err(RawError::Refused)?.map(|secs| match secs {
@@ -162,13 +168,11 @@ impl Raw {
         ttl: Duration,
     ) -> Result<(), RawError> {
         let key = self.wire(key);
-        let command = Command::RawPut {
-            key: key.clone(),
-            value: value.into(),
-            cf: self.cf.clone(),
-            ttl_secs: whole_seconds(ttl),
+        let command = KvRequest::RawPut(RawPut {
+            cf: self.cf.to_string(),
+            pair: PutPair { key: Key(key.clone()), value: value.into(), ttl_s: whole_seconds(ttl) },
             for_cas: self.for_cas,
-        };
+        });
         self.write(&key, &command).await
     }
 
@@ -177,7 +181,7 @@ impl Raw {
     #[instrument(level = "debug", skip_all, fields(keys = pairs.len()))]
     pub async fn batch_put(&self, pairs: Vec<KvPair>, ttl: Duration) -> Result<(), RawError> {
         let command =
-            RawBatchPut { cf: &self.cf, ttl_secs: whole_seconds(ttl), for_cas: self.for_cas };
+            BatchPutTemplate { cf: &self.cf, ttl_secs: whole_seconds(ttl), for_cas: self.for_cas };
         let pairs =
             pairs.into_iter().map(|pair| (self.core.raw.wire(&pair.key), pair.value)).collect();
         self.write_many(&command, pairs).await
@@ -187,15 +191,18 @@ impl Raw {
     #[instrument(level = "debug", skip_all)]
     pub async fn delete(&self, key: impl Into<Key>) -> Result<(), RawError> {
         let key = self.wire(key);
-        let command =
-            Command::RawDelete { key: key.clone(), cf: self.cf.clone(), for_cas: self.for_cas };
+        let command = KvRequest::RawDelete(RawDelete {
+            key: Key(key.clone()),
+            cf: self.cf.to_string(),
+            for_cas: self.for_cas,
+        });
         self.write(&key, &command).await
     }
 
     /// Deletes keys. Atomic for each key, not for the batch.
     #[instrument(level = "debug", skip_all, fields(keys = keys.len()))]
     pub async fn batch_delete(&self, keys: Vec<Key>) -> Result<(), RawError> {
-        let command = RawBatchDelete { cf: &self.cf, for_cas: self.for_cas };
+        let command = BatchDeleteTemplate { cf: &self.cf, for_cas: self.for_cas };
         let keys = keys.iter().map(|key| self.core.raw.wire(key)).collect();
         self.write_many(&command, keys).await
     }
@@ -203,11 +210,17 @@ impl Raw {
     /// Deletes all keys of `range`, region by region in key order.
     #[instrument(level = "debug", skip_all)]
     pub async fn delete_range(&self, range: KeyRange) -> Result<(), RawError> {
-        let make = |start, end| Command::RawDeleteRange { start, end, cf: self.cf.clone() };
+        let make = |start, end| {
+            KvRequest::RawDeleteRange(RawDeleteRange {
+                start: Key(start),
+                end: Key(end),
+                cf: self.cf.to_string(),
+            })
+        };
         let mut done = 0;
         let deleted = self
             .each_region(range, RetryPolicy::UnlessLost, make, |reply| match reply {
-                Reply::RawWritten(result) => {
+                KvReply::RawWritten(result) => {
                     result.map_err(RawError::Refused)?;
                     done += 1;
                     Ok(())
@@ -226,7 +239,7 @@ impl Raw {
     /// Returns the first `limit` pairs of `range` in key order. Pages are read one after another,
     /// so the result is no consistent snapshot.
     pub async fn scan(&self, range: KeyRange, limit: usize) -> Result<Vec<KvPair>, RawError> {
-        self.pairs(range, limit, Direction::Forward).await
+        self.pairs(range, limit, Order::Forward).await
     }
 
     /// Returns the last `limit` pairs of `range` in reverse key order.
@@ -235,12 +248,12 @@ impl Raw {
         range: KeyRange,
         limit: usize,
     ) -> Result<Vec<KvPair>, RawError> {
-        self.pairs(range, limit, Direction::Backward).await
+        self.pairs(range, limit, Order::Reverse).await
     }
 
     /// Returns the first `limit` keys of `range` in key order.
     pub async fn scan_keys(&self, range: KeyRange, limit: usize) -> Result<Vec<Key>, RawError> {
-        self.keys(range, limit, Direction::Forward).await
+        self.keys(range, limit, Order::Forward).await
     }
 
     /// Returns the last `limit` keys of `range` in reverse key order.
@@ -249,7 +262,7 @@ impl Raw {
         range: KeyRange,
         limit: usize,
     ) -> Result<Vec<Key>, RawError> {
-        self.keys(range, limit, Direction::Backward).await
+        self.keys(range, limit, Order::Reverse).await
     }
 
     /// Returns the first `each_limit` pairs of each range, in the order of the ranges. The scans
@@ -280,18 +293,18 @@ impl Raw {
         ttl: Duration,
     ) -> Result<Swap, RawError> {
         let key = self.wire(key);
-        let command = Command::RawCompareAndSwap {
-            key: key.clone(),
-            previous,
-            value: value.into(),
-            cf: self.cf.clone(),
-            ttl_secs: whole_seconds(ttl),
-        };
+        let command = KvRequest::RawCompareAndSwap(RawCompareAndSwap {
+            key: Key(key.clone()),
+            expected: previous,
+            value: Some(value.into()),
+            cf: self.cf.to_string(),
+            ttl_s: whole_seconds(ttl),
+        });
         let reply = self.send(&key, &command, RetryPolicy::UnlessLost).await?;
-        let Reply::RawCompareAndSwap(swap) = reply else {
+        let KvReply::RawCompareAndSwap(swap) = reply else {
             return Err(unexpected_write_reply().into());
         };
-        let (swapped, previous) = swap.map_err(RawError::Refused)?;
+        let SwapReply { succeeded: swapped, previous } = swap.map_err(RawError::Refused)?;
         Ok(Swap { swapped, previous })
     }
 
@@ -299,10 +312,9 @@ impl Raw {
     /// 2 it includes the key prefixes.
     #[instrument(level = "debug", skip_all)]
     pub async fn checksum(&self, range: KeyRange) -> Result<Checksum, RawError> {
-        let make = |start, end| Command::RawChecksum { start, end };
         let mut total = Checksum::default();
-        self.each_region(range, RetryPolicy::Always, make, |reply| match reply {
-            Reply::RawChecksum(part) => {
+        self.each_region(range, RetryPolicy::Always, checksum_request, |reply| match reply {
+            KvReply::RawChecksum(part) => {
                 let part = part.map_err(RawError::Refused)?;
                 total.crc64_xor ^= part.crc64_xor;
                 total.pairs += part.pairs;
@@ -333,20 +345,20 @@ impl Raw {
     async fn send(
         &self,
         key: &Bytes,
-        command: &Command,
+        command: &KvRequest,
         policy: RetryPolicy,
-    ) -> Result<Reply, ClientRequestError> {
+    ) -> Result<KvReply, ClientRequestError> {
         let mut retry = self.retry_state();
         self.core.send_by_key(&self.core.raw, key, command, policy, &mut retry).await
     }
 
-    async fn read(&self, key: &Bytes, command: &Command) -> Result<Reply, ClientRequestError> {
+    async fn read(&self, key: &Bytes, command: &KvRequest) -> Result<KvReply, ClientRequestError> {
         self.send(key, command, RetryPolicy::Always).await
     }
 
-    async fn write(&self, key: &Bytes, command: &Command) -> Result<(), RawError> {
+    async fn write(&self, key: &Bytes, command: &KvRequest) -> Result<(), RawError> {
         match self.send(key, command, RetryPolicy::UnlessLost).await? {
-            Reply::RawWritten(result) => result.map_err(RawError::Refused),
+            KvReply::RawWritten(result) => result.map_err(RawError::Refused),
             _ => Err(unexpected_write_reply().into()),
         }
     }
@@ -371,12 +383,12 @@ impl Raw {
         &self,
         range: KeyRange,
         policy: RetryPolicy,
-        make: impl Fn(Bytes, Bytes) -> Command,
-        mut accept: impl FnMut(Reply) -> Result<(), RawError>,
+        make: impl Fn(Bytes, Bytes) -> KvRequest,
+        mut accept: impl FnMut(KvReply) -> Result<(), RawError>,
     ) -> Result<(), RawError> {
         let core = &self.core;
         let mut retry = self.retry_state();
-        let mut remaining = self.scan_range(&range, usize::MAX, Direction::Forward);
+        let mut remaining = self.scan_range(&range, usize::MAX, Order::Forward);
         while !remaining.is_done() {
             let bound = core.raw.boundary(&remaining.lower);
             let part = |route: &Route| {
@@ -393,7 +405,7 @@ impl Raw {
         Ok(())
     }
 
-    fn scan_range(&self, range: &KeyRange, limit: usize, direction: Direction) -> ScanRange {
+    fn scan_range(&self, range: &KeyRange, limit: usize, direction: Order) -> ScanRange {
         let (lower, upper) = self.core.raw.wire_range(range);
         // Equal bounds are an empty range, but two empty bounds mean all keys.
         let limit = if range.is_empty() { 0 } else { limit };
@@ -404,10 +416,10 @@ impl Raw {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
     ) -> Result<Vec<KvPair>, RawError> {
         let found = self.pages(range, limit, direction, false).await?;
-        let pair = |(key, value)| {
+        let pair = |(Key(key), value)| {
             let key = self.core.raw.user(key)?;
             Ok(KvPair { key, value })
         };
@@ -418,10 +430,10 @@ impl Raw {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
     ) -> Result<Vec<Key>, RawError> {
         let found = self.pages(range, limit, direction, true).await?;
-        let key = |(key, _)| Ok(self.core.raw.user(key)?);
+        let key = |(Key(key), _)| Ok(self.core.raw.user(key)?);
         found.into_iter().map(key).collect()
     }
 
@@ -430,13 +442,17 @@ impl Raw {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
         key_only: bool,
-    ) -> Result<Vec<(Bytes, Bytes)>, RawError> {
-        let pages = RawScan { cf: &self.cf, key_only };
+    ) -> Result<Vec<(Key, Bytes)>, RawError> {
+        let pages = ScanTemplate { cf: &self.cf, key_only };
         let scan_range = self.scan_range(&range, limit, direction);
         scan(&self.core, &pages, scan_range, self.retry_state()).await
     }
+}
+
+pub(crate) fn checksum_request(start: Bytes, end: Bytes) -> KvRequest {
+    RawChecksum { algorithm: RawChecksum::CRC64_XOR, ranges: vec![(Key(start), Key(end))] }.into()
 }
 
 /// Converts a TTL to whole seconds. Rounds up: no key expires early, and a short TTL does not
@@ -445,13 +461,13 @@ fn whole_seconds(ttl: Duration) -> u64 {
     ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)
 }
 
-struct RawBatchGet<'a> {
+struct BatchGetTemplate<'a> {
     cf: &'a Arc<str>,
 }
 
-impl MultiRegionCommand for RawBatchGet<'_> {
+impl MultiRegionCommand for BatchGetTemplate<'_> {
     type Item = Bytes;
-    type Answer = Vec<(Bytes, Bytes)>;
+    type Answer = Vec<(Key, Bytes)>;
     type Error = RawError;
 
     fn codec<'a>(&self, core: &'a ClientCore) -> &'a KeyCodec {
@@ -462,13 +478,13 @@ impl MultiRegionCommand for RawBatchGet<'_> {
         RetryPolicy::Always
     }
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::RawBatchGet { keys: keys.to_vec(), cf: self.cf.clone() }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::RawBatchGet(RawBatchGet { keys: to_keys(keys), cf: self.cf.to_string() })
     }
 
-    fn accept(&self, reply: Reply) -> Result<Self::Answer, ReplyError<RawError>> {
+    fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<RawError>> {
         match reply {
-            Reply::RawBatchGet(pairs) => {
+            KvReply::RawBatchGet(pairs) => {
                 pairs.map_err(|message| ReplyError::Failed(RawError::Refused(message)))
             }
             _ => Err(ReplyError::Failed(unexpected_reply().into())),
@@ -476,13 +492,13 @@ impl MultiRegionCommand for RawBatchGet<'_> {
     }
 }
 
-struct RawBatchPut<'a> {
+struct BatchPutTemplate<'a> {
     cf: &'a Arc<str>,
     ttl_secs: u64,
     for_cas: bool,
 }
 
-impl MultiRegionCommand for RawBatchPut<'_> {
+impl MultiRegionCommand for BatchPutTemplate<'_> {
     type Item = (Bytes, Bytes);
     type Answer = ();
     type Error = RawError;
@@ -495,26 +511,27 @@ impl MultiRegionCommand for RawBatchPut<'_> {
         RetryPolicy::UnlessLost
     }
 
-    fn command(&self, pairs: &[(Bytes, Bytes)]) -> Command {
-        Command::RawBatchPut {
-            pairs: pairs.to_vec(),
-            cf: self.cf.clone(),
-            ttl_secs: self.ttl_secs,
+    fn command(&self, pairs: &[(Bytes, Bytes)]) -> KvRequest {
+        let pair = |(key, value)| PutPair { key: Key(key), value, ttl_s: self.ttl_secs };
+        KvRequest::RawBatchPut(RawBatchPut {
+            pairs: pairs.iter().cloned().map(pair).collect(),
+            cf: self.cf.to_string(),
+
             for_cas: self.for_cas,
-        }
+        })
     }
 
-    fn accept(&self, reply: Reply) -> Result<(), ReplyError<RawError>> {
+    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<RawError>> {
         write_reply(reply)
     }
 }
 
-struct RawBatchDelete<'a> {
+struct BatchDeleteTemplate<'a> {
     cf: &'a Arc<str>,
     for_cas: bool,
 }
 
-impl MultiRegionCommand for RawBatchDelete<'_> {
+impl MultiRegionCommand for BatchDeleteTemplate<'_> {
     type Item = Bytes;
     type Answer = ();
     type Error = RawError;
@@ -527,43 +544,47 @@ impl MultiRegionCommand for RawBatchDelete<'_> {
         RetryPolicy::UnlessLost
     }
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::RawBatchDelete { keys: keys.to_vec(), cf: self.cf.clone(), for_cas: self.for_cas }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::RawBatchDelete(RawBatchDelete {
+            keys: to_keys(keys),
+            cf: self.cf.to_string(),
+            for_cas: self.for_cas,
+        })
     }
 
-    fn accept(&self, reply: Reply) -> Result<(), ReplyError<RawError>> {
+    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<RawError>> {
         write_reply(reply)
     }
 }
 
-fn write_reply(reply: Reply) -> Result<(), ReplyError<RawError>> {
+fn write_reply(reply: KvReply) -> Result<(), ReplyError<RawError>> {
     match reply {
-        Reply::RawWritten(result) => {
+        KvReply::RawWritten(result) => {
             result.map_err(|message| ReplyError::Failed(RawError::Refused(message)))
         }
         _ => Err(ReplyError::Failed(unexpected_write_reply().into())),
     }
 }
 
-struct RawScan<'a> {
+struct ScanTemplate<'a> {
     cf: &'a Arc<str>,
     key_only: bool,
 }
 
-impl PagedScan for RawScan<'_> {
+impl PagedScan for ScanTemplate<'_> {
     type Error = RawError;
 
     fn codec<'a>(&self, core: &'a ClientCore) -> &'a KeyCodec {
         &core.raw
     }
 
-    fn command(&self, span: Span) -> Command {
-        Command::RawScan { span, key_only: self.key_only, cf: self.cf.clone() }
+    fn command(&self, page: ScanPage) -> KvRequest {
+        page.raw_request(self.cf, self.key_only)
     }
 
-    fn accept(&self, reply: Reply) -> Result<Vec<(Bytes, Bytes)>, ReplyError<RawError>> {
+    fn accept(&self, reply: KvReply) -> Result<Vec<(Key, Bytes)>, ReplyError<RawError>> {
         match reply {
-            Reply::RawScan(pairs) => {
+            KvReply::RawScan(pairs) => {
                 pairs.map_err(|message| ReplyError::Failed(RawError::Refused(message)))
             }
             _ => Err(ReplyError::Failed(unexpected_reply().into())),

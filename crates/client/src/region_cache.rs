@@ -11,7 +11,7 @@ use kiva_base::{Moment, Peer, Region, RegionError, StoreId};
 use smallvec::SmallVec;
 
 use crate::backoff::BackoffKind;
-use crate::rpc::Store;
+use crate::rpc::StoreInfo;
 
 /// Route to a region: its range, its leader, and the leader's store.
 ///
@@ -21,7 +21,7 @@ use crate::rpc::Store;
 pub(crate) struct Route {
     pub(crate) region: Region,
     pub(crate) leader: Peer,
-    pub(crate) store: Arc<Store>,
+    pub(crate) store: Arc<StoreInfo>,
 }
 
 /// Cache of routes and stores.
@@ -31,7 +31,7 @@ pub(crate) struct Route {
 #[derive(Debug, Default)]
 pub(crate) struct RegionCache {
     regions: RwLock<RouteMap>,
-    stores: RwLock<BTreeMap<StoreId, Arc<Store>>>,
+    stores: RwLock<BTreeMap<StoreId, Arc<StoreInfo>>>,
     /// Unreachable stores, each with the time at which it may be tried again.
     unreachable: RwLock<BTreeMap<StoreId, Moment>>,
 }
@@ -133,17 +133,17 @@ impl RegionCache {
     }
 
     /// Returns a store if its address is known.
-    pub(crate) fn store(&self, id: StoreId) -> Option<Arc<Store>> {
+    pub(crate) fn store(&self, id: StoreId) -> Option<Arc<StoreInfo>> {
         read(&self.stores).get(&id).cloned()
     }
 
     /// Returns all stores with a known address.
-    pub(crate) fn stores(&self) -> Vec<Arc<Store>> {
+    pub(crate) fn stores(&self) -> Vec<Arc<StoreInfo>> {
         read(&self.stores).values().cloned().collect()
     }
 
     /// Adds a store. Existing routes keep the old address until a request fails.
-    pub(crate) fn insert_store(&self, store: Store) -> Arc<Store> {
+    pub(crate) fn insert_store(&self, store: StoreInfo) -> Arc<StoreInfo> {
         let mut stores = write(&self.stores);
         match stores.get(&store.id) {
             Some(cached) if **cached == store => cached.clone(),
@@ -157,7 +157,7 @@ impl RegionCache {
 
     /// Removes a store and the routes to it, unless its address has been updated since. So of many
     /// requests that fail together, the later ones do not undo the update after the first.
-    pub(crate) fn invalidate_store(&self, store: &Arc<Store>) {
+    pub(crate) fn invalidate_store(&self, store: &Arc<StoreInfo>) {
         let mut stores = write(&self.stores);
         if stores.get(&store.id).is_some_and(|cached| Arc::ptr_eq(cached, store)) {
             stores.remove(&store.id);
@@ -285,7 +285,7 @@ mod tests {
     use kiva_base::{Epoch, KeyRange, PeerId, PeerRole, RegionId};
 
     use super::*;
-    use crate::rpc::StoreState;
+    use crate::rpc::StoreStatus;
 
     fn route(id: u64, start: &'static str, end: &'static str, version: u64) -> Arc<Route> {
         let store = StoreId::new(1).expect("not zero");
@@ -298,10 +298,10 @@ mod tests {
                 peers: vec![leader],
             },
             leader,
-            store: Arc::new(Store {
+            store: Arc::new(StoreInfo {
                 id: store,
                 address: "s1".into(),
-                state: StoreState::Up,
+                state: StoreStatus::Up,
                 version: String::new(),
                 status_address: String::new(),
                 labels: vec![],

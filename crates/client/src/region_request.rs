@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, select_biased};
+use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::codec::DecodeError;
 use kiva_base::{Clock, KeyError, Peer, RegionError, StoreId, Timestamp};
 
@@ -24,8 +25,8 @@ use crate::options::{CommitModes, Options, ReadFrom};
 use crate::region_cache::{RecoveryAction, RegionCache, Route, recovery_action};
 use crate::resolver::ResolvedTxns;
 use crate::rpc::{
-    CallError, Command, RegionInfo, Reply, SchedulerCallError, SchedulerFuture, SchedulerPort,
-    Spawn, Store, StorePort,
+    CallError, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
+    StorePort,
 };
 use crate::tso::{self, TsoBatcher, TsoFailure};
 use kiva_base::api_version::KeyMode;
@@ -165,10 +166,10 @@ impl ClientCore {
         &self,
         codec: &KeyCodec,
         key: &Bytes,
-        command: &Command,
+        command: &KvRequest,
         policy: RetryPolicy,
         retry: &mut RetryState,
-    ) -> Result<Reply, ClientRequestError> {
+    ) -> Result<KvReply, ClientRequestError> {
         let boundary = codec.boundary(key);
         let make = |_: &Route| Ok(Cow::Borrowed(command));
         let lookup = RouteLookup::Key(&boundary);
@@ -182,10 +183,10 @@ impl ClientCore {
         &self,
         codec: &KeyCodec,
         lookup: RouteLookup<'_>,
-        make: impl Fn(&Route) -> Result<Cow<'c, Command>, DecodeError>,
+        make: impl Fn(&Route) -> Result<Cow<'c, KvRequest>, DecodeError>,
         policy: RetryPolicy,
         retry: &mut RetryState,
-    ) -> Result<(Arc<Route>, Reply), ClientRequestError> {
+    ) -> Result<(Arc<Route>, KvReply), ClientRequestError> {
         loop {
             let route = self.route(lookup, retry).await?;
             let command = make(&route)?;
@@ -249,7 +250,7 @@ impl ClientCore {
     }
 
     /// Marks a store as unreachable and drops its address, which may have changed.
-    fn mark_unreachable(&self, store: &Arc<Store>) {
+    fn mark_unreachable(&self, store: &Arc<StoreInfo>) {
         self.regions.invalidate_store(store);
         self.regions.mark_unreachable(store.id, self.clock.now() + UNREACHABLE_FOR);
     }
@@ -390,7 +391,7 @@ impl ClientCore {
         &self,
         id: StoreId,
         retry: &mut RetryState,
-    ) -> Result<Arc<Store>, ClientRequestError> {
+    ) -> Result<Arc<StoreInfo>, ClientRequestError> {
         loop {
             if let Some(store) = self.regions.store(id) {
                 return Ok(store);

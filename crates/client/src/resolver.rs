@@ -29,6 +29,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use kiva_api::store::{
+    CheckSecondaries, CheckStatus, KvReply, KvRequest, ResolveLocks, Secondaries, StatusAction,
+    TxnStatus,
+};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::{LockInfo, LockKind};
 use kiva_base::{KeyError, Timestamp};
@@ -37,9 +41,9 @@ use crate::backoff::BackoffKind;
 use crate::committer::RollbackKeys;
 use crate::error::RetryCause;
 use crate::limits::{RESOLVE_LITE_MAX, RESOLVED_TXNS_MAX};
-use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions};
+use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState};
-use crate::rpc::{CallError, Command, Reply, Secondaries, TxnStatus};
+use crate::rpc::CallError;
 
 /// Cache of finished transactions.
 ///
@@ -156,8 +160,8 @@ async fn check_lock(
         return Ok(LockStatus::Finished(outcome));
     }
     let current_ts = core.timestamp(retry).await?;
-    let command = Command::CheckStatus {
-        primary: lock.primary.0.clone(),
+    let command = CheckStatus {
+        primary: lock.primary.clone(),
         lock_ts: lock.start_ts,
         caller_start_ts: reads_at,
         current_ts,
@@ -166,13 +170,16 @@ async fn check_lock(
         rollback_if_not_exist: has_expired(lock, current_ts),
         force_sync_commit: false,
         resolving_pessimistic_lock: is_pessimistic(lock),
+        verify_is_primary: true,
     };
     let outcome = match check_status(core, &command, retry).await? {
-        Ok(TxnStatus::Committed(commit_ts)) => Some(commit_ts),
+        Ok(TxnStatus::Committed { commit_ts }) => Some(commit_ts),
         // Possibly only the locks have been removed. That is not final, so it is not cached.
-        Ok(TxnStatus::RolledBack) if is_pessimistic(lock) => return Ok(LockStatus::Finished(None)),
-        Ok(TxnStatus::RolledBack) => None,
-        Ok(TxnStatus::Alive { async_lock: Some(primary), .. }) => {
+        Ok(TxnStatus::RolledBack { .. }) if is_pessimistic(lock) => {
+            return Ok(LockStatus::Finished(None));
+        }
+        Ok(TxnStatus::RolledBack { .. }) => None,
+        Ok(TxnStatus::Alive { lock: primary, .. }) if primary.use_async_commit => {
             if !has_expired(&primary, current_ts) {
                 return Ok(LockStatus::Alive);
             }
@@ -181,8 +188,8 @@ async fn check_lock(
                 None => return Ok(LockStatus::Alive),
             }
         }
-        Ok(TxnStatus::Alive { min_commit_ts_pushed, .. }) => {
-            let can_bypass = min_commit_ts_pushed && !reads_at.is_zero();
+        Ok(TxnStatus::Alive { action, .. }) => {
+            let can_bypass = action == StatusAction::MinCommitTsPushed && !reads_at.is_zero();
             return Ok(if can_bypass { LockStatus::Bypassed } else { LockStatus::Alive });
         }
         // Left over from an attempt with another primary key.
@@ -201,12 +208,12 @@ async fn check_lock(
 
 async fn check_status(
     core: &Arc<ClientCore>,
-    command: &Command,
+    check: &CheckStatus,
     retry: &mut RetryState,
 ) -> Result<Result<TxnStatus, KeyError>, ClientRequestError> {
-    let Command::CheckStatus { primary, .. } = command else { return Err(unexpected_reply()) };
+    let (primary, command) = (&check.primary.0, &check.clone().into());
     match core.send_by_key(&core.txn, primary, command, RetryPolicy::Always, retry).await? {
-        Reply::CheckStatus(status) => Ok(status),
+        KvReply::CheckStatus(status) => Ok(status),
         _ => Err(unexpected_reply()),
     }
 }
@@ -216,7 +223,7 @@ async fn check_status(
 async fn resolve_async_commit(
     core: &Arc<ClientCore>,
     primary: &LockInfo,
-    command: Command,
+    command: CheckStatus,
     retry: &mut RetryState,
 ) -> Result<Option<TxnOutcome>, ClientRequestError> {
     let start_ts = primary.start_ts;
@@ -226,7 +233,7 @@ async fn resolve_async_commit(
     let mut outcome = Some(primary.min_commit_ts);
     for answer in answers.await.map_err(|failure| failure.error)? {
         match answer {
-            Secondaries::Committed(commit_ts) => {
+            Secondaries::Committed { commit_ts } => {
                 outcome = Some(commit_ts);
                 break;
             }
@@ -240,23 +247,15 @@ async fn resolve_async_commit(
             // A key was prewritten without async commit, so the whole transaction uses two-phase
             // commit.
             Secondaries::Locked(_) => {
-                let Command::CheckStatus { primary, lock_ts, caller_start_ts, current_ts, .. } =
-                    command
-                else {
-                    return Err(unexpected_reply());
-                };
-                let command = Command::CheckStatus {
-                    primary,
-                    lock_ts,
-                    caller_start_ts,
-                    current_ts,
+                let command = CheckStatus {
                     rollback_if_not_exist: true,
                     force_sync_commit: true,
                     resolving_pessimistic_lock: false,
+                    ..command
                 };
                 return match check_status(core, &command, retry).await? {
-                    Ok(TxnStatus::Committed(commit_ts)) => Ok(Some(Some(commit_ts))),
-                    Ok(TxnStatus::RolledBack) => Ok(Some(None)),
+                    Ok(TxnStatus::Committed { commit_ts }) => Ok(Some(Some(commit_ts))),
+                    Ok(TxnStatus::RolledBack { .. }) => Ok(Some(None)),
                     Ok(TxnStatus::Alive { .. }) => Ok(None),
                     Err(error) => Err(ClientRequestError::Key(error)),
                 };
@@ -279,14 +278,17 @@ impl MultiRegionCommand for CheckSecondaryLocks {
     type Answer = Secondaries;
     type Error = ClientRequestError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::CheckSecondaries { start_ts: self.start_ts, keys: keys.to_vec() }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::CheckSecondaries(CheckSecondaries {
+            start_ts: self.start_ts,
+            keys: to_keys(keys),
+        })
     }
 
-    fn accept(&self, reply: Reply) -> Result<Secondaries, ReplyError<ClientRequestError>> {
+    fn accept(&self, reply: KvReply) -> Result<Secondaries, ReplyError<ClientRequestError>> {
         match reply {
-            Reply::CheckSecondaries(Ok(found)) => Ok(found),
-            Reply::CheckSecondaries(Err(error)) => {
+            KvReply::CheckSecondaries(Ok(found)) => Ok(found),
+            KvReply::CheckSecondaries(Err(error)) => {
                 Err(ReplyError::Failed(ClientRequestError::Key(error)))
             }
             _ => Err(ReplyError::Failed(unexpected_reply())),
@@ -333,24 +335,20 @@ impl MultiRegionCommand for ResolveKeys {
     type Answer = ();
     type Error = ClientRequestError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::Resolve {
-            start_ts: self.start_ts,
-            commit_ts: self.commit_ts,
-            keys: match self.is_lite {
-                true => keys.to_vec(),
-                false => Vec::new(),
-            },
-        }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        let keys = if self.is_lite { to_keys(keys) } else { Vec::new() };
+        ResolveLocks::for_txn(self.start_ts, self.commit_ts, keys).into()
     }
 
-    fn accept(&self, reply: Reply) -> Result<(), ReplyError<ClientRequestError>> {
+    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<ClientRequestError>> {
         match reply {
-            Reply::Resolve(Ok(())) => Ok(()),
+            KvReply::ResolveLocks(Ok(())) => Ok(()),
             // Another client has resolved the lock, and the write record may be garbage-collected.
             // The caller reads the key again.
-            Reply::Resolve(Err(KeyError::TxnLockNotFound { .. })) => Ok(()),
-            Reply::Resolve(Err(error)) => Err(ReplyError::Failed(ClientRequestError::Key(error))),
+            KvReply::ResolveLocks(Err(KeyError::TxnLockNotFound { .. })) => Ok(()),
+            KvReply::ResolveLocks(Err(error)) => {
+                Err(ReplyError::Failed(ClientRequestError::Key(error)))
+            }
             _ => Err(ReplyError::Failed(unexpected_reply())),
         }
     }

@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment, RegionId, Timestamp};
 use kiva_net::Dialer;
@@ -21,7 +22,7 @@ use crate::grpc::scheduler::GrpcScheduler;
 use crate::grpc::stores::GrpcStores;
 use crate::options::Options;
 use crate::region_request::Ports;
-use crate::rpc::{CallError, Command, Context, News, Reply, Spawn, Store, StorePort};
+use crate::rpc::{CallError, Context, Spawn, StoreInfo, StorePort};
 
 impl Ports {
     /// Returns the ports of the product: gRPC over the connections of `dialer`, and tasks on the
@@ -87,20 +88,20 @@ struct StoresWithin {
 }
 
 impl StorePort for StoresWithin {
-    fn call(
+    fn send(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         context: &Context,
-        command: &Command,
+        command: &KvRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<Reply, CallError>> {
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let _entered = self.runtime.enter();
-        within(Some(&self.runtime), self.stores.call(store, context, command, timeout))
+        within(Some(&self.runtime), self.stores.send(store, context, command, timeout))
     }
 
     fn digest(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         region: RegionId,
         readable_at_ms: u64,
         timeout: Duration,
@@ -111,13 +112,23 @@ impl StorePort for StoresWithin {
 
     fn tell(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         start_ts: Timestamp,
-        news: News,
+        status: crate::rpc::News,
+        timeout: Duration,
+    ) -> BoxFuture<'static, ()> {
+        self.broadcast_status(store, start_ts, status.into(), timeout)
+    }
+
+    fn broadcast_status(
+        &self,
+        store: &Arc<StoreInfo>,
+        start_ts: Timestamp,
+        status: LargeTxnStatus,
         timeout: Duration,
     ) -> BoxFuture<'static, ()> {
         let _entered = self.runtime.enter();
-        within(Some(&self.runtime), self.stores.tell(store, start_ts, news, timeout))
+        within(Some(&self.runtime), self.stores.broadcast_status(store, start_ts, status, timeout))
     }
 }
 

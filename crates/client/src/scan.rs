@@ -11,7 +11,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kiva_base::{RegionError, Timestamp};
+use kiva_api::store::{KvReply, KvRequest, RawScan, Scan};
+use kiva_base::{Key, Order, RegionError, Timestamp};
 
 use crate::keyspace::KeyCodec;
 use crate::limits::{SCAN_PAGE, SCAN_PAGE_SIZE};
@@ -19,7 +20,6 @@ use crate::multi_region::ReplyError;
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver;
-use crate::rpc::{Command, Direction, Reply, Span};
 
 /// Kind of a scan: raw or transactional.
 pub(crate) trait PagedScan: Send + Sync {
@@ -28,12 +28,36 @@ pub(crate) trait PagedScan: Send + Sync {
     /// Returns the key encoding.
     fn codec<'a>(&self, core: &'a ClientCore) -> &'a KeyCodec;
     /// Builds the request for one page.
-    fn command(&self, span: Span) -> Command;
+    fn command(&self, page: ScanPage) -> KvRequest;
     /// Extracts the pairs of a page.
-    fn accept(&self, reply: Reply) -> Result<Vec<(Bytes, Bytes)>, ReplyError<Self::Error>>;
+    fn accept(&self, reply: KvReply) -> Result<Vec<(Key, Bytes)>, ReplyError<Self::Error>>;
     /// Read timestamp; zero for raw scans.
     fn reads_at(&self) -> Timestamp {
         Timestamp::ZERO
+    }
+}
+
+/// Part of a scan: up to `limit` pairs of `lower..upper`. Empty bounds are unbounded.
+pub(crate) struct ScanPage {
+    pub(crate) lower: Bytes,
+    pub(crate) upper: Bytes,
+    pub(crate) limit: u32,
+    pub(crate) direction: Order,
+}
+
+impl ScanPage {
+    pub(crate) fn request(self, version: Timestamp, key_only: bool) -> KvRequest {
+        let (start, end, limit) = (Key(self.lower), Key(self.upper), self.limit as usize);
+        Scan { start, end, order: self.direction, limit, version, key_only, sample_step: 0 }.into()
+    }
+
+    pub(crate) fn raw_request(self, cf: &str, key_only: bool) -> KvRequest {
+        let (start, end) = match self.direction {
+            Order::Forward => (Key(self.lower), Key(self.upper)),
+            Order::Reverse => (Key(self.upper), Key(self.lower)),
+        };
+        let limit = self.limit as usize;
+        RawScan { cf: cf.to_owned(), start, end, limit, key_only, order: self.direction }.into()
     }
 }
 
@@ -43,7 +67,7 @@ pub(crate) struct ScanRange {
     pub(crate) lower: Bytes,
     pub(crate) upper: Bytes,
     pub(crate) limit: usize,
-    pub(crate) direction: Direction,
+    pub(crate) direction: Order,
     /// Start of the region that a backward scan has just left. Region boundaries may lie between
     /// two keys of this client, so `upper` is not enough.
     region_start: Option<Bytes>,
@@ -55,7 +79,7 @@ pub(crate) async fn scan<P: PagedScan>(
     pages: &P,
     scan_range: ScanRange,
     mut retry: RetryState,
-) -> Result<Vec<(Bytes, Bytes)>, P::Error> {
+) -> Result<Vec<(Key, Bytes)>, P::Error> {
     let codec = pages.codec(core);
     let mut remaining = scan_range;
     let mut page_limit = SCAN_PAGE;
@@ -64,12 +88,12 @@ pub(crate) async fn scan<P: PagedScan>(
         let limit = remaining.limit.min(page_limit as usize) as u32;
         let bound = remaining.next_boundary(codec);
         let lookup = match remaining.direction {
-            Direction::Forward => RouteLookup::Key(&bound),
-            Direction::Backward => RouteLookup::EndKey(&bound),
+            Order::Forward => RouteLookup::Key(&bound),
+            Order::Reverse => RouteLookup::EndKey(&bound),
         };
         let make = |route: &Route| {
             let clipped = remaining.clip_to_region(codec, route);
-            Ok(Cow::Owned(pages.command(Span {
+            Ok(Cow::Owned(pages.command(ScanPage {
                 lower: clipped.lower,
                 upper: clipped.upper,
                 limit,
@@ -98,10 +122,10 @@ pub(crate) async fn scan<P: PagedScan>(
         retry.backoff.reset();
         remaining.limit = remaining.limit.saturating_sub(page.len());
         match page.last() {
-            Some((last, _)) if page.len() >= limit as usize => remaining.advance_past_key(last),
+            Some((last, _)) if page.len() >= limit as usize => remaining.advance_past_key(&last.0),
             _ => remaining.advance_past_region(codec, &route),
         }
-        let size: usize = page.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let size: usize = page.iter().map(|(key, value)| key.0.len() + value.len()).sum();
         if let Some(fitting) = (SCAN_PAGE_SIZE * page.len()).checked_div(size) {
             page_limit = fitting.clamp(1, SCAN_PAGE as usize) as u32;
         }
@@ -112,16 +136,16 @@ pub(crate) async fn scan<P: PagedScan>(
 
 impl ScanRange {
     /// Returns a scan of at most `limit` pairs, upward from `lower` or downward from `upper`.
-    pub(crate) fn new(lower: Bytes, upper: Bytes, limit: usize, direction: Direction) -> Self {
+    pub(crate) fn new(lower: Bytes, upper: Bytes, limit: usize, direction: Order) -> Self {
         Self { lower, upper, limit, direction, region_start: None }
     }
 
     /// Region boundary at which the next page starts.
     fn next_boundary(&self, codec: &KeyCodec) -> Bytes {
         match (self.direction, &self.region_start) {
-            (Direction::Forward, _) => codec.boundary(&self.lower),
-            (Direction::Backward, Some(region_start)) => region_start.clone(),
-            (Direction::Backward, None) => codec.upper_boundary(&self.upper),
+            (Order::Forward, _) => codec.boundary(&self.lower),
+            (Order::Reverse, Some(region_start)) => region_start.clone(),
+            (Order::Reverse, None) => codec.upper_boundary(&self.upper),
         }
     }
 
@@ -145,13 +169,13 @@ impl ScanRange {
     /// Continues after a key.
     fn advance_past_key(&mut self, last: &Bytes) {
         match self.direction {
-            Direction::Forward => {
+            Order::Forward => {
                 let mut next = BytesMut::with_capacity(last.len() + 1);
                 next.put_slice(last);
                 next.put_u8(0);
                 self.lower = next.freeze();
             }
-            Direction::Backward => self.set_upper(last.clone(), None),
+            Order::Reverse => self.set_upper(last.clone(), None),
         }
     }
 
@@ -159,9 +183,9 @@ impl ScanRange {
     pub(crate) fn advance_past_region(&mut self, codec: &KeyCodec, route: &Route) {
         let region = &route.region.range;
         match self.direction {
-            Direction::Forward if region.end().is_empty() => self.limit = 0,
-            Direction::Forward => self.lower = codec.first_wire(region.end()),
-            Direction::Backward => {
+            Order::Forward if region.end().is_empty() => self.limit = 0,
+            Order::Forward => self.lower = codec.first_wire(region.end()),
+            Order::Reverse => {
                 self.set_upper(codec.first_wire(region.start()), Some(region.start().clone()));
             }
         }

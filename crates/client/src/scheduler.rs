@@ -9,8 +9,9 @@ use crate::error::SchedulerError;
 use crate::limits::{REGIONS_PAGE, SPLIT_ATTEMPTS_MAX};
 use crate::region_request::ClientCore;
 use crate::rpc::{
-    Keyspace, MemberDetail, Members, Operator, OperatorKind, Outcome, RegionDetail, RegionInfo,
-    RegionOrder, SchedulerFuture, SchedulerPort, Store, StoreDetail, StoreWays, Ways, WaysChange,
+    ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
+    OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerFuture,
+    SchedulerPort, StoreDetail, StoreInfo, StoreSettings,
 };
 use kiva_base::api_version::KeyMode;
 
@@ -24,19 +25,19 @@ pub struct SchedulerClient {
 
 impl SchedulerClient {
     /// Returns the members of the scheduler and their leader.
-    pub async fn members(&self) -> Result<Members, SchedulerError> {
+    pub async fn members(&self) -> Result<MemberList, SchedulerError> {
         self.call(|scheduler| scheduler.members()).await
     }
 
     /// Returns all stores by id, without removed ones.
-    pub async fn stores(&self) -> Result<Vec<Store>, SchedulerError> {
+    pub async fn stores(&self) -> Result<Vec<StoreInfo>, SchedulerError> {
         let mut stores = self.call(|scheduler| scheduler.stores()).await?;
         stores.sort_by_key(|store| store.id);
         Ok(stores)
     }
 
     /// Returns a store; `None` if it does not exist or has been removed.
-    pub async fn store(&self, id: StoreId) -> Result<Option<Store>, SchedulerError> {
+    pub async fn store(&self, id: StoreId) -> Result<Option<StoreInfo>, SchedulerError> {
         self.call(|scheduler| scheduler.store(id)).await
     }
 
@@ -143,7 +144,7 @@ impl SchedulerClient {
         kind: OperatorKind,
         region: RegionId,
         store: StoreId,
-    ) -> Result<Operator, SchedulerError> {
+    ) -> Result<OperatorInfo, SchedulerError> {
         self.call(|scheduler| scheduler.add_operator(kind, region, store)).await
     }
 
@@ -153,24 +154,27 @@ impl SchedulerClient {
         &self,
         region: RegionId,
         target: RegionId,
-    ) -> Result<Operator, SchedulerError> {
+    ) -> Result<OperatorInfo, SchedulerError> {
         self.call(|scheduler| scheduler.merge(region, target)).await
     }
 
     /// Returns the running operators by region. `with_ended` adds those that ended in the last
     /// minutes.
-    pub async fn operators(&self, with_ended: bool) -> Result<Vec<Operator>, SchedulerError> {
+    pub async fn operators(&self, with_ended: bool) -> Result<Vec<OperatorInfo>, SchedulerError> {
         self.call(|scheduler| scheduler.operators(with_ended)).await
     }
 
     /// Cancels and returns the operator of a region. Refused if there is none.
-    pub async fn cancel_operator(&self, region: RegionId) -> Result<Operator, SchedulerError> {
+    pub async fn cancel_operator(&self, region: RegionId) -> Result<OperatorInfo, SchedulerError> {
         self.call(|scheduler| scheduler.cancel_operator(region)).await
     }
 
     /// Returns the last finished operators, most recent first: at most `limit`, and 1,000 at the
     /// most.
-    pub async fn operator_history(&self, limit: usize) -> Result<Vec<Outcome>, SchedulerError> {
+    pub async fn operator_history(
+        &self,
+        limit: usize,
+    ) -> Result<Vec<FinishedOperator>, SchedulerError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         self.call(|scheduler| scheduler.outcomes(limit)).await
     }
@@ -181,23 +185,26 @@ impl SchedulerClient {
     }
 
     /// Returns the dynamic configuration of the scheduler.
-    pub async fn config(&self) -> Result<Ways, SchedulerError> {
+    pub async fn config(&self) -> Result<DynamicConfig, SchedulerError> {
         self.call(|scheduler| scheduler.ways(None)).await
     }
 
     /// Changes the dynamic configuration, and returns the new one.
-    pub async fn change_config(&self, change: WaysChange) -> Result<Ways, SchedulerError> {
+    pub async fn change_config(
+        &self,
+        change: ConfigChange,
+    ) -> Result<DynamicConfig, SchedulerError> {
         self.call(|scheduler| scheduler.ways(Some(change.clone()))).await
     }
 
     /// Returns all keyspaces by id.
-    pub async fn keyspaces(&self) -> Result<Vec<Keyspace>, SchedulerError> {
+    pub async fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>, SchedulerError> {
         self.call(|scheduler| scheduler.keyspaces()).await
     }
 
     /// Creates a keyspace in a cluster with API version 2. Refused if the name is in use or was
     /// used before.
-    pub async fn add_keyspace(&self, name: &str) -> Result<Keyspace, SchedulerError> {
+    pub async fn add_keyspace(&self, name: &str) -> Result<KeyspaceInfo, SchedulerError> {
         self.call(|scheduler| scheduler.add_keyspace(name.to_owned())).await
     }
 
@@ -205,7 +212,7 @@ impl SchedulerClient {
     pub async fn set_store_settings(
         &self,
         id: StoreId,
-        settings: StoreWays,
+        settings: StoreSettings,
     ) -> Result<StoreDetail, SchedulerError> {
         self.call(|scheduler| scheduler.treat_store(id, settings.clone())).await
     }

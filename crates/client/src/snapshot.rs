@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{BatchGet, Get, KvReply, KvRequest, Pair};
 use kiva_base::error::LockInfo;
-use kiva_base::{Key, KeyError, KeyRange, Timestamp};
+use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp};
 use tracing::instrument;
 
 use crate::error::TxnReadError;
 use crate::keyspace::KeyCodec;
-use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions};
+use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::options::ReadFrom;
 use crate::raw::KvPair;
 use crate::region_request::{ClientCore, RetryPolicy, RetryState};
 use crate::resolver::{resolve_or_wait, unexpected_reply};
-use crate::rpc::{Command, Direction, Reply, Span};
-use crate::scan::{PagedScan, ScanRange, scan};
+use crate::scan::{PagedScan, ScanPage, ScanRange, scan};
 
 /// Consistent view of the data at one timestamp. Cheap to clone.
 ///
@@ -56,18 +56,18 @@ impl Snapshot {
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Bytes>, TxnReadError> {
         let core = &self.core;
         let key = core.txn.wire(&key.into());
-        let command = Command::Get { key: key.clone(), version: self.version };
+        let command = KvRequest::Get(Get { key: Key(key.clone()), version: self.version });
         let mut retry = self.retry_state();
         loop {
             let reply = core
                 .send_by_key(&core.txn, &key, &command, RetryPolicy::Always, &mut retry)
                 .await?;
             match reply {
-                Reply::Get(Ok(value)) => return Ok(value),
-                Reply::Get(Err(KeyError::Locked(lock))) => {
+                KvReply::Get(Ok(value)) => return Ok(value),
+                KvReply::Get(Err(KeyError::Locked(lock))) => {
                     resolve_or_wait(core, vec![*lock], self.version, &mut retry).await?;
                 }
-                Reply::Get(Err(error)) => return Err(TxnReadError::from_key_error(error)),
+                KvReply::Get(Err(error)) => return Err(TxnReadError::from_key_error(error)),
                 _ => return Err(unexpected_reply().into()),
             }
         }
@@ -84,9 +84,9 @@ impl Snapshot {
         let answers = send_to_regions(&self.core, &command, wire.clone(), retry)
             .await
             .map_err(|failure| failure.error)?;
-        let found: BTreeMap<Bytes, Bytes> = answers.into_iter().flatten().collect();
+        let found: BTreeMap<Key, Bytes> = answers.into_iter().flatten().collect();
         let pair = |(key, wire): (Key, Bytes)| {
-            let value = found.get(&wire)?.clone();
+            let value = found.get(&Key(wire))?.clone();
             Some(KvPair { key, value })
         };
         Ok(keys.into_iter().zip(wire).filter_map(pair).collect())
@@ -94,7 +94,7 @@ impl Snapshot {
 
     /// Returns the first `limit` pairs of `range` in key order.
     pub async fn scan(&self, range: KeyRange, limit: usize) -> Result<Vec<KvPair>, TxnReadError> {
-        self.pairs(range, limit, Direction::Forward).await
+        self.pairs(range, limit, Order::Forward).await
     }
 
     /// Returns the last `limit` pairs of `range` in reverse key order.
@@ -103,13 +103,13 @@ impl Snapshot {
         range: KeyRange,
         limit: usize,
     ) -> Result<Vec<KvPair>, TxnReadError> {
-        self.pairs(range, limit, Direction::Backward).await
+        self.pairs(range, limit, Order::Reverse).await
     }
 
     /// Returns the first `limit` keys of `range` in key order.
     pub async fn scan_keys(&self, range: KeyRange, limit: usize) -> Result<Vec<Key>, TxnReadError> {
-        let found = self.pages(range, limit, Direction::Forward, true).await?;
-        let key = |(key, _)| Ok(self.core.txn.user(key)?);
+        let found = self.pages(range, limit, Order::Forward, true).await?;
+        let key = |(Key(key), _)| Ok(self.core.txn.user(key)?);
         found.into_iter().map(key).collect()
     }
 }
@@ -136,10 +136,10 @@ impl Snapshot {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
     ) -> Result<Vec<KvPair>, TxnReadError> {
         let found = self.pages(range, limit, direction, false).await?;
-        let pair = |(key, value)| {
+        let pair = |(Key(key), value)| {
             let key = self.core.txn.user(key)?;
             Ok(KvPair { key, value })
         };
@@ -156,9 +156,9 @@ impl Snapshot {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
         key_only: bool,
-    ) -> Result<Vec<(Bytes, Bytes)>, TxnReadError> {
+    ) -> Result<Vec<(Key, Bytes)>, TxnReadError> {
         let pages = SnapshotScan { version: self.version, key_only };
         let (lower, upper) = self.core.txn.wire_range(&range);
         // Equal bounds are an empty range, but two empty bounds mean all keys.
@@ -174,14 +174,14 @@ struct SnapshotBatchGet {
 
 impl MultiRegionCommand for SnapshotBatchGet {
     type Item = Bytes;
-    type Answer = Vec<(Bytes, Bytes)>;
+    type Answer = Vec<(Key, Bytes)>;
     type Error = TxnReadError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::BatchGet { keys: keys.to_vec(), version: self.version }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::BatchGet(BatchGet { keys: to_keys(keys), version: self.version })
     }
 
-    fn accept(&self, reply: Reply) -> Result<Self::Answer, ReplyError<TxnReadError>> {
+    fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<TxnReadError>> {
         readable_pairs(reply)
     }
 
@@ -202,11 +202,11 @@ impl PagedScan for SnapshotScan {
         &core.txn
     }
 
-    fn command(&self, span: Span) -> Command {
-        Command::Scan { span, key_only: self.key_only, version: self.version }
+    fn command(&self, page: ScanPage) -> KvRequest {
+        page.request(self.version, self.key_only)
     }
 
-    fn accept(&self, reply: Reply) -> Result<Vec<(Bytes, Bytes)>, ReplyError<TxnReadError>> {
+    fn accept(&self, reply: KvReply) -> Result<Vec<(Key, Bytes)>, ReplyError<TxnReadError>> {
         readable_pairs(reply)
     }
 
@@ -216,8 +216,8 @@ impl PagedScan for SnapshotScan {
 }
 
 /// Returns the pairs of a reply, or all locks that have to be resolved first.
-fn readable_pairs(reply: Reply) -> Result<Vec<(Bytes, Bytes)>, ReplyError<TxnReadError>> {
-    let Reply::Pairs(pairs) = reply else {
+fn readable_pairs(reply: KvReply) -> Result<Vec<(Key, Bytes)>, ReplyError<TxnReadError>> {
+    let KvReply::Pairs(pairs) = reply else {
         return Err(ReplyError::Failed(unexpected_reply().into()));
     };
     let mut locks: Vec<LockInfo> = Vec::new();
@@ -233,8 +233,8 @@ fn readable_pairs(reply: Reply) -> Result<Vec<(Bytes, Bytes)>, ReplyError<TxnRea
         Ok(pairs) => {
             for pair in pairs {
                 match pair {
-                    Ok(pair) => found.push(pair),
-                    Err(error) => refuse(error)?,
+                    Pair::Value { key, value, .. } => found.push((key, value)),
+                    Pair::Locked(lock) => refuse(KeyError::Locked(lock))?,
                 }
             }
         }

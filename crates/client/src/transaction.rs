@@ -15,28 +15,29 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Key, KeyRange, Moment, Timestamp};
+use kiva_api::store::MutationOp;
+use kiva_base::{Key, KeyRange, Moment, Order, Timestamp};
 use tracing::instrument;
 
 use crate::committer::{Committed, Committer};
 use crate::error::{AlreadyWritten, CommitError, TxnReadError};
 use crate::options::{CommitModes, ReadFrom};
 use crate::own_writes;
+use crate::own_writes::PendingWrite;
 use crate::pessimistic_locks::PessimisticLocks;
 use crate::raw::KvPair;
-use crate::rpc::{Change, Direction, Mutation};
 use crate::snapshot::Snapshot;
 
 /// Transaction in progress. Dropping it discards its writes and releases its locks.
 ///
 /// Invariants:
 /// - `writes` has the mutation of each written key, which reads use as well.
-/// - Every locked key is in `writes`, at least as [`Change::Lock`].
+/// - Every locked key is in `writes`, at least as [`MutationOp::Lock`].
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction {
     snapshot: Snapshot,
     began: Moment,
-    writes: BTreeMap<Key, Change>,
+    writes: BTreeMap<Key, MutationOp>,
     /// Pessimistic locks; `None` before the first.
     locks: Option<PessimisticLocks>,
     modes: CommitModes,
@@ -144,7 +145,7 @@ impl Transaction {
 
     /// Returns the first `limit` pairs of `range` in key order.
     pub async fn scan(&self, range: KeyRange, limit: usize) -> Result<Vec<KvPair>, TxnReadError> {
-        self.scan_merged(range, limit, Direction::Forward).await
+        self.scan_merged(range, limit, Order::Forward).await
     }
 
     /// Returns the last `limit` pairs of `range` in reverse key order.
@@ -153,7 +154,7 @@ impl Transaction {
         range: KeyRange,
         limit: usize,
     ) -> Result<Vec<KvPair>, TxnReadError> {
-        self.scan_merged(range, limit, Direction::Backward).await
+        self.scan_merged(range, limit, Order::Reverse).await
     }
 
     /// Writes a value.
@@ -185,7 +186,7 @@ impl Transaction {
     /// Makes the commit fail if another transaction writes `key` meanwhile. The value stays. No
     /// effect on keys written by this transaction.
     pub fn lock(&mut self, key: impl Into<Key>) {
-        self.writes.entry(key.into()).or_insert(Change::Lock);
+        self.writes.entry(key.into()).or_insert(MutationOp::Lock);
     }
 
     /// Commits. Returns the commit timestamp, or `None` if there were no writes.
@@ -218,11 +219,11 @@ impl Transaction {
         let locks = self.locks.as_ref();
         let is_locked = |key: &Key| locks.is_some_and(|locks| locks.value_of(key).is_some());
         // Keys that are locked but not written need no commit.
-        if self.writes.iter().all(|(key, change)| *change == Change::Lock && is_locked(key)) {
+        if self.writes.iter().all(|(key, change)| *change == MutationOp::Lock && is_locked(key)) {
             return Ok(None);
         }
         let core = self.snapshot.core();
-        let mutation = |(key, change): (&Key, &Change)| Mutation {
+        let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
             key: core.txn.wire(key),
             change: change.clone(),
             is_locked: is_locked(key),
@@ -250,8 +251,8 @@ impl Transaction {
     /// Checks that inserted keys are absent. Locked keys have a known value; the others are locked
     /// now, because stores do not check inserts of pessimistic transactions.
     async fn check_inserts(&mut self) -> Result<(), CommitError> {
-        let claims = |(_, change): &(&Key, &Change)| {
-            matches!(change, Change::Insert(_) | Change::CheckNotExists)
+        let claims = |(_, change): &(&Key, &MutationOp)| {
+            matches!(change, MutationOp::Insert(_) | MutationOp::CheckNotExists)
         };
         let keys: Vec<Key> =
             self.writes.iter().filter(claims).map(|(key, _)| key.clone()).collect();
@@ -263,9 +264,9 @@ impl Transaction {
                 return Err(CommitError::AlreadyExists(key));
             }
             if let Some(change) = self.writes.get_mut(&key) {
-                *change = match std::mem::replace(change, Change::Lock) {
-                    Change::Insert(value) => Change::Put(value),
-                    _ => Change::Lock,
+                *change = match std::mem::replace(change, MutationOp::Lock) {
+                    MutationOp::Insert(value) => MutationOp::Put(value),
+                    _ => MutationOp::Lock,
                 };
             }
         }
@@ -286,7 +287,7 @@ impl Transaction {
         &self,
         range: KeyRange,
         limit: usize,
-        direction: Direction,
+        direction: Order,
     ) -> Result<Vec<KvPair>, TxnReadError> {
         if limit == 0 || range.is_empty() {
             return Ok(Vec::new());
@@ -309,8 +310,8 @@ impl Transaction {
         // `limit` other pairs.
         let pairs = merged.into_iter().map(|(key, value)| KvPair { key, value });
         Ok(match direction {
-            Direction::Forward => pairs.take(limit).collect(),
-            Direction::Backward => pairs.rev().take(limit).collect(),
+            Order::Forward => pairs.take(limit).collect(),
+            Order::Reverse => pairs.rev().take(limit).collect(),
         })
     }
 }

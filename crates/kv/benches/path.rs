@@ -25,13 +25,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{PutPair, RawBatchPut, RawGet};
 use kiva_base::{
     Clock, Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId,
     StoreId,
 };
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, WriteBatch};
-use kiva_kv::raw::{Get, Put, PutPair};
+use kiva_engine::{Engine, WriteBatch};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
@@ -198,13 +198,13 @@ impl BenchStore {
             "put" => {
                 let value = self.value.clone();
                 let pairs = vec![PutPair { key, value, ttl_s: 0 }];
-                let command = Put { cf: Cf::Default, pairs };
+                let command = RawBatchPut { cf: String::new(), for_cas: false, pairs };
                 Box::pin(async move {
                     executor.write(&ctx, command).await.expect("a write");
                 })
             }
             "get" => {
-                let command = Get { cf: Cf::Default, key };
+                let command = RawGet { cf: String::new(), key };
                 Box::pin(async move {
                     let value = executor.read(&ctx, command).await.expect("a read");
                     black_box(value.expect("all keys are there"));

@@ -158,14 +158,7 @@ pub enum Refusal {
         /// API version of the cluster.
         cluster: ApiVersion,
     },
-    /// The number of TTLs matches neither one for all pairs nor one for each.
-    #[error("{ttls} TTLs for {pairs} pairs: send none, one for all, or one for each")]
-    TtlCount {
-        /// Number of TTLs.
-        ttls: usize,
-        /// Number of pairs.
-        pairs: usize,
-    },
+
     /// The range is empty in the requested direction.
     #[error("range {position} is empty or its bounds do not match the scan direction")]
     BackwardRange {

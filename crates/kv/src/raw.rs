@@ -14,26 +14,15 @@ pub mod put;
 pub mod scan;
 pub mod value;
 
-pub use checksum::{Checksum, ChecksumReply};
-pub use compare_and_swap::{CompareAndSwap, SwapReply};
-pub use delete::Delete;
-pub use delete_range::DeleteRange;
-pub use family::family;
-pub use get::{BatchGet, Get, GetTtl};
-pub use put::{Put, PutPair};
-pub use scan::{BatchScan, Scan};
 pub use value::{RawValue, has_expired};
 
-use bytes::Bytes;
+use kiva_api::store::RawPair;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{EncodedKey, Key};
 use kiva_engine::Cf;
 
 use crate::command::{ReadStats, RegionView};
 use crate::error::{Error, Refusal};
-
-/// Key and value. The value is empty if only keys were requested.
-pub type Pair = (Key, Bytes);
 
 impl RegionView<'_> {
     /// Returns the raw value of `key`, unless it has expired.
@@ -47,7 +36,7 @@ impl RegionView<'_> {
     }
 }
 
-fn pair_stats(pairs: &[Pair]) -> ReadStats {
+fn pair_stats(pairs: &[RawPair]) -> ReadStats {
     ReadStats::from_sizes(pairs.iter().map(|(key, value)| key.as_bytes().len() + value.len()))
 }
 

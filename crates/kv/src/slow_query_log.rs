@@ -143,7 +143,7 @@ impl CommandTimer<'_> {
             self.spent_us.map(|us| us / 1_000);
         tracing::warn!(
             mode = %self.mode,
-            command = self.command.rsplit("::").next(),
+            command = self.command.rsplit("::").next().map(short_name),
             region_id = self.region,
             start_ts = %self.start_ts,
             keys = self.keys,
@@ -158,6 +158,15 @@ impl CommandTimer<'_> {
             replication_ms = replication,
             "slow command"
         );
+    }
+}
+
+/// Returns the name of a command without its mode. Single raw writes are executed as batches.
+fn short_name(command: &str) -> &str {
+    match command.trim_start_matches("Raw") {
+        "BatchPut" => "Put",
+        "BatchDelete" => "Delete",
+        name => name,
     }
 }
 

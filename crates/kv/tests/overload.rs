@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, RegionError, Timestamp};
-use kiva_engine::Cf;
+
 use kiva_kv::limits::LONG_READS_MAX;
-use kiva_kv::raw::{BatchGet, Get, Put, PutPair};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::{
@@ -58,9 +58,13 @@ fn busy_reason<T>(result: Result<T, Error>) -> String {
     }
 }
 
-fn put(value: &str) -> Put {
+fn put(value: &str) -> RawBatchPut {
     let value = value.to_owned().into();
-    Put { cf: Cf::Default, pairs: vec![PutPair { key: "k".into(), value, ttl_s: 0 }] }
+    RawBatchPut {
+        cf: String::new(),
+        for_cas: false,
+        pairs: vec![PutPair { key: "k".into(), value, ttl_s: 0 }],
+    }
 }
 
 fn ctx_with_deadline(store: &Store) -> CommandContext {
@@ -79,7 +83,7 @@ fn long_reads_above_the_limit_are_rejected_and_others_are_not() {
 
     let refused = poll(read().as_mut()).expect("rejected without waiting");
     assert_eq!(busy_reason(refused), format!("{LONG_READS_MAX} long reads are in flight"));
-    let get = Get { cf: Cf::Default, key: "k".into() };
+    let get = RawGet { cf: String::new(), key: "k".into() };
     assert!(block_on(executor.read(&store.ctx, get)).expect("a read").is_some());
     block_on(executor.write(&store.ctx, put("new"))).expect("a write");
     assert_eq!(executor.stats().rejected, 1);
@@ -138,7 +142,7 @@ fn a_response_is_complete_or_refused() {
     assert!(is_too_large(scan(11)));
     let get = |count| {
         let keys = keys.iter().take(count).map(|key| key.clone().into()).collect();
-        block_on(executor.read(&store.ctx, BatchGet { cf: Cf::Default, keys }))
+        block_on(executor.read(&store.ctx, RawBatchGet { cf: String::new(), keys }))
     };
     assert_eq!(get(10).expect("it fits").len(), 10);
     assert!(is_too_large(get(11)));

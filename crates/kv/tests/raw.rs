@@ -7,20 +7,20 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{
+    PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawBatchScan, RawChecksum,
+    RawCompareAndSwap, RawDeleteRange, RawGet, RawGetTtl, RawScan, SwapReply,
+};
 use kiva_base::{Clock, Key, KeyRange, RegionError};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_kv::limits::{DELETE_RANGE_KEYS_MAX, KEY_SIZE_MAX, VALUE_SIZE_MAX};
-use kiva_kv::raw::{
-    BatchGet, BatchScan, Checksum, CompareAndSwap, Delete, DeleteRange, Get, GetTtl, Put, PutPair,
-    Scan, SwapReply,
-};
 use kiva_kv::{ApiVersion, CommandContext, Error, GcCompactionFilter, Refusal};
 use kiva_raftlog::disk::DiskOperation;
 use support::{ObservedEngine, Store, block_on, scan, stored};
 
 fn delete(store: &Store, key: &'static str) {
-    let command = Delete { cf: Cf::Default, keys: vec![key.into()] };
+    let command = RawBatchDelete { cf: String::new(), for_cas: false, keys: vec![key.into()] };
     block_on(store.executor.write(&store.ctx, command)).expect("a delete");
 }
 
@@ -30,8 +30,8 @@ fn swap(
     expected: Option<&'static str>,
     value: &'static str,
 ) -> SwapReply {
-    let command = CompareAndSwap {
-        cf: Cf::Default,
+    let command = RawCompareAndSwap {
+        cf: String::new(),
         key: key.into(),
         expected: expected.map(Bytes::from),
         value: Some(value.into()),
@@ -66,10 +66,13 @@ fn column_families_are_separate() {
     for (cf, value) in [(Cf::Default, "1"), (Cf::Lock, "2"), (Cf::Write, "3")] {
         assert_eq!(store.get_in(cf, "k").as_deref(), Some(value));
         let expected = format!("k={value} \\x7flast={value}");
-        assert_eq!(store.scan(Scan { cf, ..scan("", "", 100) }), expected);
+        assert_eq!(store.scan(RawScan { cf: cf.name().into(), ..scan("", "", 100) }), expected);
         let order = Order::Reverse;
         let expected = format!("\\x7flast={value} k={value}");
-        assert_eq!(store.scan(Scan { cf, order, ..scan("", "", 100) }), expected);
+        assert_eq!(
+            store.scan(RawScan { cf: cf.name().into(), order, ..scan("", "", 100) }),
+            expected
+        );
     }
 }
 
@@ -99,10 +102,10 @@ fn a_scan_begins_at_its_start_and_stops_at_its_limit() {
     assert_eq!(store.scan(scan("d", "f", 10)), "d=v");
     assert_eq!(store.scan(scan("d", "", 0)), "");
     assert_eq!(store.scan(scan("f", "d", 10)), "", "bounds that run backwards hold nothing");
-    let reverse = |start, end| Scan { order: Order::Reverse, ..scan(start, end, 10) };
+    let reverse = |start, end| RawScan { order: Order::Reverse, ..scan(start, end, 10) };
     assert_eq!(store.scan(reverse("f", "b")), "d=v b=v", "the upper bound is exclusive");
     assert_eq!(store.scan(reverse("", "d")), "h=v f=v d=v");
-    assert_eq!(store.scan(Scan { key_only: true, ..scan("", "", 2) }), "b= d=");
+    assert_eq!(store.scan(RawScan { key_only: true, ..scan("", "", 2) }), "b= d=");
 }
 
 /// Covers 1-empty-value, 1-empty-key: the empty key is valid, and is the first one.
@@ -158,7 +161,7 @@ fn scans_see_whole_batches_while_others_write() {
     let put = |store: &Store, number: usize| {
         let value: Bytes = number.to_string().into();
         let pairs = keys.map(|key| PutPair { key: key.into(), value: value.clone(), ttl_s: 0 });
-        let command = Put { cf: Cf::Default, pairs: pairs.into() };
+        let command = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs.into() };
         block_on(store.executor.write(&store.ctx, command)).unwrap();
     };
     put(&store, 0);
@@ -185,8 +188,10 @@ fn a_batch_get_skips_missing_keys_and_keeps_the_order() {
     let store = Store::new();
     store.put("a", "1");
     store.put("c", "3");
-    let command =
-        BatchGet { cf: Cf::Default, keys: vec!["c".into(), "b".into(), "a".into(), "c".into()] };
+    let command = RawBatchGet {
+        cf: String::new(),
+        keys: vec!["c".into(), "b".into(), "a".into(), "c".into()],
+    };
     let pairs = block_on(store.executor.read(&store.ctx, command)).unwrap();
     let pairs: Vec<_> = pairs.into_iter().map(|(key, value)| (key.escaped(), value)).collect();
     assert_eq!(
@@ -201,7 +206,7 @@ fn a_batch_scan_takes_omitted_ends_from_the_next_range() {
     ["a", "b", "c", "d", "e"].iter().for_each(|key| store.put(key, "v"));
     let batch_scan = |ranges: &[(&'static str, &'static str)], order| {
         let ranges = ranges.iter().map(|&(start, end)| (start.into(), end.into())).collect();
-        let command = BatchScan { cf: Cf::Default, ranges, limit: 2, key_only: true, order };
+        let command = RawBatchScan { cf: String::new(), ranges, limit: 2, key_only: true, order };
         let pairs = block_on(store.executor.read(&store.ctx, command))?;
         Ok::<_, Error>(pairs.iter().map(|(key, _)| key.escaped()).collect::<String>())
     };
@@ -242,8 +247,8 @@ fn swaps_and_puts_of_one_key_have_one_order() {
                 while done < increments {
                     let read = store.get("n").expect("it is there");
                     let next = (read.parse::<u64>().unwrap() + 1).to_string();
-                    let command = CompareAndSwap {
-                        cf: Cf::Default,
+                    let command = RawCompareAndSwap {
+                        cf: String::new(),
                         key: "n".into(),
                         expected: Some(read.into()),
                         value: Some(next.into()),
@@ -264,7 +269,7 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
         let store = Store::with(api, KeyRange::ALL);
         store.put_in(Cf::Default, key, "v", 10).unwrap();
         let ttl = || {
-            let command = GetTtl { cf: Cf::Default, key: key.into() };
+            let command = RawGetTtl { cf: String::new(), key: key.into() };
             block_on(store.executor.read(&store.ctx, command)).unwrap()
         };
         assert_eq!(ttl(), Some(10));
@@ -278,9 +283,9 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
             SwapReply { succeeded: false, previous: None }
         );
         let ranges = vec![(key.into(), Key::from(&b"s"[..]))];
-        let checksum = Checksum { algorithm: 0, ranges };
+        let checksum = RawChecksum { algorithm: 0, ranges };
         let reply = block_on(store.executor.read(&store.ctx, checksum)).unwrap();
-        assert_eq!(reply.count, 0);
+        assert_eq!(reply.pairs, 0);
         assert_eq!(swap(&store, key, None, "w"), SwapReply { succeeded: true, previous: None });
         assert_eq!(ttl(), Some(0), "a value that never expires has no time left to tell");
     }
@@ -320,7 +325,7 @@ fn api_version_1_refuses_ttls() {
         error.to_string(),
         "a cluster of API version 1 does not support TTL; API versions 1ttl and 2 do"
     );
-    let command = GetTtl { cf: Cf::Default, key: "k".into() };
+    let command = RawGetTtl { cf: String::new(), key: "k".into() };
     assert!(block_on(store.executor.read(&store.ctx, command)).is_err());
     assert_eq!(store.get("k"), None);
 }
@@ -343,7 +348,7 @@ fn values_above_a_limit_are_refused_with_the_limit() {
     let value = Bytes::from(vec![b'v'; VALUE_SIZE_MAX / 2]);
     let pairs =
         ["a", "b", "c"].map(|key| PutPair { key: key.into(), value: value.clone(), ttl_s: 0 });
-    let command = Put { cf: Cf::Default, pairs: pairs.into() };
+    let command = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs.into() };
     let error = block_on(store.executor.write(&store.ctx, command)).expect_err("too much");
     assert!(matches!(error, Error::Region(RegionError::EntryTooLarge { .. })), "{error}");
     assert_eq!(store.get("a"), None);
@@ -359,11 +364,11 @@ fn scans_stop_at_the_region_and_points_outside_are_refused() {
     engine.write(&batch).unwrap();
     let store = Store::on(engine, ApiVersion::V1, KeyRange::new("b", "d").unwrap());
     assert_eq!(store.scan(scan("", "", 10)), "b=v c=v");
-    assert_eq!(store.scan(Scan { order: Order::Reverse, ..scan("z", "", 10) }), "c=v b=v");
-    let command = Get { cf: Cf::Default, key: "d".into() };
+    assert_eq!(store.scan(RawScan { order: Order::Reverse, ..scan("z", "", 10) }), "c=v b=v");
+    let command = RawGet { cf: String::new(), key: "d".into() };
     let error = block_on(store.executor.read(&store.ctx, command)).expect_err("outside");
     assert!(matches!(error, Error::Region(RegionError::KeyNotInRegion { .. })), "{error}");
-    let everything = DeleteRange { cf: Cf::Default, start: "".into(), end: "".into() };
+    let everything = RawDeleteRange { cf: String::new(), start: "".into(), end: "".into() };
     block_on(store.executor.delete_range(&store.ctx, everything)).unwrap();
     assert_eq!(store.scan(scan("", "", 10)), "");
     for outside in ["a", "d"] {
@@ -382,7 +387,7 @@ fn a_long_range_is_deleted_in_batches() {
     batch.put(Cf::Write, b"k000001", b"another family");
     engine.write(&batch).unwrap();
     let store = Store::on(engine, ApiVersion::V1, KeyRange::ALL);
-    let command = DeleteRange { cf: Cf::Default, start: "k".into(), end: "l".into() };
+    let command = RawDeleteRange { cf: String::new(), start: "k".into(), end: "l".into() };
     block_on(store.executor.delete_range(&store.ctx, command)).unwrap();
     assert_eq!(store.scan(scan("", "", usize::MAX)), "j=before l=behind");
     assert!(stored(&store.engine, Cf::Write, b"k000001").is_some());
@@ -410,7 +415,7 @@ fn a_range_deletion_that_stops_half_way_returns_unknown() {
         }
     };
     assert!(observed_engine.after_write.set(Box::new(pass_deadline)).is_ok());
-    let everything = DeleteRange { cf: Cf::Default, start: "".into(), end: "".into() };
+    let everything = RawDeleteRange { cf: String::new(), start: "".into(), end: "".into() };
     let error = block_on(store.executor.delete_range(&ctx, everything));
     assert!(matches!(error, Err(Error::Unknown)), "{error:?}");
     assert!(stored(&store.engine, Cf::Default, format!("k{:06}", count - 1).as_bytes()).is_some());
@@ -449,19 +454,19 @@ fn a_checksum_is_independent_of_the_storage_format() {
         store.put(&format!("{prefix}2"), "two");
         let end = format!("{prefix}3");
         let ranges = vec![(prefix.to_owned().into(), end.into())];
-        let command = Checksum { algorithm: 0, ranges };
+        let command = RawChecksum { algorithm: 0, ranges };
         block_on(store.executor.read(&store.ctx, command)).unwrap()
     };
     let plain = checksum(ApiVersion::V1, "r");
     assert_eq!(plain, checksum(ApiVersion::V2, "r"));
-    assert_eq!((plain.count, plain.size), (2, 10));
+    assert_eq!((plain.pairs, plain.bytes), (2, 10));
     // CRC-64/XZ has the check value 0x995dc9bbdf1939fa for "123456789".
     let store = Store::new();
     store.put("1234", "56789");
-    let command = Checksum { algorithm: 0, ranges: vec![("".into(), "".into())] };
+    let command = RawChecksum { algorithm: 0, ranges: vec![("".into(), "".into())] };
     let reply = block_on(store.executor.read(&store.ctx, command)).unwrap();
-    assert_eq!(reply.checksum, 0x995d_c9bb_df19_39fa);
-    let command = Checksum { algorithm: 1, ranges: vec![] };
+    assert_eq!(reply.crc64_xor, 0x995d_c9bb_df19_39fa);
+    let command = RawChecksum { algorithm: 1, ranges: vec![] };
     assert!(block_on(store.executor.read(&store.ctx, command)).is_err());
 }
 
@@ -469,7 +474,7 @@ fn a_checksum_is_independent_of_the_storage_format() {
 fn requests_of_another_mode_are_refused() {
     let refused = |store: &Store, api, key: &'static str| {
         let ctx = kiva_kv::CommandContext { api, ..store.ctx.clone() };
-        let command = Get { cf: Cf::Default, key: key.into() };
+        let command = RawGet { cf: String::new(), key: key.into() };
         match block_on(store.executor.read(&ctx, command)) {
             Ok(_) => false,
             Err(Error::Refused(_)) => true,

@@ -7,12 +7,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kiva_api::store::{
+    PutPair, RawBatchDelete, RawBatchPut, RawChecksum, RawCompareAndSwap, RawDeleteRange, RawGet,
+    RawScan,
+};
 use kiva_base::{Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
-use kiva_kv::raw::{
-    Checksum, CompareAndSwap, Delete, DeleteRange, Get as RawGet, Put, PutPair, Scan as RawScan,
-};
 use kiva_txn::classify::{is_txn_record, may_be_txn_key};
 use kiva_txn::gc::gc_range;
 use kiva_txn::lock::Lock;
@@ -97,46 +98,63 @@ impl Clients {
 
     fn put_raw(&self, cf: Cf, key: &[u8], value: &[u8]) {
         let (key, value) = (Key::from(key.to_vec()), Bytes::copy_from_slice(value));
-        let put = Put { cf, pairs: vec![PutPair { key, value, ttl_s: 0 }] };
+        let put = RawBatchPut {
+            cf: cf.name().into(),
+            for_cas: false,
+            pairs: vec![PutPair { key, value, ttl_s: 0 }],
+        };
         block_on(self.store.executor.write(&self.store.ctx, put)).expect("a raw put");
     }
 
     fn delete_raw(&self, cf: Cf, key: &[u8]) {
-        let delete = Delete { cf, keys: vec![key.to_vec().into()] };
+        let delete = RawBatchDelete {
+            cf: cf.name().into(),
+            for_cas: false,
+            keys: vec![key.to_vec().into()],
+        };
         block_on(self.store.executor.write(&self.store.ctx, delete)).expect("a raw delete");
     }
 
     fn swap_raw(&self, cf: Cf, key: &[u8], expected: Option<Bytes>, value: &[u8]) -> bool {
         let value = Bytes::copy_from_slice(value);
-        let swap =
-            CompareAndSwap { cf, key: key.to_vec().into(), expected, value: Some(value), ttl_s: 0 };
+        let swap = RawCompareAndSwap {
+            cf: cf.name().into(),
+            key: key.to_vec().into(),
+            expected,
+            value: Some(value),
+            ttl_s: 0,
+        };
         let reply = block_on(self.store.executor.write(&self.store.ctx, swap));
         reply.expect("a swap").succeeded
     }
 
     fn delete_raw_range(&self, cf: Cf, start: &[u8], end: &[u8]) {
-        let range = DeleteRange { cf, start: start.to_vec().into(), end: end.to_vec().into() };
+        let range = RawDeleteRange {
+            cf: cf.name().into(),
+            start: start.to_vec().into(),
+            end: end.to_vec().into(),
+        };
         let deleted = block_on(self.store.executor.delete_range(&self.store.ctx, range));
         deleted.expect("a raw range deletion");
     }
 
     fn get_raw(&self, cf: Cf, key: &[u8]) -> Option<Bytes> {
-        let get = RawGet { cf, key: key.to_vec().into() };
+        let get = RawGet { cf: cf.name().into(), key: key.to_vec().into() };
         block_on(self.store.executor.read(&self.store.ctx, get)).expect("a raw get")
     }
 
     fn scan_raw(&self, cf: Cf, order: Order, limit: usize) -> Vec<(Vec<u8>, Bytes)> {
         let (start, end) = (Key::default(), Key::default());
-        let scan = RawScan { cf, start, end, limit, key_only: false, order };
+        let scan = RawScan { cf: cf.name().into(), start, end, limit, key_only: false, order };
         let pairs = block_on(self.store.executor.read(&self.store.ctx, scan));
         pairs.expect("a raw scan").into_iter().map(|(key, value)| (key.0.to_vec(), value)).collect()
     }
 
     fn count_raw(&self) -> u64 {
         let ranges = vec![(Key::default(), Key::default())];
-        let checksum = Checksum { algorithm: 0, ranges };
+        let checksum = RawChecksum { algorithm: 0, ranges };
         let reply = block_on(self.store.executor.read(&self.store.ctx, checksum));
-        reply.expect("a checksum").count
+        reply.expect("a checksum").pairs
     }
 
     fn prewrite(&self, writes: &[(&str, MutationOp)], start_ts: u64) {

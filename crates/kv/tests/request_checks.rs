@@ -5,15 +5,15 @@ mod support;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawGet};
 use kiva_base::{Clock, Epoch, KeyRange, RegionError, error};
 use kiva_engine::Cf;
-use kiva_kv::raw::{Delete, Get, Put, PutPair};
 use kiva_kv::{ApiVersion, CommandContext, Error};
 use kiva_txn::MutationOp;
 use support::{Store, block_on, stored};
 
 fn read(store: &Store, ctx: &CommandContext) -> Result<(), RegionError> {
-    let command = Get { cf: Cf::Default, key: "k".into() };
+    let command = RawGet { cf: String::new(), key: "k".into() };
     match block_on(store.executor.read(ctx, command)) {
         Ok(_) => Ok(()),
         Err(Error::Region(error)) => Err(error),
@@ -79,7 +79,8 @@ fn a_mutation_outside_the_region_writes_nothing() {
     let lock = kiva_base::Key::from("c").encode();
     assert_eq!(stored(&store.engine, Cf::Lock, lock.as_bytes()), None);
 
-    let delete = Delete { cf: Cf::Default, keys: vec!["c".into(), "a".into()] };
+    let delete =
+        RawBatchDelete { cf: String::new(), for_cas: false, keys: vec!["c".into(), "a".into()] };
     assert!(block_on(store.executor.write(&store.ctx, delete)).is_err());
     // The latches of the rejected commands are free; otherwise this would wait for ever.
     store.put("c", "v");
@@ -92,11 +93,13 @@ fn a_disconnect_does_not_cancel_a_proposed_write() {
     let store = Store::new();
     for round in 0..200 {
         let pairs = vec![PutPair { key: "k".into(), value: format!("{round}").into(), ttl_s: 0 }];
-        let put = store.executor.write(&store.ctx, Put { cf: Cf::Default, pairs });
+        let put = store
+            .executor
+            .write(&store.ctx, RawBatchPut { cf: String::new(), for_cas: false, pairs });
         // The first poll proposes the write, and the future is dropped.
         let _ = put.now_or_never();
-        let swap = kiva_kv::raw::CompareAndSwap {
-            cf: Cf::Default,
+        let swap = kiva_api::store::RawCompareAndSwap {
+            cf: String::new(),
             key: "k".into(),
             expected: Some(format!("{round}").into()),
             value: Some("swapped".into()),
@@ -111,14 +114,14 @@ fn a_disconnect_does_not_cancel_a_proposed_write() {
 fn a_stopping_store_answers_accepted_writes_and_rejects_later_ones() {
     let store = Store::new();
     let pairs = |key: &'static str| vec![PutPair { key: key.into(), value: "v".into(), ttl_s: 0 }];
-    let accepted = Put { cf: Cf::Default, pairs: pairs("taken") };
+    let accepted = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs("taken") };
     let mut accepted = Box::pin(store.executor.write(&store.ctx, accepted));
     let answer = (&mut accepted).now_or_never();
     drop(store.threads);
     if answer.is_none() {
         block_on(accepted).expect("it was proposed before the store stopped");
     }
-    let late = Put { cf: Cf::Default, pairs: pairs("late") };
+    let late = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs("late") };
     let error = block_on(store.executor.write(&store.ctx, late)).expect_err("stopped");
     assert!(matches!(error, Error::Region(RegionError::Other(_))), "{error}");
     assert!(stored(&store.engine, Cf::Default, b"taken").is_some());

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut};
 use kiva_base::error::DEADLINE_EXCEEDED;
 use kiva_base::{Clock, KeyRange, RegionError, RegionId, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
-use kiva_kv::raw::{Delete, Put, PutPair};
 use kiva_kv::{ApiVersion, CommandContext, Error};
 use kiva_raftlog::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY};
 use kiva_txn::{Commit, CommitMode, MutationOp, Prewrite, ScanLock};
@@ -68,9 +68,9 @@ fn stalled_store() -> (Store, Arc<StallableEngine>) {
     (store, stallable)
 }
 
-fn put(value: &str) -> Put {
+fn put(value: &str) -> RawBatchPut {
     let pairs = vec![PutPair { key: "k".into(), value: value.to_owned().into(), ttl_s: 0 }];
-    Put { cf: Cf::Default, pairs }
+    RawBatchPut { cf: String::new(), for_cas: false, pairs }
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_nearly_full_store_accepts_only_commands_that_free_space() {
     let write = |op| block_on(store.executor.write(&store.ctx, prewrite(&[("t", op)], 10)));
     refused(write(MutationOp::Put("value".into())).map(drop));
     assert_eq!(store.get("kept").as_deref(), Some("value"));
-    let delete = Delete { cf: Cf::Default, keys: vec!["gone".into()] };
+    let delete = RawBatchDelete { cf: String::new(), for_cas: false, keys: vec!["gone".into()] };
     block_on(store.executor.write(&store.ctx, delete)).expect("a delete");
     write(MutationOp::Delete).expect("a region").expect("no conflict");
     let commit =

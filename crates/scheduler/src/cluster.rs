@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use kiva_api::placement::StoreHealth;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Peer, PeerRole, Region, StoreId};
 
@@ -33,27 +34,14 @@ use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
 pub use location::{Locations, SharedLocations};
 pub use rule_fit::DesiredPeers;
 
-/// Health of a store, judged by its heartbeats.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum StoreHealth {
-    /// Heartbeats arrive.
-    Up,
-    /// Heartbeats are missing: the store gets no new peers.
-    Disconnected,
-    /// Heartbeats have been missing for so long that the store's peers are replaced.
-    Down,
-}
-
-impl StoreHealth {
-    /// Returns the health of a store after this time without heartbeats.
-    pub fn from_silence(silence: Duration, config: &ScheduleConfig) -> Self {
-        if silence >= config.store_down {
-            Self::Down
-        } else if silence >= STORE_DISCONNECTED {
-            Self::Disconnected
-        } else {
-            Self::Up
-        }
+/// Returns the health of a store after this time without heartbeats.
+pub fn health_after(silence: Duration, config: &ScheduleConfig) -> StoreHealth {
+    if silence >= config.store_down {
+        StoreHealth::Down
+    } else if silence >= STORE_DISCONNECTED {
+        StoreHealth::Disconnected
+    } else {
+        StoreHealth::Up
     }
 }
 

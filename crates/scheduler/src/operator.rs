@@ -28,6 +28,7 @@ mod step;
 
 use std::fmt;
 
+pub use kiva_api::placement::OperatorStatus;
 use kiva_base::{Moment, RegionId, StoreId};
 
 use crate::cluster::ClusterView;
@@ -47,28 +48,6 @@ pub enum OperatorOrigin {
     Task(Task),
     /// An administrator or a client.
     Administrator,
-}
-
-/// Progress or result of an operator.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OperatorStatus {
-    /// Steps remain.
-    Running,
-    /// All steps are done.
-    Success,
-    /// A step took too long.
-    Timeout,
-    /// The region has changed otherwise or no longer exists, or the operator was cancelled by
-    /// request.
-    Cancelled,
-    /// A more important operator has started.
-    Replaced,
-}
-
-impl OperatorStatus {
-    /// All statuses.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Running, Self::Success, Self::Timeout, Self::Cancelled, Self::Replaced];
 }
 
 /// Planned change of a region.

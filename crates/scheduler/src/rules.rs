@@ -18,6 +18,7 @@ mod constraint;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub use kiva_api::placement::RuleRole;
 use kiva_base::{KeyRange, PeerRole, StoreId};
 
 use crate::cluster::Locations;
@@ -25,27 +26,6 @@ use crate::error::RequestError;
 use crate::limits::{REPLICAS_MAX, RULE_NAME_MAX, RULES_MAX};
 
 pub use constraint::{Constraint, InvalidConstraint};
-
-/// Role of the peers that a rule demands.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RuleRole {
-    /// Voter that may lead.
-    Voter,
-    /// Voter that does not lead.
-    Follower,
-    /// Learner, which does not vote.
-    Learner,
-}
-
-impl RuleRole {
-    /// Returns the Raft role of these peers.
-    pub const fn peer(self) -> PeerRole {
-        match self {
-            Self::Voter | Self::Follower => PeerRole::Voter,
-            Self::Learner => PeerRole::Learner,
-        }
-    }
-}
 
 /// Placement rule for the regions of a key range.
 #[derive(Clone, PartialEq, Eq, Debug)]

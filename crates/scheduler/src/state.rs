@@ -351,7 +351,7 @@ impl State {
                 arriving: 0,
                 arriving_max: match view.settings.arriving_max {
                     0 => config.arriving_max,
-                    own => own,
+                    own => own as usize,
                 },
                 leader_weight: view.settings.leader_weight,
                 data_weight: view.settings.data_weight,

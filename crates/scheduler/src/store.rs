@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use kiva_api::placement::{DEFAULT_WEIGHT, LEADS_ALL, StoreSettings};
 use kiva_base::{Moment, StoreId, Timestamp};
 
 use crate::cluster::StoreHealth;
@@ -76,32 +77,6 @@ pub struct StoreStats {
     pub keys_written: u64,
 }
 
-/// Default weight of a store in percent.
-pub const DEFAULT_WEIGHT: u32 = 100;
-
-/// Leader weight of a store that leads all regions that it can.
-pub const LEADS_ALL: u32 = u32::MAX;
-
-/// Settings of a store that administrators can change.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StoreSettings {
-    /// Share of the leaders in percent of the default. 0 excludes the store from leadership.
-    pub leader_weight: u32,
-    /// Share of the data in percent of the default. Not 0.
-    pub data_weight: u32,
-    /// Maximum number of peers that are added to the store at a time; 0 uses the default.
-    pub arriving_max: usize,
-    /// Additional labels, which take precedence over those of the store.
-    pub labels: Vec<(String, String)>,
-}
-
-impl Default for StoreSettings {
-    fn default() -> Self {
-        let (leader_weight, data_weight) = (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
-        Self { leader_weight, data_weight, arriving_max: 0, labels: Vec::new() }
-    }
-}
-
 /// Store with its settings and its state in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreView {
@@ -160,6 +135,6 @@ impl StoreView {
 
     /// Returns the health of the store at `now`.
     pub fn health(&self, started: Moment, now: Moment, config: &ScheduleConfig) -> StoreHealth {
-        StoreHealth::from_silence(self.silence(started, now), config)
+        crate::cluster::health_after(self.silence(started, now), config)
     }
 }

@@ -8,6 +8,8 @@ mod config;
 mod placement;
 
 use bytes::Bytes;
+use kiva_api::placement::{StoreInfo, StoreStatus};
+use kiva_api::wire::{SLOW_SCORE, SLOW_SCORE_MAX, UNKNOWN, decode_labels, encode_labels, invalid};
 use kiva_base::error::WaitFor;
 use kiva_base::{
     ClusterId, Epoch, Key, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId,
@@ -27,33 +29,13 @@ use crate::store::{Store, StoreState, StoreStats, StoreView};
 
 pub use config::*;
 pub use kiva_api::wire::{
-    encode_epoch as epoch_to_wire, encode_peer as peer_to_wire, encode_region as region_to_wire,
+    WireError, encode_epoch as epoch_to_wire, encode_peer as peer_to_wire,
+    encode_region as region_to_wire,
 };
 pub use placement::*;
 
-/// Score from which other implementations consider a store slow, and the score sent for a slow
-/// store.
-const SLOW_SCORE: u64 = 80;
-const SLOW_SCORE_MAX: u64 = 100;
-
-/// Invalid message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("`{field}` {reason}")]
-pub struct WireError {
-    /// Path of the invalid field.
-    pub field: &'static str,
-    /// Violated requirement, a phrase that follows the field name.
-    pub reason: &'static str,
-}
-
-/// Creates the error for a field.
-const fn invalid(field: &'static str, reason: &'static str) -> WireError {
-    WireError { field, reason }
-}
-
 const MISSING: &str = "is missing";
 const ZERO: &str = "is 0, which is no valid id";
-const UNKNOWN: &str = "has a value that this version does not know";
 
 /// Decodes an epoch.
 pub fn epoch_from_wire(epoch: metapb::RegionEpoch) -> Epoch {
@@ -178,41 +160,29 @@ fn is_joint(region: Option<&metapb::Region>) -> bool {
     region.is_some_and(|region| region.peers.iter().any(between))
 }
 
-fn labels_to_wire(labels: &[(String, String)]) -> Vec<metapb::StoreLabel> {
-    let label = |(key, value): &(String, String)| metapb::StoreLabel {
-        key: key.clone(),
-        value: value.clone(),
-    };
-    labels.iter().map(label).collect()
-}
-
-fn labels_from_wire(labels: &[metapb::StoreLabel]) -> Vec<(String, String)> {
-    labels.iter().map(|label| (label.key.clone(), label.value.clone())).collect()
+fn store_info(store: &Store) -> StoreInfo {
+    StoreInfo {
+        id: store.id,
+        address: store.address.clone(),
+        state: match store.state {
+            StoreState::Up => StoreStatus::Up,
+            // Clients do not distinguish these states.
+            StoreState::Offline | StoreState::Lost => StoreStatus::Offline,
+            StoreState::Tombstone => StoreStatus::Tombstone,
+        },
+        version: store.version.clone(),
+        status_address: store.status_address.clone(),
+        labels: store.labels.clone(),
+    }
 }
 
 /// Encodes a store.
 pub fn store_to_wire(store: &Store) -> metapb::Store {
-    // Clients look at either of the two states.
-    let (state, node_state) = match store.state {
-        StoreState::Up => (metapb::StoreState::Up, metapb::NodeState::Serving),
-        // Clients do not distinguish these states.
-        StoreState::Offline | StoreState::Lost => {
-            (metapb::StoreState::Offline, metapb::NodeState::Removing)
-        }
-        StoreState::Tombstone => (metapb::StoreState::Tombstone, metapb::NodeState::Removed),
-    };
     metapb::Store {
-        id: store.id.get(),
-        address: store.address.clone(),
-        state: state as i32,
-        labels: labels_to_wire(&store.labels),
-        version: store.version.clone(),
         peer_address: store.peer_address.clone(),
-        status_address: store.status_address.clone(),
         start_timestamp: store.start_timestamp,
         physically_destroyed: store.state == StoreState::Lost,
-        node_state: node_state as i32,
-        ..metapb::Store::default()
+        ..store_info(store).encode()
     }
 }
 
@@ -221,7 +191,7 @@ pub fn store_view_to_wire(view: &StoreView) -> metapb::Store {
     let nanos = view.last_heartbeat_ms.saturating_mul(1_000_000);
     metapb::Store {
         last_heartbeat: i64::try_from(nanos).unwrap_or(i64::MAX),
-        labels: labels_to_wire(&view.labels()),
+        labels: encode_labels(&view.labels()),
         ..store_to_wire(&view.store)
     }
 }
@@ -243,7 +213,7 @@ pub fn store_from_wire(store: &metapb::Store) -> Result<Store, WireError> {
             Ok(metapb::StoreState::Tombstone) => StoreState::Tombstone,
             Err(_) => return Err(invalid("store.state", UNKNOWN)),
         },
-        labels: labels_from_wire(&store.labels),
+        labels: decode_labels(&store.labels),
         version: store.version.clone(),
         start_timestamp: store.start_timestamp,
     })

@@ -125,7 +125,7 @@ impl TimestampSource for SchedulerConnection {
 
 /// Description of a store for the scheduler.
 #[derive(Clone, Debug)]
-pub struct StoreInfo {
+pub struct StoreRegistration {
     /// Address that clients dial.
     pub address: String,
     /// Address of the status server.
@@ -303,7 +303,7 @@ fn check_header(
 /// cluster. Safe to repeat after a crash at any point.
 pub async fn register_store(
     mut scheduler: SchedulerConnection,
-    store_info: StoreInfo,
+    store_info: StoreRegistration,
     known: Option<StoreIdent>,
     api: ApiVersion,
     engine: Arc<dyn Engine>,
@@ -396,7 +396,7 @@ async fn first_region(
     })
 }
 
-impl StoreInfo {
+impl StoreRegistration {
     fn to_wire(&self, store: StoreId) -> metapb::Store {
         let label = |(key, value): (&String, &String)| StoreLabel {
             key: key.clone(),
@@ -550,7 +550,7 @@ impl port::Placement for ReportSender {
 pub(crate) struct HeartbeatTask {
     pub(crate) scheduler: SchedulerConnection,
     pub(crate) ident: StoreIdent,
-    pub(crate) store_info: StoreInfo,
+    pub(crate) store_info: StoreRegistration,
     pub(crate) router: Router,
     pub(crate) log: Log,
     /// Received snapshots; unused ones are removed with every heartbeat.

@@ -21,7 +21,7 @@ use kiva_server::clock::SystemClock;
 use kiva_server::config::SchedulerConfig;
 use kiva_server::runtime::{self, ShutdownTrigger};
 use kiva_server::scheduler::{self, RunningScheduler};
-use kiva_server::scheduler_client::{self, StoreInfo};
+use kiva_server::scheduler_client::{self, StoreRegistration};
 
 /// Engine that simulates a crash of its process at one of its operations.
 struct CrashingEngine {
@@ -106,7 +106,7 @@ impl TestScheduler {
             scheduler_client::connect(Dialer::Tcp, endpoints, Arc::new(SystemClock), shutdown)
                 .await;
         let (_, api, placement) = joined.unwrap();
-        let store_info = StoreInfo {
+        let store_info = StoreRegistration {
             address: format!("{name}:1"),
             status_address: format!("{name}:2"),
             labels: Default::default(),

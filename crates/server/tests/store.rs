@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::{Cluster, get, put};
 use futures_util::StreamExt;
-use kiva_client::rpc::WaysChange;
+use kiva_client::rpc::ConfigChange;
 use kiva_client::{ApiVersion, Client, Options, TxnReadError};
 use kiva_engine::{Cf, WriteBatch};
 use kiva_proto::kvrpcpb::*;
@@ -407,7 +407,7 @@ async fn old_versions_are_collected_once_no_barrier_holds_them() {
         pd.update_service_gc_safe_point(request).await.unwrap();
     };
     hold(1_000).await;
-    let set = WaysChange::Set { name: "gc-life-ms".into(), value: "1".into() };
+    let set = ConfigChange::Set { name: "gc-life-ms".into(), value: "1".into() };
     client.scheduler().change_config(set).await.unwrap();
     let context = cluster.context().await;
     while versions(&cluster, &context, "k").await == 4 {}
@@ -449,7 +449,7 @@ async fn gc_resolves_locks_of_a_dead_client_without_keyspace() {
         txn.put("k", value);
         txn.commit().await.unwrap();
     }
-    let set = WaysChange::Set { name: "gc-life-ms".into(), value: "1".into() };
+    let set = ConfigChange::Set { name: "gc-life-ms".into(), value: "1".into() };
     client.scheduler().change_config(set).await.unwrap();
     let key = kiva_base::Key::from("x\0\0\0k").encode();
     let context = cluster.context_of(key.as_bytes()).await;

@@ -14,5 +14,5 @@ pub mod history;
 pub mod linearizable;
 pub mod snapshot_isolation;
 
-pub use history::{KvOp, KvReply, OpHistory, OpOutcome, PendingOp, RecordedOp, Value};
+pub use history::{KvOp, ObservedReply, OpHistory, OpOutcome, PendingOp, RecordedOp, Value};
 pub use linearizable::{CheckSummary, Violation, linearizable};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use goldenscript::Command;
 use kiva_base::{Key, Moment};
 use kiva_testkit::check::linearizable::Reason;
-use kiva_testkit::check::{KvOp, KvReply, OpOutcome, RecordedOp, Value, linearizable};
+use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome, RecordedOp, Value, linearizable};
 use kiva_testkit::script::{Arguments, ScriptError, run_directory};
 use kiva_testkit::sim::SimRng;
 use proptest::prelude::*;
@@ -73,16 +73,17 @@ fn parse(command: &Command) -> Result<RecordedOp, ScriptError> {
     let saw = arguments.text("saw").map(value);
     let outcome = arguments.text("outcome");
     let (op, reply) = match command.name.as_str() {
-        "put" => {
-            (KvOp::Put(value(arguments.next("a value")?).ok_or("a value")?), Some(KvReply::Done))
-        }
-        "delete" => (KvOp::Delete, Some(KvReply::Done)),
-        "get" => (KvOp::Get, saw.map(KvReply::Got)),
+        "put" => (
+            KvOp::Put(value(arguments.next("a value")?).ok_or("a value")?),
+            Some(ObservedReply::Done),
+        ),
+        "delete" => (KvOp::Delete, Some(ObservedReply::Done)),
+        "get" => (KvOp::Get, saw.map(ObservedReply::Got)),
         "cas" => {
             let expected = value(arguments.next("an expected value")?);
             let new = value(arguments.next("a value")?).ok_or("a value")?;
             let swapped = arguments.number_or("swapped", saw.as_ref() == Some(&expected))?;
-            let reply = saw.map(|previous| KvReply::Compared { swapped, previous });
+            let reply = saw.map(|previous| ObservedReply::Compared { swapped, previous });
             (KvOp::CompareAndSwap { expected, new }, reply)
         }
         name => return Err(format!("unknown command {name}").into()),

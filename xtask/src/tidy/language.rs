@@ -93,37 +93,7 @@ const PRIVATE_WORDS: [(&str, &str); 20] = [
 const IDIOMS: [&str; 3] = ["Config", "Error", "Options"];
 
 /// Names that programs outside use from two published interfaces.
-const PUBLISHED: [&str; 2] = ["Change", "Snapshot"];
-
-/// Requests and replies that the client, the store and the scheduler define alike.
-const REQUESTS: [&str; 26] = [
-    "BatchGet",
-    "Checksum",
-    "Command",
-    "Get",
-    "Keyspace",
-    "LockedKey",
-    "Member",
-    "Members",
-    "Mutation",
-    "Operator",
-    "OperatorStatus",
-    "Outcome",
-    "Pair",
-    "PessimisticLock",
-    "Prewrite",
-    "RegionOrder",
-    "Rule",
-    "RuleRole",
-    "Scan",
-    "Secondaries",
-    "Setting",
-    "Store",
-    "StoreHealth",
-    "StoreState",
-    "Task",
-    "TxnStatus",
-];
+const PUBLISHED: [&str; 1] = ["Snapshot"];
 
 /// Vague words in a thousand words of comment, at most.
 const VAGUE_PER_THOUSAND_MAX: usize = 3;
@@ -173,6 +143,10 @@ impl Figures {
         }
         for (line, code) in source.product_code() {
             let Some((name, is_public)) = defined_type(code) else { continue };
+            // Former definitions are kept for other programs only.
+            if source.path.contains("/deprecated/") {
+                continue;
+            }
             let path = source.path.clone();
             self.types.entry(name.into()).or_default().push(Definition { path, line, is_public });
         }
@@ -251,7 +225,7 @@ fn shared_public_names(figures: &Figures) -> Vec<Finding> {
         let crates: BTreeSet<_> =
             public.iter().filter_map(|it| it.path.split('/').nth(1)).collect();
         let is_allowed =
-            [&IDIOMS[..], &PUBLISHED, &REQUESTS].iter().any(|names| names.contains(&name.as_str()));
+            [&IDIOMS[..], &PUBLISHED].iter().any(|names| names.contains(&name.as_str()));
         if crates.len() < 2 || is_allowed {
             continue;
         }

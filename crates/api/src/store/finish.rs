@@ -83,3 +83,11 @@ pub struct ResolveLocks {
     /// Locked keys of the only transaction. Empty for all locks in the region.
     pub keys: Vec<Key>,
 }
+
+impl ResolveLocks {
+    /// Creates the request for one transaction; without a commit timestamp it is rolled back.
+    pub fn for_txn(start_ts: Timestamp, commit_ts: Option<Timestamp>, keys: Vec<Key>) -> Self {
+        let decision = commit_ts.map_or(TxnDecision::RolledBack, TxnDecision::Committed);
+        Self { decisions: [(start_ts, decision)].into(), keys }
+    }
+}

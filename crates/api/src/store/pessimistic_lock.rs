@@ -5,7 +5,7 @@ use kiva_base::error::Assertion;
 use kiva_base::{Key, Timestamp};
 
 /// Request to lock several keys, all or none. The reply has a [`LockedKey`] for each.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PessimisticLock {
     /// Keys to lock, with an assertion on each.
     pub keys: Vec<(Key, Assertion)>,
@@ -31,6 +31,23 @@ pub struct PessimisticLock {
     pub is_shared: bool,
     /// Resource group tag of the statement, shown in reports of lock waits and deadlocks.
     pub tag: Bytes,
+}
+
+impl PessimisticLock {
+    /// Creates a request that locks keys and returns their values.
+    ///
+    /// A single key is locked at its latest version, after waiting for other locks. Several keys
+    /// are locked only if none is locked and none was written after `for_update_ts`.
+    pub fn for_update(keys: Vec<Key>, for_update_ts: Timestamp) -> Self {
+        Self {
+            is_forced: keys.len() == 1,
+            keys: keys.into_iter().map(|key| (key, Assertion::None)).collect(),
+            for_update_ts,
+            min_commit_ts: for_update_ts.next(),
+            returns_values: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// Result for one locked key.

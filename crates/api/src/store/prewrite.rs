@@ -8,7 +8,7 @@ use kiva_base::error::Assertion;
 use kiva_base::{Key, Timestamp};
 
 /// Request to lock keys of a transaction together with their new values.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Prewrite {
     /// Writes of the transaction. The last mutation of a key wins.
     pub mutations: Vec<Mutation>,
@@ -106,6 +106,16 @@ pub enum MutationOp {
     CheckNotExists,
 }
 
+impl MutationOp {
+    /// Returns the size of the value in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Put(value) | Self::Insert(value) => value.len(),
+            Self::Delete | Self::Lock | Self::SharedLock | Self::CheckNotExists => 0,
+        }
+    }
+}
+
 /// Level at which assertions are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum AssertionLevel {
@@ -137,4 +147,11 @@ pub struct PrewriteReply {
     pub min_commit_ts: Timestamp,
     /// Commit timestamp of a transaction committed by 1PC.
     pub one_pc_commit_ts: Timestamp,
+}
+
+impl PrewriteReply {
+    /// Returns the calculated timestamp; zero if the primary has to be committed.
+    pub fn commit_ts(self) -> Timestamp {
+        self.min_commit_ts.max(self.one_pc_commit_ts)
+    }
 }

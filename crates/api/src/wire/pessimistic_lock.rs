@@ -241,6 +241,29 @@ mod tests {
     }
 
     #[test]
+    fn locked_keys_have_two_forms() {
+        let key = |value: Option<&'static str>, conflict_ts| LockedKey {
+            exists: value.is_some(),
+            value: value.map(Into::into),
+            conflict_ts: Timestamp(conflict_ts),
+        };
+        let several = PessimisticLockResponse {
+            values: vec!["v".into(), "".into()],
+            not_founds: vec![false, true],
+            ..Default::default()
+        };
+        assert_eq!(decode_locked_keys(several), Ok(vec![key(Some("v"), 0), key(None, 0)]));
+        let result = PessimisticLockKeyResult {
+            value: "v".into(),
+            existence: true,
+            locked_with_conflict_ts: 7,
+            ..Default::default()
+        };
+        let alone = PessimisticLockResponse { results: vec![result], ..Default::default() };
+        assert_eq!(decode_locked_keys(alone), Ok(vec![key(Some("v"), 7)]));
+    }
+
+    #[test]
     fn encoded_rollbacks_of_pessimistic_locks_decode_to_themselves() {
         for_each_seed(|samples| {
             let rollback = PessimisticRollback {

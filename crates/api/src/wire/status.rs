@@ -228,6 +228,16 @@ mod tests {
     }
 
     #[test]
+    fn a_status_is_told_apart_by_its_two_numbers() {
+        let status = |commit_version, lock_ttl| {
+            CheckTxnStatusResponse { commit_version, lock_ttl, ..Default::default() }.into_reply()
+        };
+        assert_eq!(status(0, 0), Ok(TxnStatus::RolledBack { action: StatusAction::None }));
+        assert_eq!(status(7, 0), Ok(TxnStatus::Committed { commit_ts: Timestamp(7) }));
+        assert!(matches!(status(0, 9), Ok(TxnStatus::Alive { lock, .. }) if lock.ttl_ms == 9));
+    }
+
+    #[test]
     fn a_live_transaction_may_come_without_its_lock() {
         let response = CheckTxnStatusResponse { lock_ttl: 9, ..Default::default() };
         let Ok(TxnStatus::Alive { lock, action }) = response.into_reply() else {

@@ -2,7 +2,7 @@
 //! scheduler.
 
 use clap::{Args, Subcommand};
-use kiva_client::rpc::{Setting, Task, WaysChange};
+use kiva_client::rpc::{ConfigChange, SettingInfo, TaskInfo};
 use serde_json::json;
 
 use crate::connection::ConnectionArgs;
@@ -39,7 +39,7 @@ pub(crate) async fn run_config(
     match &args.command {
         ConfigCommand::Show => show_settings(&scheduler.config().await?.settings, out),
         ConfigCommand::Set { name, value } => {
-            let change = WaysChange::Set { name: name.clone(), value: value.clone() };
+            let change = ConfigChange::Set { name: name.clone(), value: value.clone() };
             let mut settings = scheduler.change_config(change).await?.settings;
             settings.retain(|setting| setting.name == *name);
             show_settings(&settings, out)
@@ -47,10 +47,10 @@ pub(crate) async fn run_config(
     }
 }
 
-fn show_settings(settings: &[Setting], out: &mut Output) -> Result<ExitStatus, CliError> {
+fn show_settings(settings: &[SettingInfo], out: &mut Output) -> Result<ExitStatus, CliError> {
     let mut table = Table::new(&["setting", "value", "default", "description"]);
     for setting in settings {
-        let Setting { name, value, initial, about } = setting;
+        let SettingInfo { name, value, initial, about } = setting;
         if out.is_json() {
             let about = json!({ "setting": name, "value": value, "initial": initial });
             out.object(&about)?;
@@ -95,14 +95,14 @@ pub(crate) async fn run_tasks(
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let scheduler = connection.connect(connection.options()).await?.scheduler();
-    let change = |task: &String, is_paused| WaysChange::Pause { task: task.clone(), is_paused };
+    let change = |task: &String, is_paused| ConfigChange::Pause { task: task.clone(), is_paused };
     let config = match &args.command {
         TaskCommand::List => scheduler.config().await?,
         TaskCommand::Pause { task } => scheduler.change_config(change(task, true)).await?,
         TaskCommand::Resume { task } => scheduler.change_config(change(task, false)).await?,
     };
     let mut table = Table::new(&["task", "state", "running", "purpose"]);
-    for Task { name, about, is_paused, running } in &config.tasks {
+    for TaskInfo { name, about, is_paused, running } in &config.tasks {
         let state = if *is_paused { "paused" } else { "on" };
         if out.is_json() {
             out.object(&json!({ "task": name, "state": state, "running": running }))?;

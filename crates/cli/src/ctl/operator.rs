@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{RegionId, StoreId};
-use kiva_client::rpc::{Operator, OperatorKind, OperatorStatus, Outcome};
+use kiva_client::rpc::{FinishedOperator, OperatorInfo, OperatorKind, OperatorStatus};
 use serde_json::{Value, json};
 
 use super::region::{INVALID_ID, parse_region};
@@ -98,10 +98,10 @@ pub(crate) async fn run(
     Ok(ExitStatus::Done)
 }
 
-fn show_outcomes(outcomes: &[Outcome], out: &mut Output) -> Result<(), CliError> {
+fn show_outcomes(outcomes: &[FinishedOperator], out: &mut Output) -> Result<(), CliError> {
     let heads = ["ended", "region", "operator", "source", "status", "duration", "steps"];
     let mut table = Table::new(&heads);
-    for Outcome { operator, task, ended_ms } in outcomes {
+    for FinishedOperator { operator, task, ended_ms } in outcomes {
         if out.is_json() {
             let mut object = object(operator);
             object["task"] = task.as_str().into();
@@ -133,7 +133,7 @@ fn time_of_day(unix_ms: u64) -> String {
 }
 
 /// Prints operators as a table or as JSON objects.
-pub(super) fn show(operators: &[Operator], out: &mut Output) -> Result<(), CliError> {
+pub(super) fn show(operators: &[OperatorInfo], out: &mut Output) -> Result<(), CliError> {
     let mut table = Table::new(&["region", "operator", "status", "age", "steps"]);
     for operator in operators {
         if out.is_json() {
@@ -155,7 +155,7 @@ pub(super) fn show(operators: &[Operator], out: &mut Output) -> Result<(), CliEr
 }
 
 /// Returns the JSON object of an operator.
-pub(super) fn object(operator: &Operator) -> Value {
+pub(super) fn object(operator: &OperatorInfo) -> Value {
     json!({
         "region": operator.region.get(),
         "operator": operator.description,
@@ -167,12 +167,12 @@ pub(super) fn object(operator: &Operator) -> Value {
 }
 
 /// Returns a summary in one line.
-pub(super) fn summary(operator: &Operator) -> String {
+pub(super) fn summary(operator: &OperatorInfo) -> String {
     let (description, status) = (&operator.description, status(operator.status));
     format!("{description}, {status}: {}", steps(operator))
 }
 
-fn steps(operator: &Operator) -> String {
+fn steps(operator: &OperatorInfo) -> String {
     let mark = |(position, step): (usize, &String)| match position < operator.done {
         true => format!("{step} (done)"),
         false => step.clone(),

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{Key, KeyRange};
 use kiva_client::SchedulerClient;
-use kiva_client::rpc::{Rule, RuleRole, WaysChange};
+use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
 use serde_json::json;
 
 use super::region::{ModeArg, bound};
@@ -92,7 +92,7 @@ pub(crate) async fn run(
         RuleCommand::List => scheduler.config().await?,
         RuleCommand::Put(args) => {
             let rule = rule(args, &scheduler, encoding)?;
-            let config = scheduler.change_config(WaysChange::PutRule(rule.clone())).await?;
+            let config = scheduler.change_config(ConfigChange::PutRule(rule.clone())).await?;
             if let Some(count) = voting_replicas(&rule, &config.rules) {
                 note(&format!(
                     "regions of this range now have at most {count} voting replicas: rules \
@@ -102,7 +102,7 @@ pub(crate) async fn run(
             config
         }
         RuleCommand::Remove { name } => {
-            scheduler.change_config(WaysChange::RemoveRule(name)).await?
+            scheduler.change_config(ConfigChange::RemoveRule(name)).await?
         }
     };
     show(&config.rules, encoding, out)
@@ -110,8 +110,8 @@ pub(crate) async fn run(
 
 /// Returns the number of voters and followers that the rules of this level place in the range of
 /// `rule`; `None` if it is for learners, or overridden by a higher level.
-fn voting_replicas(rule: &Rule, rules: &[Rule]) -> Option<u32> {
-    let overlaps = |other: &&Rule| {
+fn voting_replicas(rule: &RuleSpec, rules: &[RuleSpec]) -> Option<u32> {
+    let overlaps = |other: &&RuleSpec| {
         let is_before =
             |one: &KeyRange, other: &KeyRange| !one.end().is_empty() && one.end() <= other.start();
         other.role != RuleRole::Learner
@@ -125,7 +125,11 @@ fn voting_replicas(rule: &Rule, rules: &[Rule]) -> Option<u32> {
     Some(rules.iter().filter(|other| other.level == rule.level).map(|other| other.count).sum())
 }
 
-fn rule(args: PutArgs, scheduler: &SchedulerClient, encoding: Encoding) -> Result<Rule, CliError> {
+fn rule(
+    args: PutArgs,
+    scheduler: &SchedulerClient,
+    encoding: Encoding,
+) -> Result<RuleSpec, CliError> {
     let bound = |key: Option<String>| match key {
         None => Ok::<_, CliError>(Default::default()),
         Some(key) => {
@@ -134,7 +138,7 @@ fn rule(args: PutArgs, scheduler: &SchedulerClient, encoding: Encoding) -> Resul
         }
     };
     let range = KeyRange::new(bound(args.from)?, bound(args.to)?);
-    Ok(Rule {
+    Ok(RuleSpec {
         name: args.name,
         level: args.level,
         range: range.ok_or_else(|| CliError::usage("the range ends before it begins"))?,
@@ -148,7 +152,7 @@ fn rule(args: PutArgs, scheduler: &SchedulerClient, encoding: Encoding) -> Resul
     })
 }
 
-fn show(rules: &[Rule], encoding: Encoding, out: &mut Output) -> Result<ExitStatus, CliError> {
+fn show(rules: &[RuleSpec], encoding: Encoding, out: &mut Output) -> Result<ExitStatus, CliError> {
     let mut table = Table::new(&["rule", "level", "start", "end", "peers", "constraints"]);
     for rule in rules {
         let (start, end) = (rule.range.start(), rule.range.end());
@@ -191,7 +195,7 @@ mod tests {
 
     #[test]
     fn rules_of_one_level_add_up() {
-        let rule = |name: &str, role, level, start: &'static str, end: &'static str| Rule {
+        let rule = |name: &str, role, level, start: &'static str, end: &'static str| RuleSpec {
             name: name.to_owned(),
             level,
             range: KeyRange::new(start, end).expect("a valid range"),

@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use kiva_base::{PeerRole, StoreId};
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::{
-    LEADS_ALL, RegionDetail, RegionOrder, Store, StoreDetail, StoreHealth, StoreLate, StoreState,
-    StoreWays,
+    LEADS_ALL, RegionDetail, RegionOrder, SlowStoreCause, StoreDetail, StoreHealth, StoreInfo,
+    StoreSettings, StoreStatus,
 };
 use serde_json::{Map, Value, json};
 
@@ -123,7 +123,7 @@ fn unknown(store: StoreId) -> CliError {
     CliError::refused(format!("no store has the id {store}")).with_hint("see `kiva ctl store list`")
 }
 
-type SettingsChange = Box<dyn FnOnce(&mut StoreWays) + Send>;
+type SettingsChange = Box<dyn FnOnce(&mut StoreSettings) + Send>;
 
 /// Returns the change of the store's settings for commands that make one.
 fn settings_change(verb: &StoreCommand) -> Result<Option<(StoreId, SettingsChange)>, CliError> {
@@ -135,7 +135,7 @@ fn settings_change(verb: &StoreCommand) -> Result<Option<(StoreId, SettingsChang
             };
             let labels: Result<Vec<_>, &str> = labels.iter().map(pair).collect();
             let labels = labels.map_err(CliError::usage)?;
-            let change = move |settings: &mut StoreWays| {
+            let change = move |settings: &mut StoreSettings| {
                 for (name, value) in labels {
                     settings.labels.retain(|(other, _)| *other != name);
                     settings.labels.extend((!value.is_empty()).then_some((name, value)));
@@ -145,7 +145,7 @@ fn settings_change(verb: &StoreCommand) -> Result<Option<(StoreId, SettingsChang
         }
         StoreCommand::Weight { store, leaders, data } => {
             let (leaders, data) = (*leaders, *data);
-            let change = move |settings: &mut StoreWays| {
+            let change = move |settings: &mut StoreSettings| {
                 settings.leader_weight = leaders.unwrap_or(settings.leader_weight);
                 settings.data_weight = data.unwrap_or(settings.data_weight);
             };
@@ -153,7 +153,7 @@ fn settings_change(verb: &StoreCommand) -> Result<Option<(StoreId, SettingsChang
         }
         StoreCommand::Limit { store, peers } => {
             let peers = *peers;
-            (*store, Box::new(move |settings: &mut StoreWays| settings.arriving_max = peers))
+            (*store, Box::new(move |settings: &mut StoreSettings| settings.arriving_max = peers))
         }
         _ => return Ok(None),
     };
@@ -176,7 +176,7 @@ fn parse_leaders(text: &str) -> Result<u32, String> {
 }
 
 /// Describes the settings of a store; empty for the defaults.
-fn describe_settings(settings: &StoreWays) -> String {
+fn describe_settings(settings: &StoreSettings) -> String {
     let part = |percent: u32| f64::from(percent) / 100.0;
     let leaders = match settings.leader_weight {
         100 => None,
@@ -341,7 +341,7 @@ fn describe(found: &StoreDetail, out: &mut Output) -> Result<ExitStatus, CliErro
     Ok(ExitStatus::Done)
 }
 
-fn labels(store: &Store) -> String {
+fn labels(store: &StoreInfo) -> String {
     let labels = store.labels.iter().map(|(name, value)| format!("{name}={value}"));
     labels.collect::<Vec<_>>().join(",")
 }
@@ -355,17 +355,17 @@ fn health(health: StoreHealth) -> &'static str {
 }
 
 /// Names the cause of high latency.
-fn slowness(late: StoreLate) -> &'static str {
+fn slowness(late: SlowStoreCause) -> &'static str {
     match late {
-        StoreLate::Disk => "slow disk",
-        StoreLate::Engine => "engine behind",
+        SlowStoreCause::Disk => "slow disk",
+        SlowStoreCause::Engine => "engine behind",
     }
 }
 
-fn state(state: StoreState) -> &'static str {
+fn state(state: StoreStatus) -> &'static str {
     match state {
-        StoreState::Up => "up",
-        StoreState::Offline => "offline",
-        StoreState::Tombstone => "tombstone",
+        StoreStatus::Up => "up",
+        StoreStatus::Offline => "offline",
+        StoreStatus::Tombstone => "tombstone",
     }
 }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use bytes::Bytes;
 use kiva_base::Key;
 use kiva_client::{Client, Options, RawError, Wire};
-use kiva_testkit::check::{KvOp, KvReply, OpOutcome};
+use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
@@ -87,8 +87,8 @@ impl TestClient {
 async fn run_operation(client: &Client, key: Key, action: KvOp) -> OpOutcome {
     let raw = client.raw();
     let answer = match action {
-        KvOp::Put(value) => raw.put(key, value).await.map(|()| KvReply::Done),
-        _ => raw.get(key).await.map(KvReply::Got),
+        KvOp::Put(value) => raw.put(key, value).await.map(|()| ObservedReply::Done),
+        _ => raw.get(key).await.map(ObservedReply::Got),
     };
     match answer {
         Ok(answer) => OpOutcome::Replied(answer),
@@ -108,11 +108,11 @@ impl Program {
         self.requests.write_all(line.as_bytes()).await.expect("an open pipe");
         let answer = self.answers.next_line().await.expect("an answer").expect("an answer");
         match answer.split_once(' ').unwrap_or((&answer, "")) {
-            ("done", "") => OpOutcome::Replied(KvReply::Done),
-            ("none", "") => OpOutcome::Replied(KvReply::Got(None)),
-            ("found", value) => {
-                OpOutcome::Replied(KvReply::Got(Some(Bytes::copy_from_slice(value.as_bytes()))))
-            }
+            ("done", "") => OpOutcome::Replied(ObservedReply::Done),
+            ("none", "") => OpOutcome::Replied(ObservedReply::Got(None)),
+            ("found", value) => OpOutcome::Replied(ObservedReply::Got(Some(
+                Bytes::copy_from_slice(value.as_bytes()),
+            ))),
             // The program does not distinguish a refused write from one with an unknown outcome.
             ("failed", _) => OpOutcome::Unknown,
             _ => panic!("unexpected answer to {line:?}: {answer:?}"),

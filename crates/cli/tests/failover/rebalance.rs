@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use kiva_base::Key;
-use kiva_client::rpc::{StoreDetail, StoreState};
+use kiva_client::rpc::{StoreDetail, StoreStatus};
 use kiva_client::{KeyMode, KvPair};
 
 use crate::client::ClientKind;
@@ -135,7 +135,7 @@ pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind, table: &mut Ta
     scheduler.remove_store(removed, false).await.expect("the other stores can take its peers");
     let is_removed = |found: &[StoreDetail]| {
         let detail = found.iter().find(|store| store.store.id == removed);
-        detail.is_none_or(|store| store.store.state == StoreState::Tombstone)
+        detail.is_none_or(|store| store.store.state == StoreStatus::Tombstone)
     };
     let took = wait_until(&cluster, "not removed", is_removed).await;
     println!("store {removed} empty after {took:.1?}");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{Commit, Heartbeat, KvReply, KvRequest, PessimisticRollback, Rollback};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Moment, Timestamp};
+use kiva_base::{Key, Moment, Timestamp};
 
 use crate::limits::{HEARTBEAT_INTERVAL, LOCK_TTL};
-use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions};
+use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy};
 use crate::resolver::unexpected_reply;
-use crate::rpc::{Command, Reply};
 
 /// Extends the TTL of a primary lock once.
 pub(crate) async fn send_heartbeat(
@@ -21,12 +21,12 @@ pub(crate) async fn send_heartbeat(
     start_ts: Timestamp,
     began: Moment,
 ) {
-    let command = Command::Heartbeat {
-        primary: primary.clone(),
+    let command = KvRequest::Heartbeat(Heartbeat {
+        primary: Key(primary.clone()),
         start_ts,
-        ttl_ms: lock_ttl_ms(core, began, LOCK_TTL),
+        advise_ttl_ms: lock_ttl_ms(core, began, LOCK_TTL),
         min_commit_ts: Timestamp::ZERO,
-    };
+    });
     let mut retry = core.retry_state(HEARTBEAT_INTERVAL);
     // A lost heartbeat is harmless: the commit finds out if the lock has expired.
     let _ = core.send_by_key(&core.txn, primary, &command, RetryPolicy::Always, &mut retry).await;
@@ -49,14 +49,18 @@ impl MultiRegionCommand for CommitSecondaries {
     type Answer = ();
     type Error = ClientRequestError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::Commit { start_ts: self.start_ts, keys: keys.to_vec(), commit_ts: self.commit_ts }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::Commit(Commit {
+            start_ts: self.start_ts,
+            keys: to_keys(keys),
+            commit_ts: self.commit_ts,
+        })
     }
 
-    fn accept(&self, reply: Reply) -> Result<(), ReplyError<ClientRequestError>> {
+    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<ClientRequestError>> {
         match reply {
-            Reply::Commit(Ok(_)) => Ok(()),
-            Reply::Commit(Err(error)) => Err(ReplyError::Failed(ClientRequestError::Key(error))),
+            KvReply::Commit(Ok(_)) => Ok(()),
+            KvReply::Commit(Err(error)) => Err(ReplyError::Failed(ClientRequestError::Key(error))),
             _ => Err(ReplyError::Failed(unexpected_reply())),
         }
     }
@@ -87,18 +91,20 @@ impl MultiRegionCommand for RollbackKeys {
     type Answer = ();
     type Error = ClientRequestError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        let (start_ts, keys) = (self.start_ts, keys.to_vec());
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        let (start_ts, keys) = (self.start_ts, to_keys(keys));
         match self.is_pessimistic {
-            true => Command::PessimisticRollback { start_ts, keys },
-            false => Command::Rollback { start_ts, keys },
+            true => PessimisticRollback { start_ts, keys, for_update_ts: Timestamp::MAX }.into(),
+            false => KvRequest::Rollback(Rollback { start_ts, keys }),
         }
     }
 
-    fn accept(&self, reply: Reply) -> Result<(), ReplyError<ClientRequestError>> {
+    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<ClientRequestError>> {
         match reply {
-            Reply::Rollback(Ok(())) => Ok(()),
-            Reply::Rollback(Err(error)) => Err(ReplyError::Failed(ClientRequestError::Key(error))),
+            KvReply::Rollback(Ok(())) => Ok(()),
+            KvReply::Rollback(Err(error)) => {
+                Err(ReplyError::Failed(ClientRequestError::Key(error)))
+            }
             _ => Err(ReplyError::Failed(unexpected_reply())),
         }
     }

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{CommitMode, KvReply, KvRequest, Prewrite};
 use kiva_base::error::{ConflictReason, LockInfo};
-use kiva_base::{KeyError, Moment, Timestamp};
+use kiva_base::{Key, KeyError, Moment, Timestamp};
 
 use super::cleanup::lock_ttl_ms;
 use super::retry_cause;
 use crate::error::CommitError;
 use crate::limits::{LARGE_LOCK_TTL, LOCK_TTL};
 use crate::multi_region::{MultiRegionCommand, ReplyError};
+use crate::own_writes::{PendingWrite, prewrite_of};
 use crate::region_request::ClientCore;
 use crate::resolver::unexpected_reply;
-use crate::rpc::{Command, Mutation, Prewrite, PrewriteMode, Reply};
 
 /// Locks keys and stores their new values with the locks.
 pub(crate) struct Prewriter<'c> {
@@ -23,7 +24,7 @@ pub(crate) struct Prewriter<'c> {
     pub(crate) began: Moment,
     pub(crate) for_update_ts: Timestamp,
     pub(crate) txn_size: u64,
-    pub(crate) mode: PrewriteMode,
+    pub(crate) mode: CommitMode,
     /// Lower bound of the commit timestamp.
     pub(crate) min_commit_ts: Timestamp,
 }
@@ -31,18 +32,16 @@ pub(crate) struct Prewriter<'c> {
 impl Prewriter<'_> {
     fn lock_ttl(&self) -> Duration {
         match self.mode {
-            PrewriteMode::Large { .. } => LARGE_LOCK_TTL,
-            PrewriteMode::TwoPhases | PrewriteMode::Async { .. } | PrewriteMode::OnePhase => {
-                LOCK_TTL
-            }
+            CommitMode::Large { .. } => LARGE_LOCK_TTL,
+            CommitMode::TwoPhases | CommitMode::Async { .. } | CommitMode::OnePhase => LOCK_TTL,
         }
     }
 
     /// True if this prewrite alone can commit the transaction, by async commit or 1PC.
     pub(super) fn may_commit(&self) -> bool {
         match self.mode {
-            PrewriteMode::OnePhase | PrewriteMode::Async { .. } => true,
-            PrewriteMode::TwoPhases | PrewriteMode::Large { .. } => false,
+            CommitMode::OnePhase | CommitMode::Async { .. } => true,
+            CommitMode::TwoPhases | CommitMode::Large { .. } => false,
         }
     }
 
@@ -81,38 +80,38 @@ impl Prewriter<'_> {
 }
 
 impl MultiRegionCommand for Prewriter<'_> {
-    type Item = Mutation;
-    /// Commit timestamp as in [`Reply::Prewrite`].
+    type Item = PendingWrite;
+    /// Calculated commit timestamp; zero if the primary has to be committed.
     type Answer = Timestamp;
     type Error = CommitError;
 
-    fn command(&self, mutations: &[Mutation]) -> Command {
+    fn command(&self, mutations: &[PendingWrite]) -> KvRequest {
         let has_primary = mutations.iter().any(|mutation| mutation.key == self.primary);
-        Command::Prewrite(Prewrite {
-            mutations: mutations.to_vec(),
-            primary: self.primary.clone(),
+        KvRequest::Prewrite(Prewrite {
+            primary: Key(self.primary.clone()),
             start_ts: self.start_ts,
             lock_ttl_ms: lock_ttl_ms(self.core, self.began, self.lock_ttl()),
             txn_size: self.txn_size,
             min_commit_ts: self.min_commit_ts,
-            for_update_ts: self.for_update_ts,
+
             mode: match &self.mode {
                 // The region has split since the mode was chosen.
-                PrewriteMode::OnePhase if mutations.len() as u64 != self.txn_size => {
-                    PrewriteMode::TwoPhases
+                CommitMode::OnePhase if mutations.len() as u64 != self.txn_size => {
+                    CommitMode::TwoPhases
                 }
-                PrewriteMode::Async { .. } if !has_primary => {
-                    PrewriteMode::Async { secondaries: Vec::new() }
+                CommitMode::Async { .. } if !has_primary => {
+                    CommitMode::Async { secondaries: Vec::new() }
                 }
                 mode => mode.clone(),
             },
+            ..prewrite_of(mutations, self.for_update_ts)
         })
     }
 
-    fn accept(&self, reply: Reply) -> Result<Timestamp, ReplyError<CommitError>> {
+    fn accept(&self, reply: KvReply) -> Result<Timestamp, ReplyError<CommitError>> {
         let errors = match reply {
-            Reply::Prewrite(Ok(commit_ts)) => return Ok(commit_ts),
-            Reply::Prewrite(Err(errors)) => errors,
+            KvReply::Prewrite(Ok(reply)) => return Ok(reply.commit_ts()),
+            KvReply::Prewrite(Err(errors)) => errors,
             _ => return Err(ReplyError::Failed(self.unexpected_reply())),
         };
         let mut locks: Vec<LockInfo> = Vec::new();

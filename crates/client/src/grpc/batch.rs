@@ -37,7 +37,7 @@ use tonic::transport::Channel;
 use super::{call_error, describe};
 use crate::limits::{BATCH_COMMANDS_MAX, BATCH_IN_FLIGHT_MAX, BATCH_MESSAGE_SIZE};
 use crate::rpc::{CallError, Spawn};
-use crate::wire::fault::malformed;
+use crate::wire::malformed;
 
 /// Interval of the timeout check. One timer serves all commands, because a timer per command would
 /// cost as much as sending it.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::mpsc;
+use kiva_api::wire::{decode_regions, decode_timestamps};
 use kiva_base::codec::DecodeError;
 use kiva_base::{RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
@@ -30,12 +31,12 @@ use tonic::{Code, Status, Streaming};
 use super::{channel, describe};
 use crate::limits::MESSAGE_SIZE_MAX;
 use crate::rpc::{
-    Keyspace, MemberDetail, Members, Operator, OperatorKind, Outcome, RegionDetail, RegionInfo,
-    RegionOrder, SchedulerCallError as Error, SchedulerFuture, SchedulerPort, Store, StoreDetail,
-    StoreState, StoreWays, Ways, WaysChange,
+    ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
+    OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerCallError as Error,
+    SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings, StoreStatus,
 };
 use crate::runtime::within;
-use crate::wire::{placement, scheduler as wire, ways};
+use crate::wire;
 
 /// Timeout of a call. A scheduler answers from memory.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,14 +118,14 @@ impl GrpcScheduler {
         within(self.runtime.as_ref(), Box::pin(called))
     }
 
-    fn send_operator(&self, request: AddOperatorRequest) -> SchedulerFuture<Operator> {
+    fn send_operator(&self, request: AddOperatorRequest) -> SchedulerFuture<OperatorInfo> {
         self.call(move |leader| async move {
             let request = AddOperatorRequest { header: header(leader.cluster), ..request };
             let answer = leader.cluster_client().add_operator(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
             let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
-            Ok(placement::operator(operator)?)
+            Ok(OperatorInfo::decode(operator)?)
         })
     }
 }
@@ -221,7 +222,7 @@ impl Shared {
             Err(status) => return Err(call_failed(status)),
         };
         wire::header(response.header.clone())?;
-        let last = wire::timestamps(response, count)?;
+        let last = decode_timestamps(response, count)?;
         *slot = Some(stream);
         Ok(last)
     }
@@ -301,7 +302,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.client.get_region(request).await.map_err(call_failed)?;
             let answer = answer.into_inner();
             wire::header(answer.header)?;
-            Ok(wire::region_info(answer.region, answer.leader)?)
+            Ok(RegionInfo::decode(answer.region, answer.leader)?)
         })
     }
 
@@ -315,7 +316,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.client.get_region_by_id(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            Ok(wire::region_info(answer.region, answer.leader)?)
+            Ok(RegionInfo::decode(answer.region, answer.leader)?)
         })
     }
 
@@ -336,11 +337,11 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.client.scan_regions(request).await.map_err(call_failed)?;
             let mut answer = answer.into_inner();
             wire::header(answer.header.take())?;
-            Ok(wire::regions(answer)?)
+            Ok(decode_regions(answer)?)
         })
     }
 
-    fn store(&self, id: StoreId) -> SchedulerFuture<Option<Store>> {
+    fn store(&self, id: StoreId) -> SchedulerFuture<Option<StoreInfo>> {
         self.call(move |mut leader| async move {
             let request = GetStoreRequest { header: header(leader.cluster), store_id: id.get() };
             let answer = leader.client.get_store(request).await.map_err(call_failed)?;
@@ -351,12 +352,12 @@ impl SchedulerPort for GrpcScheduler {
                 other => other?,
             }
             let store = answer.store.ok_or(DecodeError::Malformed("no store"))?;
-            let store = wire::store(store)?;
-            Ok(Some(store).filter(|store| store.state != StoreState::Tombstone))
+            let store = StoreInfo::decode(store)?;
+            Ok(Some(store).filter(|store| store.state != StoreStatus::Tombstone))
         })
     }
 
-    fn stores(&self) -> SchedulerFuture<Vec<Store>> {
+    fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
         self.call(|mut leader| async move {
             let request = GetAllStoresRequest {
                 header: header(leader.cluster),
@@ -367,20 +368,20 @@ impl SchedulerPort for GrpcScheduler {
             wire::header(answer.header)?;
             let mut stores = Vec::with_capacity(answer.stores.len());
             for store in answer.stores {
-                stores.push(wire::store(store)?);
+                stores.push(StoreInfo::decode(store)?);
             }
-            stores.retain(|store| store.state != StoreState::Tombstone);
+            stores.retain(|store| store.state != StoreStatus::Tombstone);
             Ok(stores)
         })
     }
 
-    fn members(&self) -> SchedulerFuture<Members> {
+    fn members(&self) -> SchedulerFuture<MemberList> {
         self.call(|mut leader| async move {
             let request = GetMembersRequest { header: header(leader.cluster) };
             let answer = leader.client.get_members(request).await.map_err(call_failed)?;
             let answer = answer.into_inner();
             wire::header(answer.header.clone())?;
-            Ok(wire::members(answer)?)
+            Ok(MemberList::decode(answer)?)
         })
     }
 
@@ -426,7 +427,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.cluster_client().describe_region(request).await;
             let mut answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header.take())?;
-            Ok(placement::region_detail(answer)?)
+            Ok(RegionDetail::decode(answer)?)
         })
     }
 
@@ -450,7 +451,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.cluster_client().list_regions(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            let regions = answer.regions.into_iter().map(placement::region_detail);
+            let regions = answer.regions.into_iter().map(RegionDetail::decode);
             Ok(regions.filter_map(Result::transpose).collect::<Result<_, _>>()?)
         })
     }
@@ -479,7 +480,7 @@ impl SchedulerPort for GrpcScheduler {
                 Err(Error::Refused(reason)) if reason.contains("not found") => return Ok(None),
                 other => other?,
             }
-            Ok(Some(placement::store_detail(answer)?))
+            Ok(Some(StoreDetail::decode(answer)?))
         })
     }
 
@@ -490,7 +491,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.cluster_client().remove_store(request).await;
             let mut answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header.take())?;
-            Ok(placement::store_detail(answer)?)
+            Ok(StoreDetail::decode(answer)?)
         })
     }
 
@@ -500,7 +501,7 @@ impl SchedulerPort for GrpcScheduler {
             let answer = leader.cluster_client().list_members(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            Ok(answer.members.into_iter().map(placement::member).collect())
+            Ok(answer.members.into_iter().map(MemberDetail::decode).collect())
         })
     }
 
@@ -528,16 +529,16 @@ impl SchedulerPort for GrpcScheduler {
         kind: OperatorKind,
         region: RegionId,
         store: StoreId,
-    ) -> SchedulerFuture<Operator> {
+    ) -> SchedulerFuture<OperatorInfo> {
         self.send_operator(AddOperatorRequest {
-            kind: placement::operator_kind(kind) as i32,
+            kind: kind.encode() as i32,
             region_id: region.get(),
             store_id: store.get(),
             ..AddOperatorRequest::default()
         })
     }
 
-    fn merge(&self, region: RegionId, target: RegionId) -> SchedulerFuture<Operator> {
+    fn merge(&self, region: RegionId, target: RegionId) -> SchedulerFuture<OperatorInfo> {
         self.send_operator(AddOperatorRequest {
             kind: kivapb::OperatorKind::Merge as i32,
             region_id: region.get(),
@@ -557,19 +558,19 @@ impl SchedulerPort for GrpcScheduler {
         })
     }
 
-    fn operators(&self, with_ended: bool) -> SchedulerFuture<Vec<Operator>> {
+    fn operators(&self, with_ended: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = ListOperatorsRequest { header, with_finished: with_ended };
             let answer = leader.cluster_client().list_operators(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            let operators = answer.operators.into_iter().map(placement::operator);
+            let operators = answer.operators.into_iter().map(OperatorInfo::decode);
             Ok(operators.collect::<Result<_, _>>()?)
         })
     }
 
-    fn cancel_operator(&self, region: RegionId) -> SchedulerFuture<Operator> {
+    fn cancel_operator(&self, region: RegionId) -> SchedulerFuture<OperatorInfo> {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = CancelOperatorRequest { header, region_id: region.get() };
@@ -577,17 +578,21 @@ impl SchedulerPort for GrpcScheduler {
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
             let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
-            Ok(placement::operator(operator)?)
+            Ok(OperatorInfo::decode(operator)?)
         })
     }
 
-    fn outcomes(&self, limit: u32) -> SchedulerFuture<Vec<Outcome>> {
+    fn outcomes(&self, limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
         self.call(move |leader| async move {
             let request = ListOutcomesRequest { header: header(leader.cluster), limit };
             let answer = leader.cluster_client().list_outcomes(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            Ok(answer.outcomes.into_iter().map(ways::outcome).collect::<Result<_, _>>()?)
+            Ok(answer
+                .outcomes
+                .into_iter()
+                .map(FinishedOperator::decode)
+                .collect::<Result<_, _>>()?)
         })
     }
 
@@ -602,48 +607,48 @@ impl SchedulerPort for GrpcScheduler {
         })
     }
 
-    fn ways(&self, change: Option<WaysChange>) -> SchedulerFuture<Ways> {
+    fn ways(&self, change: Option<ConfigChange>) -> SchedulerFuture<DynamicConfig> {
         self.call(move |leader| async move {
-            let (header, change) = (header(leader.cluster), change.map(ways::change));
+            let (header, change) = (header(leader.cluster), change.map(ConfigChange::encode));
             // Without a change the answer is the current configuration.
             let request = ChangeWaysRequest { header, change };
             let answer = leader.cluster_client().change_ways(request).await;
             let mut answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header.take())?;
-            Ok(ways::ways(answer)?)
+            Ok(DynamicConfig::decode(answer)?)
         })
     }
 
-    fn keyspaces(&self) -> SchedulerFuture<Vec<Keyspace>> {
+    fn keyspaces(&self) -> SchedulerFuture<Vec<KeyspaceInfo>> {
         self.call(|leader| async move {
             let header = header(leader.cluster);
             let request = GetAllKeyspacesRequest { header, ..Default::default() };
             let answer = KeyspaceClient::new(leader.channel).get_all_keyspaces(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
-            Ok(answer.keyspaces.into_iter().map(ways::keyspace).collect())
+            Ok(answer.keyspaces.into_iter().map(KeyspaceInfo::decode).collect())
         })
     }
 
-    fn add_keyspace(&self, name: String) -> SchedulerFuture<Keyspace> {
+    fn add_keyspace(&self, name: String) -> SchedulerFuture<KeyspaceInfo> {
         self.call(|leader| async move {
             let request = LoadKeyspaceRequest { header: header(leader.cluster), name };
             let answer = leader.cluster_client().add_keyspace(request).await;
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
             let made = answer.keyspace.ok_or(DecodeError::Malformed("no keyspace"))?;
-            Ok(ways::keyspace(made))
+            Ok(KeyspaceInfo::decode(made))
         })
     }
 
-    fn treat_store(&self, id: StoreId, ways: StoreWays) -> SchedulerFuture<StoreDetail> {
+    fn treat_store(&self, id: StoreId, ways: StoreSettings) -> SchedulerFuture<StoreDetail> {
         self.call(move |leader| async move {
-            let (header, ways) = (header(leader.cluster), Some(ways::store_ways_to_wire(ways)));
+            let (header, ways) = (header(leader.cluster), Some(ways.encode()));
             let request = ChangeStoreRequest { header, store_id: id.get(), ways };
             let answer = leader.cluster_client().change_store(request).await;
             let mut answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header.take())?;
-            Ok(placement::store_detail(answer)?)
+            Ok(StoreDetail::decode(answer)?)
         })
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use kiva_api::store::{BroadcastStatus, KvReply, KvRequest, LargeTxnStatus};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
@@ -21,10 +22,9 @@ use super::{call_error, channel};
 use crate::consistency_check::ReplicaDigest;
 use crate::limits::{BATCH_MESSAGE_SIZE, MESSAGE_SIZE_MAX};
 use crate::options::Wire;
-use crate::rpc::{CallError, Command, Context, News, Reply, Spawn, Store, StorePort};
-use crate::wire::command::{self, Outgoing, outgoing};
-use crate::wire::fault::malformed;
-use crate::wire::{placement, reply};
+use crate::rpc::{CallError, Context, Spawn, StoreInfo, StorePort};
+use crate::wire::{encode_context, malformed};
+use kiva_api::wire::{EncodedRequest, decode_response};
 
 /// Connections to all stores called so far, by id.
 ///
@@ -65,7 +65,7 @@ impl GrpcStores {
         }
     }
 
-    fn connections_to(&self, store: &Store) -> Result<Arc<StoreConnections>, CallError> {
+    fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
         let by_store = self.connections.read().unwrap_or_else(PoisonError::into_inner);
         match by_store.get(&store.id) {
             Some(connections) if connections.address == store.address => {
@@ -79,7 +79,7 @@ impl GrpcStores {
         Ok(connections)
     }
 
-    fn connect(&self, store: &Store) -> Result<StoreConnections, CallError> {
+    fn connect(&self, store: &StoreInfo) -> Result<StoreConnections, CallError> {
         let mut clients = Vec::with_capacity(self.connections_per_store);
         for _ in 0..self.connections_per_store {
             let channel = channel(&self.dialer, &store.address)
@@ -111,27 +111,27 @@ impl StoreConnections {
 }
 
 impl StorePort for GrpcStores {
-    fn call(
+    fn send(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         context: &Context,
-        command: &Command,
+        command: &KvRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<Reply, CallError>> {
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let name = command.name();
-        let outgoing = outgoing(context, command, timeout);
+        let outgoing = command.encode(encode_context(context, timeout));
         let connections = match self.connections_to(store) {
             Ok(connections) => connections,
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
-        if let Outgoing::Batched(request) = &outgoing
+        if let EncodedRequest::Batched(request) = &outgoing
             && let size = request.encoded_len()
             && size < BATCH_MESSAGE_SIZE
             && let Some(stream) = connections.round_robin(&connections.streams)
-            && let Outgoing::Batched(request) = outgoing
+            && let EncodedRequest::Batched(request) = outgoing
         {
             let answer = stream.call(request, size, self.clock.now() + timeout);
-            return Box::pin(async move { reply::batched(answer.await?) });
+            return Box::pin(async move { Ok(KvReply::decode(answer.await?)?) });
         }
         let Some(client) = connections.round_robin(&connections.clients).cloned() else {
             let error = CallError::Unsent("no connection".into());
@@ -149,7 +149,7 @@ impl StorePort for GrpcStores {
     /// Uses a separate connection, because consistency checks are rare.
     fn digest(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         region: RegionId,
         readable_at_ms: u64,
         timeout: Duration,
@@ -162,7 +162,7 @@ impl StorePort for GrpcStores {
             let request = DigestRequest { store_id, region_id, readable_at_ms };
             let answer = ReplicasClient::new(channel).digest(request).await;
             let answer = answer.map_err(|status| call_error(&status, "Digest"))?.into_inner();
-            Ok(answer.replica.map(placement::digest).transpose()?)
+            Ok(answer.replica.map(ReplicaDigest::decode).transpose()?)
         };
         Box::pin(async move {
             let waited = tokio::time::timeout(timeout, called).await;
@@ -172,9 +172,19 @@ impl StorePort for GrpcStores {
 
     fn tell(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         start_ts: Timestamp,
-        status: News,
+        status: crate::rpc::News,
+        timeout: Duration,
+    ) -> BoxFuture<'static, ()> {
+        self.broadcast_status(store, start_ts, status.into(), timeout)
+    }
+
+    fn broadcast_status(
+        &self,
+        store: &Arc<StoreInfo>,
+        start_ts: Timestamp,
+        status: LargeTxnStatus,
         timeout: Duration,
     ) -> BoxFuture<'static, ()> {
         let client = self
@@ -183,7 +193,8 @@ impl StorePort for GrpcStores {
             .and_then(|connections| connections.round_robin(&connections.clients).cloned());
         Box::pin(async move {
             let Some(mut client) = client else { return };
-            let broadcast = client.broadcast_txn_status(command::news(start_ts, status));
+            let broadcast = client
+                .broadcast_txn_status(BroadcastStatus { txns: vec![(start_ts, status)] }.encode());
             if !matches!(tokio::time::timeout(timeout, broadcast).await, Ok(Ok(_))) {
                 tracing::debug!(%start_ts, "failed to send the status of a large transaction");
             }
@@ -194,23 +205,25 @@ impl StorePort for GrpcStores {
 /// Sends a command by a call of its own.
 async fn call_unary(
     mut client: TikvClient<Channel>,
-    outgoing: Outgoing,
+    outgoing: EncodedRequest,
     name: &'static str,
-) -> Result<Reply, CallError> {
+) -> Result<KvReply, CallError> {
     let failed = |status: Status| call_error(&status, name);
     match outgoing {
-        Outgoing::Batched(request) => reply::batched(call_batchable(client, request, name).await?),
-        Outgoing::RawGetTtl(request) => {
+        EncodedRequest::Batched(request) => {
+            Ok(KvReply::decode(call_batchable(client, request, name).await?)?)
+        }
+        EncodedRequest::RawGetTtl(request) => {
             let response = client.raw_get_key_ttl(request).await.map_err(failed)?;
-            reply::raw_get_ttl(response.into_inner())
+            Ok(KvReply::RawGetTtl(decode_response(response.into_inner())?))
         }
-        Outgoing::RawCompareAndSwap(request) => {
+        EncodedRequest::RawCompareAndSwap(request) => {
             let response = client.raw_compare_and_swap(request).await.map_err(failed)?;
-            reply::raw_compare_and_swap(response.into_inner())
+            Ok(KvReply::RawCompareAndSwap(decode_response(response.into_inner())?))
         }
-        Outgoing::RawChecksum(request) => {
+        EncodedRequest::RawChecksum(request) => {
             let response = client.raw_checksum(request).await.map_err(failed)?;
-            reply::raw_checksum(response.into_inner())
+            Ok(KvReply::RawChecksum(decode_response(response.into_inner())?))
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
+use kiva_api::store::{CommitMode, Heartbeat, KvReply, KvRequest, LargeTxnStatus, MutationOp};
 use kiva_base::{Key, KeyError, Moment, Timestamp};
 use tracing::Instrument;
 
@@ -15,8 +16,9 @@ use crate::committer::{Prewriter, lock_ttl_ms};
 use crate::error::CommitError;
 use crate::limits::{HEARTBEAT_INTERVAL, LARGE_LOCK_TTL};
 use crate::multi_region::{group_by_region, send_batches};
+use crate::own_writes::PendingWrite;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy};
-use crate::rpc::{CallError, Change, Command, Mutation, News, PrewriteMode, Reply};
+use crate::rpc::CallError;
 
 /// Flushed writes of one transaction. Dropping it rolls them back.
 pub(super) struct Flusher {
@@ -44,7 +46,7 @@ struct FlushState {
     span: (Bytes, Bytes),
     generation: NonZeroU64,
     /// Writes of the last flush, kept for reads.
-    last: BTreeMap<Key, Change>,
+    last: BTreeMap<Key, MutationOp>,
     /// Resolves when the last flush has succeeded or failed.
     pending_flush: Option<oneshot::Receiver<()>>,
     /// Token that keeps the heartbeat task running.
@@ -67,7 +69,7 @@ impl Flusher {
     }
 
     /// Returns the writes of the last flush.
-    pub(super) fn last(&self) -> Option<&BTreeMap<Key, Change>> {
+    pub(super) fn last(&self) -> Option<&BTreeMap<Key, MutationOp>> {
         self.state.as_ref().map(|state| &state.last)
     }
 
@@ -99,14 +101,14 @@ impl Flusher {
 
     /// Starts to flush at least one write. The previous flush must have finished: requests that
     /// arrive after a later generation have no effect.
-    pub(super) fn flush(&mut self, changes: BTreeMap<Key, Change>, timeout: Duration) {
+    pub(super) fn flush(&mut self, changes: BTreeMap<Key, MutationOp>, timeout: Duration) {
         let codec = &self.txn.core.txn;
-        let mutation = |(key, change): (&Key, &Change)| Mutation {
+        let mutation = |(key, change): (&Key, &MutationOp)| PendingWrite {
             key: codec.wire(key),
             change: change.clone(),
             is_locked: false,
         };
-        let mut mutations: Vec<Mutation> = changes.iter().map(mutation).collect();
+        let mut mutations: Vec<PendingWrite> = changes.iter().map(mutation).collect();
         let (Some(first), Some(last)) = (mutations.first(), mutations.last()) else { return };
         let (first, last) = (first.key.clone(), last.key.clone());
         let (done, pending_flush) = oneshot::channel();
@@ -121,7 +123,7 @@ impl Flusher {
             None => {
                 // The first mutation becomes the primary. A written key is preferred, because it is
                 // more useful for diagnosis than one that is only locked.
-                let is_written = |it: &Mutation| it.change != Change::Lock;
+                let is_written = |it: &PendingWrite| it.change != MutationOp::Lock;
                 let position = mutations.iter().position(is_written).unwrap_or(0);
                 mutations.swap(0, position);
                 FlushState {
@@ -194,7 +196,7 @@ struct FlushTask {
 
 impl FlushTask {
     /// Prewrites the keys of a flush.
-    async fn run(&self, mutations: Vec<Mutation>) -> Result<(), CommitError> {
+    async fn run(&self, mutations: Vec<PendingWrite>) -> Result<(), CommitError> {
         let core = &self.txn.core;
         let prewriter = Prewriter {
             core,
@@ -205,7 +207,7 @@ impl FlushTask {
             // The size is unknown. The maximum makes other clients resolve all locks of a region at
             // once.
             txn_size: u64::MAX,
-            mode: PrewriteMode::Large { generation: self.generation },
+            mode: CommitMode::Large { generation: self.generation },
             // Not zero, so that a reader can push it instead of waiting.
             min_commit_ts: self.txn.start_ts.next(),
         };
@@ -240,18 +242,18 @@ async fn send_heartbeats(txn: Arc<LargeTxn>, primary: Bytes, guard: Weak<()>) {
         let mut retry = core.retry_state(HEARTBEAT_INTERVAL);
         // A single lost heartbeat is harmless.
         let Ok(now) = core.timestamp(&mut retry).await else { continue };
-        let command = Command::Heartbeat {
-            primary: primary.clone(),
+        let command = KvRequest::Heartbeat(Heartbeat {
+            primary: Key(primary.clone()),
             start_ts: txn.start_ts,
-            ttl_ms: lock_ttl_ms(core, txn.began, LARGE_LOCK_TTL),
+            advise_ttl_ms: lock_ttl_ms(core, txn.began, LARGE_LOCK_TTL),
             min_commit_ts: now,
-        };
+        });
         let renewed =
             core.send_by_key(&core.txn, &primary, &command, RetryPolicy::Always, &mut retry);
         match renewed.await {
-            Ok(Reply::Heartbeat(Ok(_))) => broadcast_status(&txn, News::Runs(now)),
+            Ok(KvReply::Heartbeat(Ok(_))) => broadcast_status(&txn, LargeTxnStatus::Running(now)),
             // Rolled back by another client: further writes are useless.
-            Ok(Reply::Heartbeat(Err(error @ KeyError::TxnNotFound { .. }))) => {
+            Ok(KvReply::Heartbeat(Err(error @ KeyError::TxnNotFound { .. }))) => {
                 let _ = txn.failure.set(CommitError::RolledBack(error));
                 return;
             }

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use kiva_api::store::{BufferBatchGet, BufferedWrite, KvReply, KvRequest, ScanLock};
 use kiva_base::error::{LockInfo, LockKind};
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{Key, KeyRange, Order, Timestamp};
 
 use super::flush::{Flusher, LargeTxn};
 use crate::error::TxnReadError;
 use crate::limits::{LOCKS_PAGE, REGION_CONCURRENCY};
-use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions};
+use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_cache::Route;
 use crate::region_request::{RetryPolicy, RouteLookup};
 use crate::resolver::unexpected_reply;
-use crate::rpc::{Command, Direction, Reply};
 use crate::scan::ScanRange;
 
 /// Flushed keys in key order, and the position to continue at.
@@ -68,7 +68,7 @@ impl Flusher {
         let command = ReadFlushedKeys { start_ts: txn.start_ts };
         let answers = send_to_regions(core, &command, keys, core.retry_state(timeout)).await;
         let answers = answers.map_err(|failure| failure.error)?.into_iter().flatten();
-        answers.map(|(key, value)| Ok((core.txn.user(key)?, value))).collect()
+        answers.map(|(key, value)| Ok((core.txn.user(key.0)?, value.unwrap_or_default()))).collect()
     }
 
     /// Returns flushed keys from the beginning of a range. Scans at most `limit` locks.
@@ -84,7 +84,7 @@ impl Flusher {
         let txn = self.txn();
         let codec = &txn.core.txn;
         let (lower, upper) = codec.wire_range(range);
-        let scan_range = ScanRange::new(lower, upper.clone(), limit, Direction::Forward);
+        let scan_range = ScanRange::new(lower, upper.clone(), limit, Order::Forward);
         let (locks, next) = scan_locks(txn, scan_range, timeout).await?;
         let keys = locks.into_iter().filter(|lock| lock.start_ts == txn.start_ts);
         let keys = keys.map(|lock| Ok((codec.user(lock.key.0)?, lock.kind)));
@@ -102,7 +102,7 @@ impl Flusher {
 async fn is_put(txn: &LargeTxn, key: Key, timeout: Duration) -> Result<(Key, bool), TxnReadError> {
     let lower = txn.core.txn.wire(&key);
     let upper = Bytes::from([&lower[..], &[0]].concat());
-    let scan_range = ScanRange::new(lower, upper, 1, Direction::Forward);
+    let scan_range = ScanRange::new(lower, upper, 1, Order::Forward);
     let (locks, _) = scan_locks(txn, scan_range, timeout).await?;
     let is_put = |lock: &LockInfo| lock.start_ts == txn.start_ts && lock.kind == LockKind::Put;
     Ok((key, locks.iter().any(is_put)))
@@ -120,12 +120,12 @@ async fn scan_locks(
     let boundary = core.txn.boundary(&scan_range.lower);
     let make = |route: &Route| {
         let clipped = scan_range.clip_to_region(&core.txn, route);
-        Ok(Cow::Owned(Command::ScanLock {
-            max_ts: txn.start_ts,
-            start: clipped.lower,
-            end: clipped.upper,
-            limit: limit as u32,
-        }))
+        Ok(Cow::Owned(KvRequest::ScanLock(ScanLock {
+            max_version: txn.start_ts,
+            start: Key(clipped.lower),
+            end: Key(clipped.upper),
+            limit,
+        })))
     };
     let mut retry = core.retry_state(timeout);
     let (route, reply) = core
@@ -138,8 +138,8 @@ async fn scan_locks(
         )
         .await?;
     let locks = match reply {
-        Reply::ScanLock(Ok(locks)) => locks,
-        Reply::ScanLock(Err(error)) => return Err(TxnReadError::from_key_error(error)),
+        KvReply::ScanLock(Ok(locks)) => locks,
+        KvReply::ScanLock(Err(error)) => return Err(TxnReadError::from_key_error(error)),
         _ => return Err(unexpected_reply().into()),
     };
     let next = match locks.last().filter(|_| locks.len() >= limit) {
@@ -156,17 +156,17 @@ struct ReadFlushedKeys {
 
 impl MultiRegionCommand for ReadFlushedKeys {
     type Item = Bytes;
-    type Answer = Vec<(Bytes, Bytes)>;
+    type Answer = Vec<BufferedWrite>;
     type Error = TxnReadError;
 
-    fn command(&self, keys: &[Bytes]) -> Command {
-        Command::OwnWrites { start_ts: self.start_ts, keys: keys.to_vec() }
+    fn command(&self, keys: &[Bytes]) -> KvRequest {
+        KvRequest::BufferBatchGet(BufferBatchGet { start_ts: self.start_ts, keys: to_keys(keys) })
     }
 
-    fn accept(&self, reply: Reply) -> Result<Self::Answer, ReplyError<TxnReadError>> {
+    fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<TxnReadError>> {
         match reply {
-            Reply::OwnWrites(Ok(writes)) => Ok(writes),
-            Reply::OwnWrites(Err(error)) => {
+            KvReply::BufferBatchGet(Ok(writes)) => Ok(writes),
+            KvReply::BufferBatchGet(Err(error)) => {
                 Err(ReplyError::Failed(TxnReadError::from_key_error(error)))
             }
             _ => Err(ReplyError::Failed(unexpected_reply().into())),

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use kiva_base::{KeyError, Timestamp};
+use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, ResolveLocks, Rollback};
+use kiva_base::{Key, KeyError, Timestamp};
 
 use super::flush::LargeTxn;
 use crate::limits::{CALL_TIMEOUT, REGION_CONCURRENCY};
 use crate::region_request::{ClientRequestError, RetryPolicy, RouteLookup};
 use crate::resolver::unexpected_reply;
-use crate::rpc::{Command, News, Reply};
 
 /// Commits all locks of a key range after the primary.
 pub(super) async fn commit_secondaries(
@@ -24,7 +24,7 @@ pub(super) async fn commit_secondaries(
     span: &(Bytes, Bytes),
     commit_ts: Timestamp,
 ) {
-    broadcast_status(txn, News::Committed(commit_ts));
+    broadcast_status(txn, LargeTxnStatus::Committed(commit_ts));
     resolve_all(txn, span, Some(commit_ts)).await;
 }
 
@@ -32,13 +32,14 @@ pub(super) async fn commit_secondaries(
 /// cancelled a commit that has succeeded.
 pub(super) async fn roll_back(txn: &LargeTxn, primary: &Bytes, span: &(Bytes, Bytes)) {
     let core = &txn.core;
-    let command = Command::Rollback { start_ts: txn.start_ts, keys: vec![primary.clone()] };
+    let command =
+        KvRequest::Rollback(Rollback { start_ts: txn.start_ts, keys: vec![Key(primary.clone())] });
     let mut retry = core.retry_state(core.timeout);
     let decided =
         core.send_by_key(&core.txn, primary, &command, RetryPolicy::Always, &mut retry).await;
     match decided {
-        Ok(Reply::Rollback(Ok(()))) => {
-            broadcast_status(txn, News::RolledBack);
+        Ok(KvReply::Rollback(Ok(()))) => {
+            broadcast_status(txn, LargeTxnStatus::RolledBack);
             resolve_all(txn, span, None).await;
         }
         other => {
@@ -49,16 +50,16 @@ pub(super) async fn roll_back(txn: &LargeTxn, primary: &Bytes, span: &(Bytes, By
 }
 
 /// Sends the status of the transaction to all known stores, without waiting.
-pub(super) fn broadcast_status(txn: &LargeTxn, status: News) {
+pub(super) fn broadcast_status(txn: &LargeTxn, status: LargeTxnStatus) {
     let core = &txn.core;
-    let send = |store| core.stores.tell(&store, txn.start_ts, status, CALL_TIMEOUT);
+    let send = |store| core.stores.broadcast_status(&store, txn.start_ts, status, CALL_TIMEOUT);
     let broadcasts: Vec<_> = core.regions.stores().into_iter().map(send).collect();
     core.spawn.spawn(Box::pin(async { drop(join_all(broadcasts).await) }));
 }
 
 async fn resolve_all(txn: &LargeTxn, span: &(Bytes, Bytes), commit_ts: Option<Timestamp>) {
     match resolve_span(txn, span, commit_ts).await {
-        Ok(()) => broadcast_status(txn, News::Gone),
+        Ok(()) => broadcast_status(txn, LargeTxnStatus::Resolved),
         Err(error) => {
             tracing::debug!(start_ts = %txn.start_ts, %error, "locks are left to later accesses");
         }
@@ -72,7 +73,7 @@ async fn resolve_span(
     commit_ts: Option<Timestamp>,
 ) -> Result<(), ClientRequestError> {
     let core = &txn.core;
-    let command = Command::Resolve { start_ts: txn.start_ts, commit_ts, keys: Vec::new() };
+    let command = ResolveLocks::for_txn(txn.start_ts, commit_ts, Vec::new()).into();
     let last = core.txn.boundary(&span.1);
     let mut next = Some(core.txn.boundary(&span.0));
     let mut running = FuturesUnordered::new();
@@ -96,7 +97,7 @@ async fn resolve_span(
 /// since. `None` is after the last key. All keys are in boundary form.
 async fn resolve_range(
     txn: &LargeTxn,
-    command: &Command,
+    command: &KvRequest,
     mut start: Bytes,
     end: Option<Bytes>,
     last: &Bytes,
@@ -111,8 +112,8 @@ async fn resolve_range(
         match reply {
             // Another client may have resolved a lock, and the write record may be
             // garbage-collected.
-            Reply::Resolve(Ok(()) | Err(KeyError::TxnLockNotFound { .. })) => {}
-            Reply::Resolve(Err(error)) => return Err(ClientRequestError::Key(error)),
+            KvReply::ResolveLocks(Ok(()) | Err(KeyError::TxnLockNotFound { .. })) => {}
+            KvReply::ResolveLocks(Err(error)) => return Err(ClientRequestError::Key(error)),
             _ => return Err(unexpected_reply()),
         }
         match next_region_start(route.region.range.end(), last) {

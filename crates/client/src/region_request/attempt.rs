@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 
+use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::{Peer, RegionError};
 use tracing::Instrument;
 use tracing::field::Empty;
@@ -22,7 +23,7 @@ use crate::keyspace::KeyCodec;
 use crate::limits::{CALL_TIMEOUT, REPLICA_TIMEOUT};
 use crate::options::ReadFrom;
 use crate::region_cache::{RecoveryAction, Route, recovery_action};
-use crate::rpc::{CallError, Command, Context, Reply, Store};
+use crate::rpc::{CallError, Context, StoreInfo};
 
 impl ClientCore {
     /// Sends a command once.
@@ -30,9 +31,9 @@ impl ClientCore {
         &self,
         route: &Route,
         codec: &KeyCodec,
-        command: &Command,
+        command: &KvRequest,
         retry: &RetryState,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<KvReply, CallError> {
         let context = Context {
             region: route.region.id,
             epoch: route.region.epoch,
@@ -63,11 +64,11 @@ impl ClientCore {
 
     async fn call_store(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         context: &Context,
-        command: &Command,
+        command: &KvRequest,
         retry: &RetryState,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<KvReply, CallError> {
         let remaining = retry.backoff.remaining(self.clock.now());
         let timeout = match context.read_from {
             ReadFrom::Leader => CALL_TIMEOUT.min(remaining),
@@ -82,7 +83,7 @@ impl ClientCore {
             attempt = retry.backoff.attempts() + 1,
             outcome = Empty,
         );
-        let result = self.stores.call(store, context, command, timeout);
+        let result = self.stores.send(store, context, command, timeout);
         let result = result.instrument(span.clone()).await;
         if !span.is_disabled() {
             span.record("outcome", outcome(&result));
@@ -100,7 +101,7 @@ impl ClientCore {
 
     /// Returns the store of a replica. Asks the scheduler only once, because the leader can answer
     /// as well.
-    async fn store_of(&self, peer: Peer, retry: &RetryState) -> Option<Arc<Store>> {
+    async fn store_of(&self, peer: Peer, retry: &RetryState) -> Option<Arc<StoreInfo>> {
         if let Some(store) = self.regions.store(peer.store) {
             return Some(store);
         }
@@ -118,7 +119,7 @@ impl ClientCore {
     }
 
     /// Updates the region cache after an error of a follower.
-    fn handle_replica_error(&self, store: &Arc<Store>, error: &CallError) {
+    fn handle_replica_error(&self, store: &Arc<StoreInfo>, error: &CallError) {
         match error {
             CallError::Unsent(_) | CallError::Lost(_) => self.mark_unreachable(store),
             CallError::Region(refusal) => {
@@ -133,7 +134,7 @@ impl ClientCore {
 
 /// Result of an attempt for the tracing span. Error texts of stores are left out because they may
 /// contain keys.
-fn outcome(result: &Result<Reply, CallError>) -> String {
+fn outcome(result: &Result<KvReply, CallError>) -> String {
     match result {
         Ok(_) => "answered".to_owned(),
         Err(CallError::Region(RegionError::Other(_))) => "refused".to_owned(),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kiva_api::store::KvReply;
 use kiva_base::{Key, KeyError, KeyRange, RegionError};
-use kiva_client::rpc::Reply;
 use kiva_client::{Client, CommitError, CommitModes};
 
 use crate::resolver::crash_in_commit;
@@ -124,7 +124,7 @@ fn an_old_commit_that_cannot_be_found_is_undetermined() {
     let split = |state: &mut State| state.split(1, 2, Key::from("m").encode().0);
     world.fault("KvPrewrite", Fault::First(Box::new(split)));
     let too_old = KeyError::TooOld { as_of: kiva_base::Timestamp(1) };
-    world.fault("KvCommit", Fault::Answer(Reply::Commit(Err(too_old))));
+    world.fault("KvCommit", Fault::Answer(KvReply::Commit(Err(too_old))));
     let error = world.run(commit(&client, &["a", "z"])).unwrap_err();
     assert!(error.is_unknown(), "{error}");
     world.run_ready_tasks();

@@ -3,9 +3,10 @@
 use std::cell::Cell;
 
 use futures_util::FutureExt;
+use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Key, KeyRange, LockInfo, Timestamp};
-use kiva_client::rpc::{Command, Context, Reply};
+use kiva_client::rpc::Context;
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_kv::command::{ReadCommand, RegionView, WriteCommand};
@@ -23,7 +24,12 @@ pub(crate) struct Data {
 
 impl Data {
     /// Executes a command on the region with this range.
-    pub(crate) fn execute(&self, range: &KeyRange, context: &Context, command: Command) -> Reply {
+    pub(crate) fn execute(
+        &self,
+        range: &KeyRange,
+        context: &Context,
+        command: KvRequest,
+    ) -> KvReply {
         let region = InRegion { data: self, range };
         let reply = rpc::execute(&region, context, command).now_or_never();
         reply.expect("nothing here waits").expect("clients send what can be served")

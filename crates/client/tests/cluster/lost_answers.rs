@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kiva_api::store::KvReply;
 use kiva_base::error::ConflictReason;
 use kiva_base::{Clock, Key, KeyError, KeyRange, RegionError, RegionId, Timestamp};
-use kiva_client::rpc::Reply;
 use kiva_client::{Client, CommitError, Transaction};
 
 use crate::transaction::write;
@@ -93,7 +93,7 @@ fn a_pessimistic_lock_missing_on_retry_proves_nothing() {
     txn.put("a", "new");
     world.fault("KvPrewrite", Fault::LoseBefore);
     let gone = KeyError::PessimisticLockLost { start_ts: txn.start_ts(), key: "a".into() };
-    world.fault("KvPrewrite", Fault::Answer(Reply::Prewrite(Err(vec![gone]))));
+    world.fault("KvPrewrite", Fault::Answer(KvReply::Prewrite(Err(vec![gone]))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
@@ -146,7 +146,7 @@ fn a_conflict_on_a_check_only_key_is_reported() {
         primary: "a".into(),
         reason: ConflictReason::Optimistic,
     };
-    world.fault("KvPrewrite", Fault::Answer(Reply::Prewrite(Err(vec![conflict]))));
+    world.fault("KvPrewrite", Fault::Answer(KvReply::Prewrite(Err(vec![conflict]))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(matches!(error, CommitError::Conflict(_)), "{error}");
     world.run_ready_tasks();
@@ -159,7 +159,7 @@ fn a_malformed_response_leaves_the_outcome_undetermined() {
     let world = World::txn(&[]);
     let client = world.fast_client();
     let txn = begin(&world, &client, &["a"]);
-    world.fault("KvPrewrite", Fault::Answer(Reply::Rollback(Ok(()))));
+    world.fault("KvPrewrite", Fault::Answer(KvReply::Rollback(Ok(()))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }

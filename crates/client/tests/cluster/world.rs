@@ -12,14 +12,20 @@ use std::task::{Context as TaskContext, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{
+    BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Commit, CommitMode, Get, Heartbeat,
+    KvReply, KvRequest, LargeTxnStatus, PessimisticRollback, PutPair, RawBatchDelete, RawBatchGet,
+    RawBatchPut, RawChecksum, RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl,
+    RawPair, RawPut, RawScan, ResolveLocks, Rollback, Scan, ScanLock, SwapReply,
+};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
-    Clock, ClusterId, Epoch, Key, KeyRange, Moment, Peer, PeerId, PeerRole, Region, RegionError,
-    RegionId, StoreId, Timestamp,
+    Clock, ClusterId, Epoch, Key, KeyRange, Moment, Order, Peer, PeerId, PeerRole, Region,
+    RegionError, RegionId, StoreId, Timestamp,
 };
 use kiva_client::rpc::{
-    CallError, Command, Context, Direction, Members, News, PrewriteMode, RegionInfo, Reply,
-    SchedulerCallError, SchedulerFuture, SchedulerPort, Span, Spawn, Store, StorePort, StoreState,
+    CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
+    Spawn, StoreInfo, StorePort, StoreStatus,
 };
 use kiva_client::{Checksum, Client, CommitModes, Options, Ports, ReadFrom};
 
@@ -68,7 +74,7 @@ pub(crate) enum Fault {
     /// Not sent.
     Unsent,
     /// Answered by this reply, not executed.
-    Answer(Reply),
+    Answer(KvReply),
     /// Executed after a change of the cluster.
     First(Box<dyn FnOnce(&mut State) + Send>),
 }
@@ -313,7 +319,7 @@ impl State {
     }
 
     /// Checks a request like a store, in the order of the protocol.
-    fn check(&self, store: &Store, context: &Context) -> Result<(), RegionError> {
+    fn check(&self, store: &StoreInfo, context: &Context) -> Result<(), RegionError> {
         let Some(info) = self.regions.iter().find(|info| info.region.id == context.region) else {
             return Err(RegionError::RegionNotFound { region: context.region.get() });
         };
@@ -330,7 +336,7 @@ impl State {
         Ok(())
     }
 
-    fn execute(&mut self, context: &Context, command: &Command) -> Reply {
+    fn execute(&mut self, context: &Context, command: &KvRequest) -> KvReply {
         let range = self.region(context.region.get()).region.range.clone();
         match command.name().starts_with("Raw") {
             true => self.execute_raw(&range, command),
@@ -338,71 +344,89 @@ impl State {
         }
     }
 
-    fn execute_raw(&mut self, region: &KeyRange, command: &Command) -> Reply {
+    fn execute_raw(&mut self, region: &KeyRange, command: &KvRequest) -> KvReply {
         match command {
-            Command::RawGet { key, .. } => Reply::RawGet(Ok(self.raw.get(key).cloned())),
-            Command::RawBatchGet { keys, .. } => {
-                let found =
-                    keys.iter().filter_map(|key| Some((key.clone(), self.raw.get(key)?.clone())));
-                Reply::RawBatchGet(Ok(found.collect()))
+            KvRequest::RawGet(RawGet { key, .. }) => {
+                KvReply::RawGet(Ok(self.raw.get(&key.0).cloned()))
             }
-            Command::RawGetTtl { key, .. } => {
-                Reply::RawGetTtl(Ok(self.raw.contains_key(key).then_some(0)))
+            KvRequest::RawBatchGet(RawBatchGet { keys, .. }) => {
+                let found = keys
+                    .iter()
+                    .filter_map(|key| Some((key.clone(), self.raw.get(&key.0)?.clone())));
+                KvReply::RawBatchGet(Ok(found.collect()))
             }
-            Command::RawPut { key, value, .. } => {
-                self.raw.insert(key.clone(), value.clone());
-                Reply::RawWritten(Ok(()))
+            KvRequest::RawGetTtl(RawGetTtl { key, .. }) => {
+                KvReply::RawGetTtl(Ok(self.raw.contains_key(&key.0).then_some(0)))
             }
-            Command::RawBatchPut { pairs, .. } => {
-                self.raw.extend(pairs.iter().cloned());
-                Reply::RawWritten(Ok(()))
+            KvRequest::RawPut(RawPut { pair: PutPair { key, value, .. }, .. }) => {
+                self.raw.insert(key.0.clone(), value.clone());
+                KvReply::RawWritten(Ok(()))
             }
-            Command::RawDelete { key, .. } => {
-                self.raw.remove(key);
-                Reply::RawWritten(Ok(()))
+            KvRequest::RawBatchPut(RawBatchPut { pairs, .. }) => {
+                self.raw.extend(pairs.iter().map(|pair| (pair.key.0.clone(), pair.value.clone())));
+                KvReply::RawWritten(Ok(()))
             }
-            Command::RawBatchDelete { keys, .. } => {
-                keys.iter().for_each(|key| drop(self.raw.remove(key)));
-                Reply::RawWritten(Ok(()))
+            KvRequest::RawDelete(RawDelete { key, .. }) => {
+                self.raw.remove(&key.0);
+                KvReply::RawWritten(Ok(()))
             }
-            Command::RawDeleteRange { start, end, .. } => {
-                let requested = KeyRange::new(start.clone(), end.clone()).unwrap();
+            KvRequest::RawBatchDelete(RawBatchDelete { keys, .. }) => {
+                keys.iter().for_each(|key| drop(self.raw.remove(&key.0)));
+                KvReply::RawWritten(Ok(()))
+            }
+            KvRequest::RawDeleteRange(RawDeleteRange { start, end, .. }) => {
+                let requested = KeyRange::new(start.0.clone(), end.0.clone()).unwrap();
                 self.raw.retain(|key, _| !requested.contains(key));
-                Reply::RawWritten(Ok(()))
+                KvReply::RawWritten(Ok(()))
             }
-            Command::RawScan { span, .. } => Reply::RawScan(Ok(self.raw_scan(region, span))),
-            Command::RawCompareAndSwap { key, previous, value, .. } => {
-                let found = self.raw.get(key).cloned();
+            KvRequest::RawScan(scan) => KvReply::RawScan(Ok(self.raw_scan(region, scan))),
+            KvRequest::RawCompareAndSwap(RawCompareAndSwap {
+                key,
+                expected: previous,
+                value: Some(value),
+                ..
+            }) => {
+                let found = self.raw.get(&key.0).cloned();
                 let swapped = found == *previous;
                 if swapped {
-                    self.raw.insert(key.clone(), value.clone());
+                    self.raw.insert(key.0.clone(), value.clone());
                 }
-                Reply::RawCompareAndSwap(Ok((swapped, found)))
+                KvReply::RawCompareAndSwap(Ok(SwapReply { succeeded: swapped, previous: found }))
             }
-            Command::RawChecksum { start, end } => {
-                let requested = KeyRange::new(start.clone(), end.clone()).unwrap();
+            KvRequest::RawChecksum(RawChecksum { ranges, .. }) => {
+                let (start, end) = &ranges[0];
+                let requested = KeyRange::new(start.0.clone(), end.0.clone()).unwrap();
                 let mut sum = Checksum::default();
                 for (key, value) in self.raw.iter().filter(|(key, _)| requested.contains(key)) {
                     sum.crc64_xor ^= u64::from(key[0]);
                     sum.pairs += 1;
                     sum.bytes += (key.len() + value.len()) as u64;
                 }
-                Reply::RawChecksum(Ok(sum))
+                KvReply::RawChecksum(Ok(sum))
             }
             other => panic!("{} is not served here", other.name()),
         }
     }
 
-    fn raw_scan(&self, region: &KeyRange, span: &Span) -> Vec<(Bytes, Bytes)> {
-        let requested = KeyRange::new(span.lower.clone(), span.upper.clone()).unwrap();
+    fn raw_scan(&self, region: &KeyRange, scan: &RawScan) -> Vec<RawPair> {
+        let (lower, upper) = bounds(scan);
+        let requested = KeyRange::new(lower.0.clone(), upper.0.clone()).unwrap();
         let range = requested.intersect(region);
         let pairs = self.raw.iter().filter(|(key, _)| range.contains(key));
-        let pairs = pairs.map(|(key, value)| (key.clone(), value.clone()));
-        let limit = span.limit as usize;
-        match span.direction {
-            Direction::Forward => pairs.take(limit).collect(),
-            Direction::Backward => pairs.rev().take(limit).collect(),
+        let pairs = pairs.map(|(key, value)| (Key(key.clone()), value.clone()));
+        let limit = scan.limit;
+        match scan.order {
+            Order::Forward => pairs.take(limit).collect(),
+            Order::Reverse => pairs.rev().take(limit).collect(),
         }
+    }
+}
+
+/// Returns the lower and the upper bound of a scan.
+fn bounds(scan: &RawScan) -> (&Key, &Key) {
+    match scan.order {
+        Order::Forward => (&scan.start, &scan.end),
+        Order::Reverse => (&scan.end, &scan.start),
     }
 }
 
@@ -413,13 +437,13 @@ struct Network {
 }
 
 impl StorePort for Network {
-    fn call(
+    fn send(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         context: &Context,
-        command: &Command,
+        command: &KvRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<Reply, CallError>> {
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         assert!(!timeout.is_zero(), "a call without time");
         let mut left = self.left.lock().unwrap();
         if *left == 0 {
@@ -444,31 +468,31 @@ impl StorePort for Network {
         })
     }
 
-    fn tell(
+    fn broadcast_status(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         _: Timestamp,
-        news: News,
+        status: LargeTxnStatus,
         _: Duration,
     ) -> BoxFuture<'static, ()> {
         let (world, store) = (self.world.clone(), store.id);
-        let news = match news {
-            News::Runs(_) => "running",
-            News::Committed(_) => "committed",
-            News::RolledBack => "rolled back",
-            News::Gone => "resolved",
+        let status = match status {
+            LargeTxnStatus::Running(_) => "running",
+            LargeTxnStatus::Committed(_) => "committed",
+            LargeTxnStatus::RolledBack => "rolled back",
+            LargeTxnStatus::Resolved => "resolved",
         };
-        Box::pin(async move { world.state().trace.push(format!("s{store} status: {news}")) })
+        Box::pin(async move { world.state().trace.push(format!("s{store} status: {status}")) })
     }
 }
 
 impl State {
     fn serve(
         &mut self,
-        store: &Store,
+        store: &StoreInfo,
         context: &Context,
-        command: &Command,
-    ) -> Result<Reply, CallError> {
+        command: &KvRequest,
+    ) -> Result<KvReply, CallError> {
         let name = command.name();
         let line = format!("s{} {}{}", store.id, line(context, command), read_mode(context));
         if self.down.contains(&store.id.get()) {
@@ -533,52 +557,50 @@ fn read_mode(context: &Context) -> &'static str {
 }
 
 /// Trace line of a command: name, region, keys.
-fn line(context: &Context, command: &Command) -> String {
-    let join = |keys: &[Bytes]| {
-        let keys: Vec<String> = keys.iter().map(|key| key.escape_ascii().to_string()).collect();
-        keys.join(" ")
-    };
-    let one = |key: &Bytes| key.escape_ascii().to_string();
-    let range = |start: &Bytes, end: &Bytes| format!("{}..{}", one(start), one(end));
+fn line(context: &Context, command: &KvRequest) -> String {
+    let one = Key::escaped;
+    let join = |keys: &[Key]| keys.iter().map(one).collect::<Vec<_>>().join(" ");
+    let range = |start: &Key, end: &Key| format!("{}..{}", one(start), one(end));
     let target = match command {
-        Command::RawGet { key, .. }
-        | Command::RawGetTtl { key, .. }
-        | Command::RawPut { key, .. }
-        | Command::RawDelete { key, .. }
-        | Command::RawCompareAndSwap { key, .. }
-        | Command::Get { key, .. } => one(key),
-        Command::RawBatchGet { keys, .. }
-        | Command::RawBatchDelete { keys, .. }
-        | Command::BatchGet { keys, .. }
-        | Command::Commit { keys, .. }
-        | Command::Rollback { keys, .. }
-        | Command::PessimisticRollback { keys, .. }
-        | Command::CheckSecondaries { keys, .. }
-        | Command::OwnWrites { keys, .. }
-        | Command::Resolve { keys, .. } => join(keys),
-        Command::RawBatchPut { pairs, .. } => {
-            join(&pairs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>())
+        KvRequest::RawGet(RawGet { key, .. })
+        | KvRequest::RawGetTtl(RawGetTtl { key, .. })
+        | KvRequest::RawPut(RawPut { pair: PutPair { key, .. }, .. })
+        | KvRequest::RawDelete(RawDelete { key, .. })
+        | KvRequest::RawCompareAndSwap(RawCompareAndSwap { key, .. })
+        | KvRequest::Get(Get { key, .. }) => one(key),
+        KvRequest::RawBatchGet(RawBatchGet { keys, .. })
+        | KvRequest::RawBatchDelete(RawBatchDelete { keys, .. })
+        | KvRequest::BatchGet(BatchGet { keys, .. })
+        | KvRequest::Commit(Commit { keys, .. })
+        | KvRequest::Rollback(Rollback { keys, .. })
+        | KvRequest::PessimisticRollback(PessimisticRollback { keys, .. })
+        | KvRequest::CheckSecondaries(CheckSecondaries { keys, .. })
+        | KvRequest::BufferBatchGet(BufferBatchGet { keys, .. })
+        | KvRequest::ResolveLocks(ResolveLocks { keys, .. }) => join(keys),
+        KvRequest::RawBatchPut(RawBatchPut { pairs, .. }) => {
+            join(&pairs.iter().map(|pair| pair.key.clone()).collect::<Vec<_>>())
         }
-        Command::PessimisticLock(lock) => {
-            format!("{} primary={}", join(&lock.keys), one(&lock.primary))
+        KvRequest::PessimisticLock(lock) => {
+            let keys: Vec<Key> = lock.keys.iter().map(|(key, _)| key.clone()).collect();
+            format!("{} primary={}", join(&keys), one(&lock.primary))
         }
-        Command::Prewrite(prewrite) => {
-            let keys: Vec<Bytes> = prewrite.mutations.iter().map(|m| m.key.clone()).collect();
+        KvRequest::Prewrite(prewrite) => {
+            let keys: Vec<Key> = prewrite.mutations.iter().map(|m| m.key.clone()).collect();
             let mode = match prewrite.mode {
-                PrewriteMode::TwoPhases => "",
-                PrewriteMode::Async { .. } => " async",
-                PrewriteMode::OnePhase => " one phase",
-                PrewriteMode::Large { generation } => &format!(" part {generation}"),
+                CommitMode::TwoPhases => "",
+                CommitMode::Async { .. } => " async",
+                CommitMode::OnePhase => " one phase",
+                CommitMode::Large { generation } => &format!(" part {generation}"),
             };
             format!("{} primary={}{mode}", join(&keys), one(&prewrite.primary))
         }
-        Command::RawScan { span, .. } | Command::Scan { span, .. } => {
-            range(&span.lower, &span.upper)
-        }
-        Command::RawDeleteRange { start, end, .. }
-        | Command::RawChecksum { start, end }
-        | Command::ScanLock { start, end, .. } => range(start, end),
-        Command::CheckStatus { primary, .. } | Command::Heartbeat { primary, .. } => one(primary),
+        KvRequest::RawScan(scan) => range(bounds(scan).0, bounds(scan).1),
+        KvRequest::RawChecksum(sum) => range(&sum.ranges[0].0, &sum.ranges[0].1),
+        KvRequest::RawDeleteRange(RawDeleteRange { start, end, .. })
+        | KvRequest::Scan(Scan { start, end, .. })
+        | KvRequest::ScanLock(ScanLock { start, end, .. }) => range(start, end),
+        KvRequest::CheckStatus(CheckStatus { primary, .. })
+        | KvRequest::Heartbeat(Heartbeat { primary, .. }) => one(primary),
     };
     format!("{} r{} {target}", command.name(), context.region).trim_end().to_string()
 }
@@ -642,12 +664,12 @@ impl SchedulerPort for World {
         })
     }
 
-    fn store(&self, id: StoreId) -> SchedulerFuture<Option<Store>> {
+    fn store(&self, id: StoreId) -> SchedulerFuture<Option<StoreInfo>> {
         self.answer(move |_| {
-            Some(Store {
+            Some(StoreInfo {
                 id,
                 address: format!("store-{id}"),
-                state: StoreState::Up,
+                state: StoreStatus::Up,
                 version: String::new(),
                 status_address: String::new(),
                 labels: vec![],
@@ -655,12 +677,12 @@ impl SchedulerPort for World {
         })
     }
 
-    fn stores(&self) -> SchedulerFuture<Vec<Store>> {
+    fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
         self.answer(|_| vec![])
     }
 
-    fn members(&self) -> SchedulerFuture<Members> {
-        self.answer(|_| Members {
+    fn members(&self) -> SchedulerFuture<MemberList> {
+        self.answer(|_| MemberList {
             cluster: ClusterId::new(1).unwrap(),
             members: vec![],
             leader: None,

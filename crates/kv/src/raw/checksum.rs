@@ -1,7 +1,7 @@
 //! Checksum over all pairs of some ranges, independent of their storage format.
 
 use crc::{CRC_64_XZ, Crc};
-use kiva_base::Key;
+use kiva_api::store::{Checksum, RawChecksum};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_engine::{Cf, Order};
 
@@ -11,32 +11,8 @@ use crate::error::{Error, Refusal};
 
 const CRC: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
 
-/// Protocol number of CRC-64/XZ, the only supported algorithm.
-const CRC64_XOR: i32 = 0;
-
-/// Request for the checksum of several ranges within the region.
-#[derive(Debug)]
-pub struct Checksum {
-    /// Protocol number of the algorithm.
-    pub algorithm: i32,
-    /// Start and end of each range; an empty bound is unbounded.
-    pub ranges: Vec<(Key, Key)>,
-}
-
-/// Checksum with the number and size of the pairs. The checksum is the XOR of the CRC-64/XZ of each
-/// pair.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct ChecksumReply {
-    /// XOR of the checksums of all pairs.
-    pub checksum: u64,
-    /// Number of pairs.
-    pub count: u64,
-    /// Bytes of keys and values.
-    pub size: u64,
-}
-
-impl Command for Checksum {
-    type Reply = ChecksumReply;
+impl Command for RawChecksum {
+    type Reply = Checksum;
     const MODE: KeyMode = KeyMode::Raw;
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
@@ -45,19 +21,19 @@ impl Command for Checksum {
 
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
         match self.algorithm {
-            CRC64_XOR => Ok(()),
+            Self::CRC64_XOR => Ok(()),
             other => Err(Refusal::UnknownChecksum(other)),
         }
     }
 }
 
-impl ReadCommand for Checksum {
+impl ReadCommand for RawChecksum {
     fn is_long(&self) -> bool {
         true
     }
 
-    fn read(&self, view: &RegionView<'_>) -> Result<ChecksumReply, Error> {
-        let mut reply = ChecksumReply::default();
+    fn read(&self, view: &RegionView<'_>) -> Result<Checksum, Error> {
+        let mut reply = Checksum::default();
         for (start, end) in &self.ranges {
             let range = view.api.stored_range(KeyMode::Raw, start, end);
             let Some(range) = range.map(|range| range.intersect(view.range)) else {
@@ -68,9 +44,9 @@ impl ReadCommand for Checksum {
                 let mut digest = CRC.digest();
                 digest.update(key.as_bytes());
                 digest.update(&record.value);
-                reply.checksum ^= digest.finalize();
-                reply.count += 1;
-                reply.size += (key.as_bytes().len() + record.value.len()) as u64;
+                reply.crc64_xor ^= digest.finalize();
+                reply.pairs += 1;
+                reply.bytes += (key.as_bytes().len() + record.value.len()) as u64;
                 Ok(())
             })?;
         }

@@ -1,24 +1,17 @@
 //! Delete of one or several raw keys.
 
+use kiva_api::store::RawBatchDelete;
+use kiva_base::EncodedKey;
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Key};
-use kiva_engine::{Cf, WriteBatch};
+use kiva_engine::WriteBatch;
 use kiva_txn::Outcome;
 
+use super::family::family;
 use super::latches;
 use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
 use crate::error::Error;
 
-/// Request to delete several keys atomically. Missing keys are ignored.
-#[derive(Debug)]
-pub struct Delete {
-    /// Column family of the keys.
-    pub cf: Cf,
-    /// Keys to delete.
-    pub keys: Vec<Key>,
-}
-
-impl Command for Delete {
+impl Command for RawBatchDelete {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
 
@@ -27,7 +20,7 @@ impl Command for Delete {
     }
 }
 
-impl WriteCommand for Delete {
+impl WriteCommand for RawBatchDelete {
     fn latches(&self, api: ApiVersion) -> Vec<EncodedKey> {
         latches(api, &self.keys)
     }
@@ -37,10 +30,11 @@ impl WriteCommand for Delete {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<()>, Error> {
+        let cf = family(view.api, &self.cf)?;
         let mut batch = WriteBatch::new();
         for key in &self.keys {
             let key = view.api.stored(KeyMode::Raw, key);
-            view.delete_raw(&mut batch, self.cf, key.as_bytes())?;
+            view.delete_raw(&mut batch, cf, key.as_bytes())?;
         }
         Ok(Outcome { batch, reply: () })
     }

@@ -1,29 +1,19 @@
 //! Range deletion of raw keys, in batches.
 
 use bytes::Bytes;
+use kiva_api::store::RawDeleteRange;
+use kiva_base::KeyRange;
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Key, KeyRange};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 use kiva_txn::classify::PairClassifier;
 
+use super::family::family;
 use super::layout::raw_family;
 use crate::command::{Command, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
 use crate::error::Error;
 use crate::limits::{DELETE_RANGE_BYTES_MAX, DELETE_RANGE_KEYS_MAX};
 
-/// Request to delete all values of `start..end` in the region; an empty bound is unbounded. Not
-/// atomic: a read may see it half done, and a failure may leave it so.
-#[derive(Debug)]
-pub struct DeleteRange {
-    /// Column family of the keys.
-    pub cf: Cf,
-    /// First key of the range.
-    pub start: Key,
-    /// End of the range, exclusive.
-    pub end: Key,
-}
-
-impl Command for DeleteRange {
+impl Command for RawDeleteRange {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
 
@@ -32,7 +22,7 @@ impl Command for DeleteRange {
     }
 }
 
-impl MultiEntryWrite for DeleteRange {
+impl MultiEntryWrite for RawDeleteRange {
     type Progress = Vec<(Cf, KeyRange)>;
 
     fn next_batch(
@@ -40,10 +30,11 @@ impl MultiEntryWrite for DeleteRange {
         progress: &mut Option<Self::Progress>,
         view: &RegionView<'_>,
     ) -> Result<Option<WriteBatch>, Error> {
-        let progress = progress.get_or_insert_with(|| self.ranges_by_family(view));
+        let named = family(view.api, &self.cf)?;
+        let progress = progress.get_or_insert_with(|| ranges_by_family(self, named, view));
         let Some((cf, range)) = progress.pop() else { return Ok(None) };
         let mut batch = WriteBatch::new();
-        let mut classifier = (view.api == ApiVersion::V1 && cf == self.cf)
+        let mut classifier = (view.api == ApiVersion::V1 && cf == named)
             .then(|| PairClassifier::new(view.snapshot, Order::Forward));
         let remaining =
             delete_chunk(
@@ -61,25 +52,27 @@ impl MultiEntryWrite for DeleteRange {
     }
 }
 
-impl DeleteRange {
-    /// Returns the ranges to delete by column family, in reverse order.
-    fn ranges_by_family(&self, view: &RegionView<'_>) -> Vec<(Cf, KeyRange)> {
-        let Some(range) = view.api.stored_range(KeyMode::Raw, &self.start, &self.end) else {
-            return Vec::new();
-        };
-        let range = range.intersect(view.range);
-        let mut ranges = Vec::new();
-        if !range.is_empty() {
-            let separate = raw_family(self.cf);
-            // Values in the separate family hide older ones in the client's family, which must be
-            // deleted first.
-            if view.api == ApiVersion::V1 && view.snapshot.may_contain(separate) {
-                ranges.push((separate, range.clone()));
-            }
-            ranges.push((self.cf, range));
+/// Returns the ranges to delete by column family, in reverse order.
+fn ranges_by_family(
+    request: &RawDeleteRange,
+    cf: Cf,
+    view: &RegionView<'_>,
+) -> Vec<(Cf, KeyRange)> {
+    let Some(range) = view.api.stored_range(KeyMode::Raw, &request.start, &request.end) else {
+        return Vec::new();
+    };
+    let range = range.intersect(view.range);
+    let mut ranges = Vec::new();
+    if !range.is_empty() {
+        let separate = raw_family(cf);
+        // Values in the separate family hide older ones in the client's family, which must be
+        // deleted first.
+        if view.api == ApiVersion::V1 && view.snapshot.may_contain(separate) {
+            ranges.push((separate, range.clone()));
         }
-        ranges
+        ranges.push((cf, range));
     }
+    ranges
 }
 
 /// Adds deletes for the first pairs of a range that `deletes` accepts to `batch`. Returns the part

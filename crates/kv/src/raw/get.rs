@@ -1,43 +1,16 @@
 //! Point reads of raw values.
 
 use bytes::Bytes;
-use kiva_base::Key;
+use kiva_api::store::{RawBatchGet, RawGet, RawGetTtl, RawPair};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_engine::Cf;
 
-use super::{Pair, pair_stats};
+use super::family::family;
+use super::pair_stats;
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
 use crate::limits::SHORT_BATCH_MAX;
 
-/// Request for one value; `None` if the key has none. An empty value is a value.
-#[derive(Debug)]
-pub struct Get {
-    /// Column family of the key.
-    pub cf: Cf,
-    /// Key to read.
-    pub key: Key,
-}
-
-/// Request for the values of several keys; missing ones are left out.
-#[derive(Debug)]
-pub struct BatchGet {
-    /// Column family of the keys.
-    pub cf: Cf,
-    /// Keys to read, in the order of the reply.
-    pub keys: Vec<Key>,
-}
-
-/// Request for the remaining TTL in seconds: zero without expiry, `None` if the key has no value.
-#[derive(Debug)]
-pub struct GetTtl {
-    /// Column family of the key.
-    pub cf: Cf,
-    /// Key to read.
-    pub key: Key,
-}
-
-impl Command for Get {
+impl Command for RawGet {
     type Reply = Option<Bytes>;
     const MODE: KeyMode = KeyMode::Raw;
 
@@ -46,18 +19,19 @@ impl Command for Get {
     }
 }
 
-impl ReadCommand for Get {
+impl ReadCommand for RawGet {
     fn stats(value: &Option<Bytes>) -> ReadStats {
         ReadStats::from_sizes(value.iter().map(Bytes::len))
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Option<Bytes>, Error> {
-        Ok(view.raw_value(self.cf, &self.key)?.map(|value| value.value))
+        let cf = family(view.api, &self.cf)?;
+        Ok(view.raw_value(cf, &self.key)?.map(|value| value.value))
     }
 }
 
-impl Command for BatchGet {
-    type Reply = Vec<Pair>;
+impl Command for RawBatchGet {
+    type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
@@ -65,19 +39,20 @@ impl Command for BatchGet {
     }
 }
 
-impl ReadCommand for BatchGet {
+impl ReadCommand for RawBatchGet {
     fn is_long(&self) -> bool {
         self.keys.len() > SHORT_BATCH_MAX
     }
 
-    fn stats(pairs: &Vec<Pair>) -> ReadStats {
+    fn stats(pairs: &Vec<RawPair>) -> ReadStats {
         pair_stats(pairs)
     }
 
-    fn read(&self, view: &RegionView<'_>) -> Result<Vec<Pair>, Error> {
+    fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
+        let cf = family(view.api, &self.cf)?;
         let (mut pairs, mut size) = (Vec::new(), 0);
         for key in &self.keys {
-            if let Some(value) = view.raw_value(self.cf, key)? {
+            if let Some(value) = view.raw_value(cf, key)? {
                 size += value.value.len();
                 view.check_response_size(size)?;
                 pairs.push((key.clone(), value.value));
@@ -87,7 +62,7 @@ impl ReadCommand for BatchGet {
     }
 }
 
-impl Command for GetTtl {
+impl Command for RawGetTtl {
     type Reply = Option<u64>;
     const MODE: KeyMode = KeyMode::Raw;
 
@@ -100,8 +75,9 @@ impl Command for GetTtl {
     }
 }
 
-impl ReadCommand for GetTtl {
+impl ReadCommand for RawGetTtl {
     fn read(&self, view: &RegionView<'_>) -> Result<Option<u64>, Error> {
-        Ok(view.raw_value(self.cf, &self.key)?.map(|value| value.ttl_s(view.now_s)))
+        let cf = family(view.api, &self.cf)?;
+        Ok(view.raw_value(cf, &self.key)?.map(|value| value.ttl_s(view.now_s)))
     }
 }

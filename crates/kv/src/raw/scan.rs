@@ -5,50 +5,19 @@
 //! pairs than the limit mean that the region has no more.
 
 use bytes::Bytes;
+use kiva_api::store::{RawBatchScan, RawPair, RawScan};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Key, KeyRange};
 use kiva_engine::{Cf, Order};
 
+use super::family::family;
+use super::pair_stats;
 use super::value::RawValue;
-use super::{Pair, pair_stats};
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
 
-/// Request for the pairs of one range.
-#[derive(Debug)]
-pub struct Scan {
-    /// Column family of the keys.
-    pub cf: Cf,
-    /// Start of the scan.
-    pub start: Key,
-    /// End of the scan in its direction; empty is unbounded.
-    pub end: Key,
-    /// Most pairs to return.
-    pub limit: usize,
-    /// Returns empty values.
-    pub key_only: bool,
-    /// Direction of the scan.
-    pub order: Order,
-}
-
-/// Request for the pairs of several ranges, in their order, up to `limit` of each.
-#[derive(Debug)]
-pub struct BatchScan {
-    /// Column family of the keys.
-    pub cf: Cf,
-    /// Start and end of each range, as in [`Scan`]. An empty end stands for the start of the next
-    /// range, or is unbounded in the last one.
-    pub ranges: Vec<(Key, Key)>,
-    /// Most pairs of each range.
-    pub limit: usize,
-    /// Returns empty values.
-    pub key_only: bool,
-    /// Direction of the scan.
-    pub order: Order,
-}
-
-impl Command for Scan {
-    type Reply = Vec<Pair>;
+impl Command for RawScan {
+    type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
@@ -57,23 +26,24 @@ impl Command for Scan {
     }
 }
 
-impl ReadCommand for Scan {
+impl ReadCommand for RawScan {
     fn is_long(&self) -> bool {
         true
     }
 
-    fn stats(pairs: &Vec<Pair>) -> ReadStats {
+    fn stats(pairs: &Vec<RawPair>) -> ReadStats {
         pair_stats(pairs)
     }
 
-    fn read(&self, view: &RegionView<'_>) -> Result<Vec<Pair>, Error> {
+    fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
+        let cf = family(view.api, &self.cf)?;
         let (mut pairs, mut size) = (Vec::new(), 0);
         let (low, high) = bounds(self.order, &self.start, &self.end);
         let Some(range) = view.api.stored_range(KeyMode::Raw, low, high) else {
             return Ok(pairs);
         };
         let range = range.intersect(view.range);
-        scan_live(view, self.cf, &range, self.order, self.limit, |key, record| {
+        scan_live(view, cf, &range, self.order, self.limit, |key, record| {
             let value = if self.key_only { Bytes::new() } else { record.value };
             size += value.len();
             view.check_response_size(size)?;
@@ -84,31 +54,30 @@ impl ReadCommand for Scan {
     }
 }
 
-impl BatchScan {
-    /// Iterates over the ranges, with omitted ends filled in.
-    fn ranges(&self) -> impl Iterator<Item = (&Key, &Key)> {
-        let next_starts = self.ranges.iter().skip(1).map(|(start, _)| Some(start));
-        let ranges = self.ranges.iter().zip(next_starts.chain([None]));
-        ranges.map(|((start, end), next)| match next {
-            Some(next) if end.as_bytes().is_empty() => (start, next),
-            _ => (start, end),
-        })
-    }
+/// Iterates over the ranges, with omitted ends filled in.
+fn ranges(scan: &RawBatchScan) -> impl Iterator<Item = (&Key, &Key)> {
+    let next_starts = scan.ranges.iter().skip(1).map(|(start, _)| Some(start));
+    let ranges = scan.ranges.iter().zip(next_starts.chain([None]));
+    ranges.map(|((start, end), next)| match next {
+        Some(next) if end.as_bytes().is_empty() => (start, next),
+        _ => (start, end),
+    })
 }
 
-impl Command for BatchScan {
-    type Reply = Vec<Pair>;
+impl Command for RawBatchScan {
+    type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
-        self.ranges().try_for_each(|(start, end)| {
+        ranges(self).try_for_each(|(start, end)| {
             let (low, high) = bounds(self.order, start, end);
             check(KeyAccess::Range(low, high))
         })
     }
 
-    fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
-        let backward = self.ranges().position(|(start, end)| {
+    fn check(&self, api: ApiVersion) -> Result<(), Refusal> {
+        family(api, &self.cf)?;
+        let backward = ranges(self).position(|(start, end)| {
             let (low, high) = bounds(self.order, start, end);
             !high.as_bytes().is_empty() && low >= high
         });
@@ -116,20 +85,20 @@ impl Command for BatchScan {
     }
 }
 
-impl ReadCommand for BatchScan {
+impl ReadCommand for RawBatchScan {
     fn is_long(&self) -> bool {
         true
     }
 
-    fn stats(pairs: &Vec<Pair>) -> ReadStats {
+    fn stats(pairs: &Vec<RawPair>) -> ReadStats {
         pair_stats(pairs)
     }
 
-    fn read(&self, view: &RegionView<'_>) -> Result<Vec<Pair>, Error> {
+    fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
         let (mut pairs, mut size) = (Vec::new(), 0);
-        for (start, end) in self.ranges() {
-            let scan = Scan {
-                cf: self.cf,
+        for (start, end) in ranges(self) {
+            let scan = RawScan {
+                cf: self.cf.clone(),
                 start: start.clone(),
                 end: end.clone(),
                 limit: self.limit,

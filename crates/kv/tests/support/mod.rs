@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use kiva_api::store::{PutPair, RawBatchPut, RawGet, RawScan};
 use kiva_base::error::Assertion;
 use kiva_base::{
     Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
@@ -15,7 +16,6 @@ use kiva_base::{
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
-use kiva_kv::raw::{Get, Put, PutPair, Scan};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
@@ -174,7 +174,7 @@ impl Store {
     }
 
     pub(crate) fn get_in(&self, cf: Cf, key: &str) -> Option<String> {
-        let command = Get { cf, key: key.to_owned().into() };
+        let command = RawGet { cf: cf.name().into(), key: key.to_owned().into() };
         let value = block_on(self.executor.read(&self.ctx, command)).expect("a read");
         value.map(|value| String::from_utf8(value.to_vec()).expect("text"))
     }
@@ -186,10 +186,13 @@ impl Store {
     pub(crate) fn put_in(&self, cf: Cf, key: &str, value: &str, ttl_s: u64) -> Result<(), Error> {
         let value = value.to_owned().into();
         let pairs = vec![PutPair { key: key.to_owned().into(), value, ttl_s }];
-        block_on(self.executor.write(&self.ctx, Put { cf, pairs }))
+        block_on(
+            self.executor
+                .write(&self.ctx, RawBatchPut { cf: cf.name().into(), for_cas: false, pairs }),
+        )
     }
 
-    pub(crate) fn scan(&self, scan: Scan) -> String {
+    pub(crate) fn scan(&self, scan: RawScan) -> String {
         let pairs = block_on(self.executor.read(&self.ctx, scan)).expect("a scan");
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         let pairs: Vec<_> =
@@ -268,10 +271,10 @@ pub(crate) fn lock_request(key: &str, txn: u64) -> PessimisticLock {
 }
 
 /// Creates a forward scan of the default family.
-pub(crate) fn scan(start: &str, end: &str, limit: usize) -> Scan {
+pub(crate) fn scan(start: &str, end: &str, limit: usize) -> RawScan {
     let key = |text: &str| Key(text.to_owned().into());
-    Scan {
-        cf: Cf::Default,
+    RawScan {
+        cf: String::new(),
         start: key(start),
         end: key(end),
         limit,

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use kiva_api::placement::RegionOrder;
 use kiva_base::{Moment, PeerId, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
@@ -32,15 +33,6 @@ pub struct StoreDescription {
     pub regions: StoreRegionStats,
     /// State of its log.
     pub log: StoreLog,
-}
-
-/// Order of a list of regions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RegionOrder {
-    /// By start key.
-    Key,
-    /// By load, the highest first, without idle regions.
-    Load,
 }
 
 impl Scheduler {

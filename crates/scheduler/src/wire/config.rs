@@ -3,19 +3,18 @@
 
 use std::time::Duration;
 
-use kiva_base::{KeyRange, RegionId};
+use kiva_api::placement::{
+    DynamicConfig, FinishedOperator, OperatorInfo, RuleSpec, SettingInfo, TaskInfo,
+};
 use kiva_proto::{keyspacepb, kivapb};
 use prost::Message;
 
-use super::{
-    RecordError, UNKNOWN, WireError, ZERO, invalid, labels_from_wire, labels_to_wire,
-    status_to_wire,
-};
+use super::{RecordError, UNKNOWN, WireError, invalid};
 use crate::config::{ScheduleConfig, Setting, Task};
 use crate::keyspace::{Keyspace, KeyspaceState};
-use crate::operator::OperatorStatus;
+
 use crate::operator_history::OperatorOutcome;
-use crate::rules::{Constraint, Rule, RuleRole, Rules};
+use crate::rules::{Constraint, Rule, Rules};
 use crate::store::StoreSettings;
 
 /// The first two settings have their own fields, for compatibility with earlier versions.
@@ -72,62 +71,50 @@ pub fn config_to_wire(
     running: impl Fn(Task) -> usize,
 ) -> kivapb::Ways {
     let default = ScheduleConfig::default();
-    let setting = |setting: &Setting| kivapb::Setting {
+    let setting = |setting: &Setting| SettingInfo {
+        name: setting.name.to_owned(),
+        value: setting.value(config),
         about: setting.about.to_owned(),
         initial: setting.value(&default),
-        ..setting_to_wire(setting, config)
     };
-    let task = |task: Task| kivapb::Task {
+    let task = |task: Task| TaskInfo {
         name: task.name().to_owned(),
         about: task.about().to_owned(),
         is_paused: !config.is_enabled(task),
         running: running(task) as u64,
     };
-    kivapb::Ways {
-        header: None,
+    let config = DynamicConfig {
         settings: Setting::ALL.iter().map(setting).collect(),
         tasks: Task::ALL.into_iter().map(task).collect(),
-        rules: rules.iter().map(rule_to_wire).collect(),
-    }
+        rules: rules.iter().map(rule_spec).collect(),
+    };
+    config.encode()
 }
 
 /// Encodes the record of a placement rule.
 pub fn encode_rule(rule: &Rule) -> Vec<u8> {
-    rule_to_wire(rule).encode_to_vec()
+    rule_spec(rule).encode().encode_to_vec()
 }
 
 /// Decodes the record of a placement rule.
 pub fn decode_rule(body: &[u8]) -> Result<Rule, RecordError> {
-    Ok(rule_from_wire(kivapb::Rule::decode(body)?)?)
+    Ok(parse_rule(RuleSpec::decode(kivapb::Rule::decode(body)?)?)?)
 }
 
-/// Encodes a placement rule.
-pub fn rule_to_wire(rule: &Rule) -> kivapb::Rule {
-    kivapb::Rule {
+fn rule_spec(rule: &Rule) -> RuleSpec {
+    RuleSpec {
         name: rule.name.clone(),
         level: rule.level,
-        start_key: rule.range.start().clone(),
-        end_key: rule.range.end().clone(),
-        role: match rule.role {
-            RuleRole::Voter => kivapb::RuleRole::Voter,
-            RuleRole::Follower => kivapb::RuleRole::Follower,
-            RuleRole::Learner => kivapb::RuleRole::Learner,
-        } as i32,
+        range: rule.range.clone(),
+        role: rule.role,
         count: rule.count,
         constraints: rule.constraints.iter().map(ToString::to_string).collect(),
     }
 }
 
-/// Decodes a placement rule. Limits are checked later.
-pub fn rule_from_wire(rule: kivapb::Rule) -> Result<Rule, WireError> {
-    let role = match kivapb::RuleRole::try_from(rule.role) {
-        Ok(kivapb::RuleRole::Voter) => RuleRole::Voter,
-        Ok(kivapb::RuleRole::Follower) => RuleRole::Follower,
-        Ok(kivapb::RuleRole::Learner) => RuleRole::Learner,
-        Err(_) => return Err(invalid("rule.role", UNKNOWN)),
-    };
-    let range = KeyRange::new(rule.start_key, rule.end_key)
-        .ok_or(invalid("rule.end_key", "is below `rule.start_key`"))?;
+/// Parses the constraints of a placement rule. Limits are checked later.
+pub fn parse_rule(rule: RuleSpec) -> Result<Rule, WireError> {
+    let RuleSpec { range, role, .. } = rule;
     let constraint = |text: &String| {
         text.parse::<Constraint>()
             .map_err(|_| invalid("rule.constraints", "is no valid constraint"))
@@ -138,7 +125,7 @@ pub fn rule_from_wire(rule: kivapb::Rule) -> Result<Rule, WireError> {
 
 /// Encodes the record of a store's settings.
 pub fn encode_store_settings(settings: &StoreSettings) -> Vec<u8> {
-    store_settings_to_wire(settings).encode_to_vec()
+    settings.clone().encode().encode_to_vec()
 }
 
 /// Decodes the record of a store's settings.
@@ -146,27 +133,12 @@ pub fn decode_store_settings(body: &[u8]) -> Result<StoreSettings, RecordError> 
     Ok(store_settings_from_wire(&kivapb::StoreWays::decode(body)?)?)
 }
 
-/// Encodes the settings of a store.
-pub fn store_settings_to_wire(settings: &StoreSettings) -> kivapb::StoreWays {
-    kivapb::StoreWays {
-        leader_weight: settings.leader_weight,
-        data_weight: settings.data_weight,
-        arriving_max: u32::try_from(settings.arriving_max).unwrap_or(u32::MAX),
-        labels: labels_to_wire(&settings.labels),
-    }
-}
-
 /// Decodes the settings of a store.
 pub fn store_settings_from_wire(settings: &kivapb::StoreWays) -> Result<StoreSettings, WireError> {
     if settings.data_weight == 0 {
         return Err(invalid("data_weight", "is 0: remove the store instead"));
     }
-    Ok(StoreSettings {
-        leader_weight: settings.leader_weight,
-        data_weight: settings.data_weight,
-        arriving_max: settings.arriving_max as usize,
-        labels: labels_from_wire(&settings.labels),
-    })
+    Ok(StoreSettings::decode(settings.clone()))
 }
 
 /// Encodes the record of a keyspace.
@@ -215,34 +187,18 @@ pub fn encode_outcome(outcome: &OperatorOutcome) -> Vec<u8> {
 pub fn decode_outcome(body: &[u8]) -> Result<OperatorOutcome, RecordError> {
     let outcome = kivapb::Outcome::decode(body)?;
     let operator = outcome.operator.ok_or(invalid("operator", super::MISSING))?;
-    let status = OperatorStatus::ALL.into_iter();
-    let mut status = status.filter(|status| status_to_wire(*status) as i32 == operator.status);
-    Ok(OperatorOutcome {
-        number: outcome.number,
-        region: RegionId::new(operator.region_id).ok_or(invalid("region_id", ZERO))?,
-        description: operator.description,
-        task: outcome.task,
-        status: status.next().ok_or(invalid("operator.status", UNKNOWN))?,
-        steps: operator.steps,
-        done: operator.done as usize,
-        took: Duration::from_millis(operator.age_ms),
-        ended_ms: outcome.ended_ms,
-    })
+    kiva_proto::pdpb::OperatorStatus::try_from(operator.status)
+        .map_err(|_| invalid("operator.status", UNKNOWN))?;
+    let OperatorInfo { region, description, status, steps, done, age: took } =
+        OperatorInfo::decode(operator).map_err(|_| invalid("region_id", super::ZERO))?;
+    let kivapb::Outcome { number, task, ended_ms, .. } = outcome;
+    Ok(OperatorOutcome { number, region, description, task, status, steps, done, took, ended_ms })
 }
 
 /// Encodes a finished operator.
 pub fn outcome_to_wire(outcome: &OperatorOutcome) -> kivapb::Outcome {
-    kivapb::Outcome {
-        operator: Some(kivapb::Operator {
-            region_id: outcome.region.get(),
-            description: outcome.description.clone(),
-            status: status_to_wire(outcome.status) as i32,
-            steps: outcome.steps.clone(),
-            done: u32::try_from(outcome.done).unwrap_or(u32::MAX),
-            age_ms: u64::try_from(outcome.took.as_millis()).unwrap_or(u64::MAX),
-        }),
-        task: outcome.task.clone(),
-        ended_ms: outcome.ended_ms,
-        number: outcome.number,
-    }
+    let OperatorOutcome { number, region, description, task, status, steps, done, took, ended_ms } =
+        outcome.clone();
+    let operator = OperatorInfo { region, description, status, steps, done, age: took };
+    kivapb::Outcome { number, ..FinishedOperator { operator, task, ended_ms }.encode() }
 }

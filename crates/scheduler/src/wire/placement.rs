@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
+use kiva_api::placement::{OperatorInfo, RegionDetail, RegionInfo, StoreDetail};
 use kiva_base::PeerRole;
 use kiva_proto::kivapb::{self, OperatorKind};
 use kiva_proto::pdpb::{self, ConfChangeType};
 
 use super::{
-    WireError, epoch_to_wire, heartbeat_to_wire, invalid, peer_to_wire, region_to_wire,
-    stats_to_wire, store_settings_to_wire, store_view_to_wire,
+    WireError, epoch_to_wire, invalid, peer_to_wire, region_to_wire, stats_to_wire, store_info,
+    store_view_to_wire,
 };
-use crate::cluster::StoreHealth;
 use crate::coordinator::OperatorView;
 use crate::log_loss::StoreLog;
-use crate::operator::{
-    Action, ChangePeer, Instruction, ManualOperator, ManualOperatorKind, OperatorStatus,
-};
+use crate::operator::{Action, ChangePeer, Instruction, ManualOperator, ManualOperatorKind};
 use crate::regions::RegionHeartbeat;
 use crate::scheduler::StoreDescription;
 
@@ -61,27 +59,16 @@ fn change_to_wire(change: &ChangePeer) -> pdpb::ChangePeer {
     pdpb::ChangePeer { peer: Some(peer_to_wire(*peer)), change_type: kind as i32 }
 }
 
-/// Encodes the status of an operator.
-pub fn status_to_wire(status: OperatorStatus) -> pdpb::OperatorStatus {
-    match status {
-        OperatorStatus::Running => pdpb::OperatorStatus::Running,
-        OperatorStatus::Success => pdpb::OperatorStatus::Success,
-        OperatorStatus::Timeout => pdpb::OperatorStatus::Timeout,
-        OperatorStatus::Cancelled => pdpb::OperatorStatus::Cancel,
-        OperatorStatus::Replaced => pdpb::OperatorStatus::Replace,
-    }
-}
-
-/// Encodes an operator with its age.
-pub fn operator_to_wire(view: &OperatorView, age: Duration) -> kivapb::Operator {
+/// Describes an operator with its age.
+pub fn operator_info(view: &OperatorView, age: Duration) -> OperatorInfo {
     let OperatorView { operator, status } = view;
-    kivapb::Operator {
-        region_id: operator.region.get(),
+    OperatorInfo {
+        region: operator.region,
         description: operator.description.to_owned(),
-        status: status_to_wire(*status) as i32,
+        status: *status,
         steps: operator.steps().iter().map(ToString::to_string).collect(),
-        done: u32::try_from(operator.done()).unwrap_or(u32::MAX),
-        age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+        done: operator.done(),
+        age,
     }
 }
 
@@ -104,42 +91,43 @@ pub fn manual_operator_from_wire(
 /// Encodes the description of a region, without a header.
 pub fn describe_region_to_wire(
     report: &RegionHeartbeat,
-    operator: Option<kivapb::Operator>,
+    operator: Option<OperatorInfo>,
 ) -> kivapb::DescribeRegionResponse {
-    kivapb::DescribeRegionResponse {
-        header: None,
-        region: Some(heartbeat_to_wire(report)),
-        approximate_size: report.size_bytes,
-        approximate_keys: report.keys,
-        term: report.term.0,
+    let detail = RegionDetail {
+        info: RegionInfo { region: report.region.clone(), leader: report.leader },
+        term: report.term,
+        down: report.down.iter().map(|it| (it.peer, Duration::from_secs(it.seconds))).collect(),
+        pending: report.pending.to_vec(),
+        size_bytes: report.size_bytes,
+        keys: report.keys,
+        load: report.load,
         operator,
-        load: Some(kivapb::RegionLoad {
-            keys_read: report.load.keys_read,
-            keys_written: report.load.keys_written,
-            bytes_written: report.load.bytes_written,
-        }),
-    }
+    };
+    detail.encode()
 }
 
 /// Encodes the description of a store, without a header.
 pub fn describe_store_to_wire(found: &StoreDescription) -> kivapb::DescribeStoreResponse {
     let StoreDescription { view, health, regions: tally, log } = found;
     let is_known = view.last_heartbeat_ms > 0;
-    kivapb::DescribeStoreResponse {
-        header: None,
-        store: Some(store_view_to_wire(view)),
-        stats: is_known.then(|| stats_to_wire(view.store.id, &view.stats)),
-        health: match health {
-            StoreHealth::Up => kivapb::StoreHealth::Up,
-            StoreHealth::Disconnected => kivapb::StoreHealth::Disconnected,
-            StoreHealth::Down => kivapb::StoreHealth::Down,
-        } as i32,
+    let detail = StoreDetail {
+        store: store_info(&view.store),
+        health: *health,
+        disk: None,
+        late: None,
         peers: tally.peers as u64,
         leaders: tally.leaders as u64,
-        pending_peers: tally.pending as u64,
-        region_size: tally.size_bytes,
-        log: Some(log_to_wire(*log)),
-        ways: Some(store_settings_to_wire(&view.settings)),
+        pending: tally.pending as u64,
+        size_bytes: tally.size_bytes,
+        log_position: log.position,
+        lost_below: log.lost_below,
+        ways: view.settings.clone(),
+    };
+    // With all fields of the heartbeat, of which a client decodes a part.
+    kivapb::DescribeStoreResponse {
+        store: Some(store_view_to_wire(view)),
+        stats: is_known.then(|| stats_to_wire(view.store.id, &view.stats)),
+        ..detail.encode()
     }
 }
 

@@ -86,7 +86,10 @@ async fn limit(
     Path(id): Path<u64>,
     JsonBody(StoreLimit { rate }): JsonBody<StoreLimit>,
 ) -> HttpResult {
-    update_settings(&service, id, |settings| settings.arriving_max = rate).await
+    update_settings(&service, id, |settings| {
+        settings.arriving_max = rate.try_into().unwrap_or(u32::MAX)
+    })
+    .await
 }
 
 async fn update_settings(

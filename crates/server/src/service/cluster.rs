@@ -2,6 +2,7 @@
 //! before they join, and report their log and their lock waits; administrators inspect and change
 //! the cluster.
 
+use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
 use kiva_base::StoreId;
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
@@ -89,13 +90,17 @@ impl Cluster for SchedulerService {
         let detail = |member: &kiva_scheduler::Member| {
             let is_leader = member.id == self.leader_id();
             MemberDetail {
-                member: Some(wire::member_to_wire(member)),
+                id: member.id.get(),
+                name: member.name.clone(),
+                peer_address: member.peer_address.clone(),
+                client_address: member.client_address.clone(),
                 is_leader,
                 is_heard: is_leader || self.scheduler.is_active_member(member.id),
                 is_voter: is_leader || self.scheduler.is_voting_member(member.id),
             }
         };
-        let members = self.scheduler.members().iter().map(detail).collect();
+        let members =
+            self.scheduler.members().iter().map(detail).map(MemberDetail::encode).collect();
         Ok(Response::new(ListMembersResponse { header: self.header(), members }))
     }
 
@@ -179,7 +184,7 @@ impl Cluster for SchedulerService {
         let (header, started) = self.respond(started)?;
         let operator = started.map(|(view, instruction)| {
             instruction.into_iter().for_each(|instruction| self.send_instruction(instruction));
-            self.operator(&view)
+            self.operator(&view).encode()
         });
         Ok(Response::new(AddOperatorResponse { header, operator }))
     }
@@ -194,7 +199,7 @@ impl Cluster for SchedulerService {
         if !request.with_finished {
             all.retain(|view| view.status == Progress::Running);
         }
-        let operators = all.iter().map(|view| self.operator(view)).collect();
+        let operators = all.iter().map(|view| self.operator(view).encode()).collect();
         Ok(Response::new(ListOperatorsResponse { header: self.header(), operators }))
     }
 
@@ -205,7 +210,7 @@ impl Cluster for SchedulerService {
         let CancelOperatorRequest { header, region_id } = request.into_inner();
         self.check(&header)?;
         let (header, ended) = self.respond(self.scheduler.cancel_operator(region_id))?;
-        let operator = ended.map(|view| self.operator(&view));
+        let operator = ended.map(|view| self.operator(&view).encode());
         Ok(Response::new(AddOperatorResponse { header, operator }))
     }
 
@@ -234,22 +239,10 @@ impl Cluster for SchedulerService {
         &self,
         request: Request<ChangeWaysRequest>,
     ) -> Result<Response<Ways>, Status> {
-        use change_ways_request::Change;
         let ChangeWaysRequest { header, change } = request.into_inner();
         self.check(&header)?;
-        let scheduler = &self.scheduler;
         let changed = match change {
-            Some(Change::Setting(Setting { name, value, .. })) => {
-                scheduler.set_setting(&name, &value).await
-            }
-            Some(Change::Task(Task { name, is_paused, .. })) => {
-                scheduler.pause_task(&name, is_paused).await
-            }
-            Some(Change::Rule(rule)) => match wire::rule_from_wire(rule) {
-                Ok(rule) => scheduler.put_rule(rule).await,
-                Err(malformed) => Err(RequestError::from(malformed).into()),
-            },
-            Some(Change::RemovedRule(name)) => scheduler.remove_rule(&name).await,
+            Some(change) => self.change_config(change).await,
             None => Ok(()),
         };
         self.respond_with_config(changed)
@@ -284,6 +277,18 @@ impl Cluster for SchedulerService {
 }
 
 impl SchedulerService {
+    async fn change_config(&self, change: change_ways_request::Change) -> Result<(), Error> {
+        let scheduler = &self.scheduler;
+        match ConfigChange::decode(change).map_err(RequestError::from)? {
+            ConfigChange::Set { name, value } => scheduler.set_setting(&name, &value).await,
+            ConfigChange::Pause { task, is_paused } => scheduler.pause_task(&task, is_paused).await,
+            ConfigChange::PutRule(rule) => {
+                scheduler.put_rule(wire::parse_rule(rule).map_err(RequestError::from)?).await
+            }
+            ConfigChange::RemoveRule(name) => scheduler.remove_rule(&name).await,
+        }
+    }
+
     /// Response with the current settings, unless the change was refused.
     fn respond_with_config(&self, changed: Result<(), Error>) -> Result<Response<Ways>, Status> {
         let (header, changed) = self.respond(changed)?;
@@ -294,7 +299,7 @@ impl SchedulerService {
         Ok(Response::new(Ways { header, ..config.unwrap_or_default() }))
     }
 
-    fn operator(&self, view: &OperatorView) -> Operator {
-        wire::operator_to_wire(view, self.scheduler().operator_age(view))
+    fn operator(&self, view: &OperatorView) -> OperatorInfo {
+        wire::operator_info(view, self.scheduler().operator_age(view))
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use kiva_base::RegionId;
+use kiva_api::placement::{ColumnFamilyDigest, ReplicaDigest};
+use kiva_base::{RaftTerm, RegionId};
 use kiva_kv::{ApiVersion, digest_filter};
 use kiva_proto::kivapb::replicas_server::{Replicas, ReplicasServer};
-use kiva_proto::kivapb::{DigestRequest, DigestResponse, FamilyDigest, ReplicaDigest};
+use kiva_proto::kivapb::{DigestRequest, DigestResponse};
 use kiva_raftstore::digest::{self, Digest, DigestFilter};
 use kiva_raftstore::router::Router;
-use kiva_scheduler::wire::region_to_wire;
+
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -63,21 +64,20 @@ impl Replicas for ReplicasService {
             digest::compute_digest(&*view, region, filter, &mut |_| true)
         };
         let found = blocking(read).await.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(DigestResponse { replica: found.map(to_wire) }))
+        Ok(Response::new(DigestResponse { replica: found.map(|found| describe(found).encode()) }))
     }
 }
 
-fn to_wire(found: Digest) -> ReplicaDigest {
-    let families = found.families.iter().map(|family| FamilyDigest {
+fn describe(found: Digest) -> ReplicaDigest {
+    let families = found.families.iter().map(|family| ColumnFamilyDigest {
         family: family.cf.name().to_owned(),
         pairs: family.pairs,
         bytes: family.bytes,
         hash: family.hash,
     });
     ReplicaDigest {
-        region: Some(region_to_wire(&found.record.region)),
-        applied_index: found.applied.index.0,
-        applied_term: found.applied.term.0,
+        region: found.record.region.clone(),
+        applied: (RaftTerm(found.applied.term.0), found.applied.index.0),
         families: families.collect(),
     }
 }

@@ -574,7 +574,7 @@ impl Pd for SchedulerService {
                 header,
                 region_id: request.region_id,
                 desc: Bytes::from_static(view.operator.description.as_bytes()),
-                status: wire::status_to_wire(view.status) as i32,
+                status: view.status.encode() as i32,
                 kind: Bytes::from_static(b"region"),
             },
         }))

@@ -36,7 +36,7 @@ use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
 };
 use crate::scheduler_client::{
-    self, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection, StoreInfo,
+    self, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection, StoreRegistration,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -75,7 +75,7 @@ pub(super) struct StoreDirectory {
 /// Store as the scheduler knows it.
 pub(super) struct RegisteredStore {
     pub(super) ident: StoreIdent,
-    info: StoreInfo,
+    info: StoreRegistration,
     scheduler: SchedulerConnection,
 }
 
@@ -162,7 +162,7 @@ impl<'a> StoreStart<'a> {
         address: String,
         status_address: String,
     ) -> Result<RegisteredStore, StoreStartError> {
-        let info = StoreInfo {
+        let info = StoreRegistration {
             address: self.config.advertise_addr.clone().unwrap_or(address),
             status_address,
             labels: self.config.labels.clone(),

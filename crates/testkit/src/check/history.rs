@@ -42,7 +42,7 @@ impl KvOp {
 
 /// Reply to an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum KvReply {
+pub enum ObservedReply {
     /// Value of a get.
     Got(Option<Value>),
     /// Success of a put or a delete.
@@ -60,7 +60,7 @@ pub enum KvReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OpOutcome {
     /// Reply received: the operation took effect between its invocation and its completion.
-    Replied(KvReply),
+    Replied(ObservedReply),
     /// Rejected: the operation has no effect, now or later.
     Refused,
     /// Unknown: the operation takes effect at any time after its invocation, or never.
@@ -169,9 +169,11 @@ impl fmt::Display for KvOp {
 impl fmt::Display for OpOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Replied(KvReply::Done) => f.write_str("done"),
-            Self::Replied(KvReply::Got(value)) => write!(f, "got {}", format_value(value.as_ref())),
-            Self::Replied(KvReply::Compared { swapped, previous }) => {
+            Self::Replied(ObservedReply::Done) => f.write_str("done"),
+            Self::Replied(ObservedReply::Got(value)) => {
+                write!(f, "got {}", format_value(value.as_ref()))
+            }
+            Self::Replied(ObservedReply::Compared { swapped, previous }) => {
                 let verb = if *swapped { "swapped" } else { "kept" };
                 write!(f, "{verb} {}", format_value(previous.as_ref()))
             }

@@ -14,7 +14,7 @@ use kiva_base::Key;
 use kiva_base::clock::BoxFuture;
 
 use super::{OpError, Workload, WorkloadClient};
-use crate::check::{KvOp, KvReply, OpHistory, OpOutcome, Value, linearizable};
+use crate::check::{KvOp, ObservedReply, OpHistory, OpOutcome, Value, linearizable};
 
 /// Options of the workload.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -177,20 +177,20 @@ impl RegisterClient {
         let key = Key::from(format!("register-{position}"));
         let pending = self.history.invoke(*number, clock.now(), key.clone(), op.clone());
         let reply = match op.clone() {
-            KvOp::Get => kv.get(key).await.map(KvReply::Got),
-            KvOp::Put(value) => kv.put(key, value).await.map(|()| KvReply::Done),
-            KvOp::Delete => kv.delete(key).await.map(|()| KvReply::Done),
+            KvOp::Get => kv.get(key).await.map(ObservedReply::Got),
+            KvOp::Put(value) => kv.put(key, value).await.map(|()| ObservedReply::Done),
+            KvOp::Delete => kv.delete(key).await.map(|()| ObservedReply::Done),
             KvOp::CompareAndSwap { expected, new } => {
                 let swap = kv.compare_and_swap(key, expected, new).await;
-                swap.map(|swap| KvReply::Compared {
+                swap.map(|swap| ObservedReply::Compared {
                     swapped: swap.swapped,
                     previous: swap.previous,
                 })
             }
         };
         let observed = match (&reply, op) {
-            (Ok(KvReply::Got(value)), _) => Some(value.clone()),
-            (Ok(KvReply::Compared { swapped: false, previous }), _) => Some(previous.clone()),
+            (Ok(ObservedReply::Got(value)), _) => Some(value.clone()),
+            (Ok(ObservedReply::Compared { swapped: false, previous }), _) => Some(previous.clone()),
             (Ok(_), KvOp::Put(value) | KvOp::CompareAndSwap { new: value, .. }) => {
                 Some(Some(value))
             }

@@ -1,7 +1,7 @@
 //! Brute-force check of linearizability: tries every subset of the uncertain operations in every
 //! order.
 
-use kiva_testkit::check::{KvOp, KvReply, OpOutcome, RecordedOp, Value};
+use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome, RecordedOp, Value};
 
 /// Returns true when the operations of one key have a valid order. Takes exponential time.
 pub(crate) fn is_linearizable(history: &[RecordedOp]) -> bool {
@@ -44,14 +44,16 @@ fn step<'a>(operation: &'a RecordedOp, register: Option<&'a Value>) -> Option<Op
         OpOutcome::Refused | OpOutcome::Unknown => None,
     };
     match (&operation.op, reply) {
-        (KvOp::Get, Some(KvReply::Got(value))) => (value.as_ref() == register).then_some(register),
+        (KvOp::Get, Some(ObservedReply::Got(value))) => {
+            (value.as_ref() == register).then_some(register)
+        }
         (KvOp::Get, _) => Some(register),
         (KvOp::Put(value), _) => Some(Some(value)),
         (KvOp::Delete, _) => Some(None),
         (KvOp::CompareAndSwap { expected, new }, reply) => {
             let swaps = expected.as_ref() == register;
             let is_valid = match reply {
-                Some(KvReply::Compared { swapped, previous }) => {
+                Some(ObservedReply::Compared { swapped, previous }) => {
                     *swapped == swaps && previous.as_ref() == register
                 }
                 _ => true,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kiva_base::{Key, Moment};
-use kiva_testkit::check::{KvOp, KvReply, OpOutcome, RecordedOp, Value};
+use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome, RecordedOp, Value};
 use kiva_testkit::sim::{Probability, SimRng};
 
 /// Parameters of a history.
@@ -25,7 +25,7 @@ struct OpenOp {
     /// Index in the history.
     position: usize,
     /// Reply, once the operation has taken effect.
-    reply: Option<KvReply>,
+    reply: Option<ObservedReply>,
     /// Outcome of an operation that gets no reply.
     outcome: Option<OpOutcome>,
 }
@@ -118,16 +118,16 @@ fn random_op(
     }
 }
 
-fn perform(op: &KvOp, register: &mut Option<Value>) -> KvReply {
+fn perform(op: &KvOp, register: &mut Option<Value>) -> ObservedReply {
     match op {
-        KvOp::Get => KvReply::Got(register.clone()),
+        KvOp::Get => ObservedReply::Got(register.clone()),
         KvOp::Put(value) => {
             *register = Some(value.clone());
-            KvReply::Done
+            ObservedReply::Done
         }
         KvOp::Delete => {
             *register = None;
-            KvReply::Done
+            ObservedReply::Done
         }
         KvOp::CompareAndSwap { expected, new } => {
             let previous = register.clone();
@@ -135,7 +135,7 @@ fn perform(op: &KvOp, register: &mut Option<Value>) -> KvReply {
             if swapped {
                 *register = Some(new.clone());
             }
-            KvReply::Compared { swapped, previous }
+            ObservedReply::Compared { swapped, previous }
         }
     }
 }
@@ -149,7 +149,10 @@ pub(crate) fn change_a_reply(rng: &mut SimRng, history: &mut [RecordedOp]) {
         }
     }
     let has_value = |operation: &&mut RecordedOp| {
-        matches!(operation.outcome, OpOutcome::Replied(KvReply::Got(_) | KvReply::Compared { .. }))
+        matches!(
+            operation.outcome,
+            OpOutcome::Replied(ObservedReply::Got(_) | ObservedReply::Compared { .. })
+        )
     };
     let mut with_value: Vec<_> = history.iter_mut().filter(has_value).collect();
     if with_value.is_empty() {
@@ -160,8 +163,8 @@ pub(crate) fn change_a_reply(rng: &mut SimRng, history: &mut [RecordedOp]) {
     let value = rng.choose(&values).cloned().flatten();
     operation.outcome = OpOutcome::Replied(match &operation.op {
         KvOp::CompareAndSwap { expected, .. } => {
-            KvReply::Compared { swapped: value == *expected, previous: value }
+            ObservedReply::Compared { swapped: value == *expected, previous: value }
         }
-        _ => KvReply::Got(value),
+        _ => ObservedReply::Got(value),
     });
 }

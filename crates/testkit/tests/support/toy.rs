@@ -17,7 +17,7 @@ use kiva_raft::{
     Config, EntryId, Index, LogWrite, Membership, MemoryLogStore, Message, Node, NodeId, Payload,
     Proposed, ReadMode, ReadOutcome, Rng as RaftRng, Term,
 };
-use kiva_testkit::check::{KvOp, KvReply, Value};
+use kiva_testkit::check::{KvOp, ObservedReply, Value};
 use kiva_testkit::sim::calls::{CallId, RpcCall, RpcCalls, with_timeout};
 use kiva_testkit::sim::{
     Delivery, Fault, Host, LinkConditions, LocalClock, Probability, SimContext, SimNetwork, SimRng,
@@ -60,7 +60,7 @@ enum ToyRequest {
 
 #[derive(Clone, Debug)]
 enum ToyReply {
-    Answer(KvReply),
+    Answer(ObservedReply),
     Pairs(Vec<(Key, Value)>),
     /// Rejected, with the presumed leader.
     NotLeader(Option<Host>),
@@ -363,7 +363,7 @@ impl ToyIteration<'_> {
         self.commands.push(op.clone());
         self.keys.push(key);
         if self.bug == Bug::AcknowledgeEarly && matches!(op, KvOp::Put(_)) {
-            self.reply(waiter, ToyReply::Answer(KvReply::Done));
+            self.reply(waiter, ToyReply::Answer(ObservedReply::Done));
         }
         self.process.pending_writes.insert(entry, waiter);
     }
@@ -371,7 +371,7 @@ impl ToyIteration<'_> {
     fn read(&self, request: &ToyRequest) -> ToyReply {
         let map = &self.process.map;
         match request {
-            ToyRequest::Op(key, _) => ToyReply::Answer(KvReply::Got(map.get(key).cloned())),
+            ToyRequest::Op(key, _) => ToyReply::Answer(ObservedReply::Got(map.get(key).cloned())),
             ToyRequest::Scan(start, end) => {
                 let pairs = map.range(start.clone()..end.clone());
                 ToyReply::Pairs(pairs.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -476,16 +476,16 @@ impl ToyIteration<'_> {
     }
 }
 
-fn perform(map: &mut BTreeMap<Key, Value>, key: Key, op: &KvOp) -> KvReply {
+fn perform(map: &mut BTreeMap<Key, Value>, key: Key, op: &KvOp) -> ObservedReply {
     match op {
-        KvOp::Get => KvReply::Got(map.get(&key).cloned()),
+        KvOp::Get => ObservedReply::Got(map.get(&key).cloned()),
         KvOp::Put(value) => {
             map.insert(key, value.clone());
-            KvReply::Done
+            ObservedReply::Done
         }
         KvOp::Delete => {
             map.remove(&key);
-            KvReply::Done
+            ObservedReply::Done
         }
         KvOp::CompareAndSwap { expected, new } => {
             let previous = map.get(&key).cloned();
@@ -493,7 +493,7 @@ fn perform(map: &mut BTreeMap<Key, Value>, key: Key, op: &KvOp) -> KvReply {
             if swapped {
                 map.insert(key, new.clone());
             }
-            KvReply::Compared { swapped, previous }
+            ObservedReply::Compared { swapped, previous }
         }
     }
 }
@@ -681,7 +681,7 @@ impl ToyClient {
         Err(OpError::Refused)
     }
 
-    async fn execute(&self, key: Key, op: KvOp) -> Result<KvReply, OpError> {
+    async fn execute(&self, key: Key, op: KvOp) -> Result<ObservedReply, OpError> {
         match self.request(ToyRequest::Op(key, op)).await? {
             ToyReply::Answer(reply) => Ok(reply),
             reply => panic!("unexpected reply to an operation: {reply:?}"),
@@ -693,7 +693,7 @@ impl KvClient for ToyClient {
     fn get(&self, key: Key) -> BoxFuture<'_, Result<Option<Value>, OpError>> {
         Box::pin(async move {
             match self.execute(key, KvOp::Get).await? {
-                KvReply::Got(value) => Ok(value),
+                ObservedReply::Got(value) => Ok(value),
                 reply => panic!("unexpected reply to a get: {reply:?}"),
             }
         })
@@ -715,7 +715,9 @@ impl KvClient for ToyClient {
     ) -> BoxFuture<'_, Result<CasResult, OpError>> {
         Box::pin(async move {
             match self.execute(key, KvOp::CompareAndSwap { expected, new }).await? {
-                KvReply::Compared { swapped, previous } => Ok(CasResult { swapped, previous }),
+                ObservedReply::Compared { swapped, previous } => {
+                    Ok(CasResult { swapped, previous })
+                }
                 // Caused by the bug that replies by index.
                 _ => Err(OpError::Unknown),
             }

@@ -171,12 +171,12 @@ fn health_depends_on_missing_heartbeats() {
         ..ScheduleConfig::default()
     };
     let policy = store_down(60);
-    let health = |seconds| StoreHealth::from_silence(Duration::from_secs(seconds), &policy);
+    let health = |seconds| crate::cluster::health_after(Duration::from_secs(seconds), &policy);
     assert_eq!([health(0), health(19)], [StoreHealth::Up; 2]);
     assert_eq!([health(20), health(59)], [StoreHealth::Disconnected; 2]);
     assert_eq!(health(60), StoreHealth::Down);
     assert_eq!(
-        StoreHealth::from_silence(Duration::from_secs(2), &store_down(2)),
+        crate::cluster::health_after(Duration::from_secs(2), &store_down(2)),
         StoreHealth::Down
     );
 }

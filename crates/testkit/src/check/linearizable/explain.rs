@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{Reason, Violation};
 use crate::check::history::{OpOutcome, RecordedOp, format_value};
-use crate::check::{KvReply, Value};
+use crate::check::{ObservedReply, Value};
 use crate::script::format_bytes;
 
 /// Maximum number of operations shown that completed before the witness.
@@ -16,9 +16,9 @@ const RELATED_MAX: usize = 6;
 /// Returns the value of the key according to a reply; `None` when the reply does not tell.
 fn observed_value(operation: &RecordedOp) -> Option<Option<&Value>> {
     match &operation.outcome {
-        OpOutcome::Replied(KvReply::Got(value)) => Some(value.as_ref()),
-        OpOutcome::Replied(KvReply::Compared { previous, .. }) => Some(previous.as_ref()),
-        OpOutcome::Replied(KvReply::Done) | OpOutcome::Refused | OpOutcome::Unknown => None,
+        OpOutcome::Replied(ObservedReply::Got(value)) => Some(value.as_ref()),
+        OpOutcome::Replied(ObservedReply::Compared { previous, .. }) => Some(previous.as_ref()),
+        OpOutcome::Replied(ObservedReply::Done) | OpOutcome::Refused | OpOutcome::Unknown => None,
     }
 }
 

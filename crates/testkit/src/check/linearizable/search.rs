@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::explain::violation;
 use super::{COMPARISONS_MAX, Reason, Violation};
-use crate::check::history::{KvOp, KvReply, OpOutcome, RecordedOp, Value};
+use crate::check::history::{KvOp, ObservedReply, OpOutcome, RecordedOp, Value};
 
 /// Value of the key, as an index into [`ValueIds`]; zero means that the key does not exist.
 type State = usize;
@@ -132,18 +132,18 @@ impl ValueIds {
     fn effect(&mut self, operation: &RecordedOp) -> Result<Option<Effect>, ReplyMismatch> {
         let effect = match (&operation.op, &operation.outcome) {
             (_, OpOutcome::Refused) | (KvOp::Get, OpOutcome::Unknown) => return Ok(None),
-            (KvOp::Get, OpOutcome::Replied(KvReply::Got(value))) => {
+            (KvOp::Get, OpOutcome::Replied(ObservedReply::Got(value))) => {
                 Effect::Read(self.number(value.as_ref()))
             }
-            (KvOp::Put(value), OpOutcome::Replied(KvReply::Done) | OpOutcome::Unknown) => {
+            (KvOp::Put(value), OpOutcome::Replied(ObservedReply::Done) | OpOutcome::Unknown) => {
                 Effect::Write(self.number(Some(value)))
             }
-            (KvOp::Delete, OpOutcome::Replied(KvReply::Done) | OpOutcome::Unknown) => {
+            (KvOp::Delete, OpOutcome::Replied(ObservedReply::Done) | OpOutcome::Unknown) => {
                 Effect::Write(0)
             }
             (
                 KvOp::CompareAndSwap { expected, new },
-                OpOutcome::Replied(KvReply::Compared { swapped, previous }),
+                OpOutcome::Replied(ObservedReply::Compared { swapped, previous }),
             ) => {
                 if *swapped != (expected == previous) {
                     return Err(ReplyMismatch);

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Key, Peer, Region, RegionError};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
 use kiva_engine::{Cf, Order};
-use kiva_kv::raw::{CompareAndSwap, Delete, Get, Put, PutPair, Scan};
 use kiva_kv::{CommandContext, Error, Executor};
 
 use super::message::{RequestBody, StoreReply, StoreRequest};
@@ -287,16 +287,31 @@ pub(super) async fn serve(
     let StoreRequest { target, body } = request;
     let cf = Cf::Default;
     let result = match body {
-        RequestBody::Get(key) => executor.read(&target, Get { cf, key }).await.map(StoreReply::Got),
+        RequestBody::Get(key) => {
+            executor.read(&target, RawGet { cf: cf.name().into(), key }).await.map(StoreReply::Got)
+        }
         RequestBody::Put(key, value) => {
             let pairs = vec![PutPair { key, value, ttl_s: 0 }];
-            executor.write(&target, Put { cf, pairs }).await.map(|()| StoreReply::Done)
+            executor
+                .write(&target, RawBatchPut { cf: cf.name().into(), for_cas: false, pairs })
+                .await
+                .map(|()| StoreReply::Done)
         }
-        RequestBody::Delete(key) => {
-            executor.write(&target, Delete { cf, keys: vec![key] }).await.map(|()| StoreReply::Done)
-        }
+        RequestBody::Delete(key) => executor
+            .write(
+                &target,
+                RawBatchDelete { cf: cf.name().into(), for_cas: false, keys: vec![key] },
+            )
+            .await
+            .map(|()| StoreReply::Done),
         RequestBody::Swap { key, expected, new } => {
-            let command = CompareAndSwap { cf, key, expected, value: Some(new), ttl_s: 0 };
+            let command = RawCompareAndSwap {
+                cf: cf.name().into(),
+                key,
+                expected,
+                value: Some(new),
+                ttl_s: 0,
+            };
             let swap = executor.write(&target, command).await;
             swap.map(|swap| {
                 StoreReply::Swapped(CasResult { swapped: swap.succeeded, previous: swap.previous })
@@ -304,7 +319,8 @@ pub(super) async fn serve(
         }
         RequestBody::Scan { start, end, limit } => {
             let order = Order::Forward;
-            let command = Scan { cf, start, end, limit, key_only: false, order };
+            let command =
+                RawScan { cf: cf.name().into(), start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
         RequestBody::Txn(request) => request.run(executor, &target).await,

@@ -4,11 +4,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kiva_api::store::{KvRequest, LargeTxnStatus};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
-    CallError, Command, Context, Members, News, RegionInfo, SchedulerFuture, SchedulerPort, Spawn,
-    Store, StorePort, StoreState,
+    CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
+    StorePort, StoreStatus,
 };
 use kiva_client::{Client, Options, Ports};
 use kiva_kv::{CommandContext, Error, Executor};
@@ -113,13 +114,13 @@ fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
 }
 
 impl StorePort for SimPorts {
-    fn call(
+    fn send(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         context: &Context,
-        command: &Command,
+        command: &KvRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<kiva_client::rpc::Reply, CallError>> {
+    ) -> BoxFuture<'static, Result<kiva_client::rpc::KvReply, CallError>> {
         let body = RequestBody::ClientCommand(Box::new((context.clone(), command.clone())));
         let request = StoreRequest { target: target(context), body };
         let (ports, store) = (self.clone(), Host::Store(store.id));
@@ -136,17 +137,19 @@ impl StorePort for SimPorts {
         })
     }
 
-    fn tell(
+    fn broadcast_status(
         &self,
-        store: &Arc<Store>,
+        store: &Arc<StoreInfo>,
         start_ts: Timestamp,
-        news: News,
+        status: LargeTxnStatus,
         _: Duration,
     ) -> BoxFuture<'static, ()> {
-        let appears_from = match news {
-            News::Runs(appears_from) | News::Committed(appears_from) => Some(appears_from),
-            News::RolledBack => Some(Timestamp::MAX),
-            News::Gone => None,
+        let appears_from = match status {
+            LargeTxnStatus::Running(appears_from) | LargeTxnStatus::Committed(appears_from) => {
+                Some(appears_from)
+            }
+            LargeTxnStatus::RolledBack => Some(Timestamp::MAX),
+            LargeTxnStatus::Resolved => None,
         };
         let step = Box::new(LargeTxnRequest::BroadcastStatus(start_ts, appears_from));
         let body = RequestBody::LargeTxn(Default::default(), step);
@@ -206,12 +209,12 @@ impl SchedulerPort for SimPorts {
         })
     }
 
-    fn store(&self, id: StoreId) -> SchedulerFuture<Option<Store>> {
+    fn store(&self, id: StoreId) -> SchedulerFuture<Option<StoreInfo>> {
         self.call_scheduler(move |_| {
-            Some(Store {
+            Some(StoreInfo {
                 id,
                 address: format!("s{id}"),
-                state: StoreState::Up,
+                state: StoreStatus::Up,
                 version: String::new(),
                 status_address: String::new(),
                 labels: Vec::new(),
@@ -219,13 +222,13 @@ impl SchedulerPort for SimPorts {
         })
     }
 
-    fn stores(&self) -> SchedulerFuture<Vec<Store>> {
+    fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
         self.call_scheduler(|_| Vec::new())
     }
 
-    fn members(&self) -> SchedulerFuture<Members> {
+    fn members(&self) -> SchedulerFuture<MemberList> {
         let cluster = ClusterId::new(1).expect("not zero");
-        self.call_scheduler(move |_| Members { cluster, members: Vec::new(), leader: None })
+        self.call_scheduler(move |_| MemberList { cluster, members: Vec::new(), leader: None })
     }
 
     fn keyspace(&self, _: String) -> SchedulerFuture<u32> {

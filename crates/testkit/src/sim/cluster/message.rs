@@ -76,7 +76,7 @@ pub(super) enum RequestBody {
     /// Request of a large transaction, with an encoded key of its region.
     LargeTxn(EncodedKey, Box<manual_large_txn::LargeTxnRequest>),
     /// Command of the real client.
-    ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::Command)>),
+    ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
     /// Request to the scheduler.
     Scheduler(SchedulerCall),
     /// Keep-alive: asks whether a command is still running.
@@ -127,7 +127,7 @@ pub(super) enum StoreReply {
     Pairs(Vec<(Key, Value)>),
     Txn(Result<TxnReply, KeyError>),
     LargeTxn(manual_large_txn::LargeTxnResult),
-    ClientCommand(Box<Result<kiva_client::rpc::Reply, kiva_client::rpc::CallError>>),
+    ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
     /// Rejected, with the presumed leader.
     NotLeader(Option<Peer>),

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kiva_base::{Peer, RaftTerm, RegionId, RegionLoad};
+use kiva_base::{Peer, RaftTerm, Region, RegionId, RegionLoad};
 
-use super::{RegionInfo, Store, StoreWays};
+use super::{RegionInfo, StoreInfo, StoreSettings};
 
 /// Details of a region.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct RegionDetail {
     /// Read and write load.
     pub load: RegionLoad,
     /// Running operator, or the last one.
-    pub operator: Option<Operator>,
+    pub operator: Option<OperatorInfo>,
 }
 
 /// Order of listed regions.
@@ -51,13 +51,13 @@ pub enum StoreHealth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreDetail {
     /// Id, address, state and labels.
-    pub store: Store,
+    pub store: StoreInfo,
     /// Health according to its heartbeats.
     pub health: StoreHealth,
     /// Disk usage; `None` if the store has not reported since the start of the scheduler.
     pub disk: Option<StoreDisk>,
     /// Reason for moving its leaders to other stores; `None` for a healthy store.
-    pub late: Option<StoreLate>,
+    pub late: Option<SlowStoreCause>,
     /// Number of peers.
     pub peers: u64,
     /// Number of leaders.
@@ -71,12 +71,12 @@ pub struct StoreDetail {
     /// Peers with smaller ids have lost part of their Raft log and must not vote. Zero if none has.
     pub lost_below: u64,
     /// Settings of the store.
-    pub ways: StoreWays,
+    pub ways: StoreSettings,
 }
 
 /// Cause of high latency on a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum StoreLate {
+pub enum SlowStoreCause {
     /// Slow disk: the Raft log waits for it.
     Disk,
     /// Write stall: committed entries wait for the storage engine.
@@ -122,7 +122,7 @@ pub enum OperatorStatus {
 
 /// Planned change of a region.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Operator {
+pub struct OperatorInfo {
     /// Region id.
     pub region: RegionId,
     /// Short reason.
@@ -135,4 +135,28 @@ pub struct Operator {
     pub done: usize,
     /// Time since its start.
     pub age: Duration,
+}
+
+/// Checksums of one replica at one log index.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaDigest {
+    /// Region metadata as applied by the replica.
+    pub region: Region,
+    /// Term and index of the last applied entry.
+    pub applied: (RaftTerm, u64),
+    /// Checksums of all column families, in a fixed order.
+    pub families: Vec<ColumnFamilyDigest>,
+}
+
+/// Checksum of a column family within a region.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnFamilyDigest {
+    /// Name of the column family.
+    pub family: String,
+    /// Number of pairs.
+    pub pairs: u64,
+    /// Size of keys and values in bytes.
+    pub bytes: u64,
+    /// Hash over all pairs in key order.
+    pub hash: u64,
 }

@@ -1,24 +1,24 @@
 //! Dynamic configuration of the scheduler: settings, schedulers, placement rules, settings of
 //! stores.
 
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, PeerRole};
 
-use super::Operator;
+use super::OperatorInfo;
 
 /// Dynamic configuration of the scheduler.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ways {
+pub struct DynamicConfig {
     /// Settings by name.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<SettingInfo>,
     /// Background tasks, highest priority first.
-    pub tasks: Vec<Task>,
+    pub tasks: Vec<TaskInfo>,
     /// Placement rules that differ from the default.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<RuleSpec>,
 }
 
 /// Setting of the scheduler.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setting {
+pub struct SettingInfo {
     /// Name.
     pub name: String,
     /// Current value.
@@ -31,7 +31,7 @@ pub struct Setting {
 
 /// Background task of the scheduler, such as a balancer or a checker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Task {
+pub struct TaskInfo {
     /// Name.
     pub name: String,
     /// Purpose.
@@ -53,9 +53,19 @@ pub enum RuleRole {
     Learner,
 }
 
+impl RuleRole {
+    /// Returns the Raft role of these peers.
+    pub const fn peer(self) -> PeerRole {
+        match self {
+            Self::Voter | Self::Follower => PeerRole::Voter,
+            Self::Learner => PeerRole::Learner,
+        }
+    }
+}
+
 /// Placement rule: number, role and stores of the peers for a key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rule {
+pub struct RuleSpec {
     /// Name. A new rule replaces the one with the same name.
     pub name: String,
     /// Priority. For voters and followers only the rules of the highest level apply.
@@ -72,7 +82,7 @@ pub struct Rule {
 
 /// Change of the dynamic configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WaysChange {
+pub enum ConfigChange {
     /// Changes a setting.
     Set {
         /// Name of the setting.
@@ -88,14 +98,14 @@ pub enum WaysChange {
         is_paused: bool,
     },
     /// Adds or replaces a rule.
-    PutRule(Rule),
+    PutRule(RuleSpec),
     /// Removes the rule with this name.
     RemoveRule(String),
 }
 
 /// Settings of a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoreWays {
+pub struct StoreSettings {
     /// Share of leaders in percent of other stores. 0 for none, [`LEADS_ALL`] for as many as
     /// possible.
     pub leader_weight: u32,
@@ -107,12 +117,22 @@ pub struct StoreWays {
     pub labels: Vec<(String, String)>,
 }
 
+impl Default for StoreSettings {
+    fn default() -> Self {
+        let (leader_weight, data_weight) = (DEFAULT_WEIGHT, DEFAULT_WEIGHT);
+        Self { leader_weight, data_weight, arriving_max: 0, labels: Vec::new() }
+    }
+}
+
+/// Default weight of a store in percent.
+pub const DEFAULT_WEIGHT: u32 = 100;
+
 /// Leader weight of a store that leads as many regions as possible.
 pub const LEADS_ALL: u32 = u32::MAX;
 
 /// Keyspace: a named part of the key space.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keyspace {
+pub struct KeyspaceInfo {
     /// Id, which is a part of the key prefix.
     pub id: u32,
     /// Name.
@@ -123,9 +143,9 @@ pub struct Keyspace {
 
 /// Finished operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct FinishedOperator {
     /// Operator; its age is its duration.
-    pub operator: Operator,
+    pub operator: OperatorInfo,
     /// Task that created the operator; empty for a manual one.
     pub task: String,
     /// End time in Unix milliseconds.

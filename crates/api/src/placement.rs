@@ -1,0 +1,12 @@
+//! Requests to the scheduler, and its replies.
+//!
+//! The scheduler keeps more about a store or a keyspace than a client is told. Its records extend
+//! the encodings of these types.
+
+mod cluster;
+mod config;
+mod details;
+
+pub use cluster::*;
+pub use config::*;
+pub use details::*;
