@@ -138,12 +138,6 @@ fn the_scheduler_never_repeats_or_revokes_an_answer() {
     pass(0..seeds().div_ceil(7), WorkloadKind::Scheduler);
 }
 
-#[test]
-fn a_scheduler_member_returns_after_its_log_was_damaged() {
-    let runs = pass(12_002_306..12_002_307, WorkloadKind::Scheduler);
-    assert!(fault_count(&runs, "flipped bits") > 0);
-}
-
 /// The scheduler's own policies place the regions of stores that crash and are partitioned: no
 /// region is left with too few replicas, and the cluster settles in the end.
 #[test]

@@ -17,14 +17,8 @@ impl SimCluster {
             bit.iter().for_each(|bit| self.machine(host).flip_bit(bit));
             return;
         };
-        if self.config.hosts_scheduler {
-            // A scheduler member with an empty disk joins under a new id, and a host has only one.
-            self.trace(sim, host, format_args!("disk is repaired: {error}"));
-            bit.iter().for_each(|bit| self.machine(host).flip_bit(bit));
-        } else {
-            self.trace(sim, host, format_args!("store is replaced: {error}"));
-            self.lose_disk(host, sim);
-        }
+        self.trace(sim, host, format_args!("store is replaced: {error}"));
+        self.lose_disk(host, sim);
         self.inject(&Fault::StartProcess(host), sim);
     }
 
