@@ -9,12 +9,9 @@ use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::MethodDescriptorProto;
 
 /// Root files of the compilation. They import all other files.
-const ROOTS: [&str; 11] = [
+const ROOTS: [&str; 8] = [
     "echopb.proto",
-    "etcdserverpb/watch.proto",
-    "kivaetcdpb.proto",
-    "v3electionpb.proto",
-    "v3lockpb.proto",
+    "etcdserverpb.proto",
     "keyspacepb.proto",
     "kivapb.proto",
     "meta_storagepb.proto",

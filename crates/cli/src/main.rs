@@ -4,7 +4,6 @@
 //!  playground   a cluster in one process
 //!  scheduler    a member of the scheduler
 //!  store        a store
-//!  etcd         a member that serves etcd's API alone
 //!  ctl          administration, import and export
 //!  bench        benchmarks with verification of the data
 //! ```
@@ -19,7 +18,6 @@ mod ctl;
 #[cfg(test)]
 mod documented;
 mod encoding;
-mod etcd;
 mod exit;
 mod logs;
 mod output;
@@ -72,8 +70,6 @@ enum CliCommand {
     Scheduler(scheduler::SchedulerArgs),
     /// Start a store
     Store(store::StoreArgs),
-    /// Start a replacement for etcd, with its flags
-    Etcd(etcd::EtcdArgs),
     /// Administer a cluster: data, regions, stores, members, configuration, import and export
     Ctl(ctl::CtlArgs),
     /// Run a benchmark and verify the data afterwards
@@ -84,12 +80,7 @@ enum CliCommand {
 }
 
 fn main() -> ExitCode {
-    let mut words: Vec<_> = std::env::args_os().collect();
-    // A link with this name stands in for etcd's binary.
-    if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
-        words.insert(1, "etcd".into());
-    }
-    let kiva = Kiva::parse_from(words);
+    let kiva = Kiva::parse();
     match run(kiva) {
         Ok(status) => status.into(),
         Err(failure) => {
@@ -105,9 +96,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Playground(_) | CliCommand::Scheduler(_) | CliCommand::Store(_)
     );
     // Info messages of a client command would distract from its result.
-    if !matches!(kiva.command, CliCommand::Etcd(_)) {
-        logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
-    }
+    logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
     if is_server {
         allocator::give_back_early();
     }
@@ -115,7 +104,6 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Playground(args) => playground::run(args),
         CliCommand::Scheduler(args) => scheduler::run(args),
         CliCommand::Store(args) => store::run(args),
-        CliCommand::Etcd(args) => etcd::run(args, kiva.log.as_deref()),
         CliCommand::Ctl(args) => ctl::run(args),
         CliCommand::Bench(args) => bench::run(args),
         CliCommand::Echo(args) => bench::echo::run(&args),

@@ -12,10 +12,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::bootstrap::MemberConfig;
+use super::gc;
 use super::grpc::{EnrolError, enrol};
 use super::member_port::MemberPort;
-use super::{gc, mirror};
-use crate::etcd::EtcdHandle;
 use crate::leader_proxy::LeaderRoute;
 use crate::limits::SCHEDULER_RETRY_PAUSE;
 use crate::runtime::{Shutdown, ShutdownTrigger};
@@ -33,7 +32,6 @@ pub(super) struct MemberTask {
     pub(super) member_config: MemberConfig,
     pub(super) file_settings: FileSettings,
     pub(super) port: MemberPort,
-    pub(super) etcd: EtcdHandle,
     /// Keeps the port for other members open until the work ends.
     pub(super) peer_route: watch::Sender<LeaderRoute>,
 }
@@ -44,10 +42,7 @@ impl MemberTask {
         let _alive = alive;
         let leading = async {
             match self.leader_loop.run(&self.port).await {
-                Ok(()) => {
-                    tracing::error!("member was removed from the scheduler: stopping");
-                    self.etcd.leave_group().await;
-                }
+                Ok(()) => tracing::error!("member was removed from the scheduler: stopping"),
                 Err(error) => tracing::error!(%error, "cannot read scheduler records: stopping"),
             }
         };
@@ -64,14 +59,8 @@ impl MemberTask {
             end.requested().await;
         };
         let MemberConfig { dialer, client_address, .. } = self.member_config.clone();
-        let collecting = async {
-            match self.etcd.config.is_standalone() {
-                true => pending().await,
-                false => gc::run(self.port.scheduler(), dialer, client_address).await,
-            }
-        };
-        let ends: [BoxFuture<'_, ()>; 6] = [
-            Box::pin(mirror::run(self.port.scheduler(), &self.etcd)),
+        let collecting = gc::run(self.port.scheduler(), dialer, client_address);
+        let ends: [BoxFuture<'_, ()>; 5] = [
             Box::pin(leading),
             Box::pin(registering),
             Box::pin(collecting),
