@@ -96,6 +96,16 @@ pub enum Order {
     Reverse,
 }
 
+impl Order {
+    /// Converts the lower and upper bound of a scan to its start and end, or back.
+    pub fn orient<T>(self, first: T, second: T) -> (T, T) {
+        match self {
+            Self::Forward => (first, second),
+            Self::Reverse => (second, first),
+        }
+    }
+}
+
 /// A half-open range of stored keys, `start..end`. An empty `end` is unbounded.
 ///
 /// Invariant: `end` is empty or not below `start`. A range with equal bounds is empty.

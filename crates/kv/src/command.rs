@@ -153,6 +153,11 @@ pub trait Command: Send + 'static {
     /// Calls a function for each lock that blocked the command.
     fn visit_locks(_reply: &Self::Reply, _visit: &mut dyn FnMut(&LockInfo)) {}
 
+    /// Returns the column family that a raw command names; empty for the default one.
+    fn column_family(&self) -> &str {
+        ""
+    }
+
     /// Rejects invalid parameters, without keys or data.
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
         Ok(())

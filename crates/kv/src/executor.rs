@@ -44,6 +44,7 @@ use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX};
 use crate::lock_wait::{LockWaitHandle, LockWaitRequest};
 use crate::memory_locks::overlay;
 use crate::options::Options;
+use crate::raw::family::family;
 use crate::raw::layout::LegacyRawRelocation;
 use crate::slow_query_log::{CommandStage, CommandTimer, SlowQueryLog};
 
@@ -507,7 +508,7 @@ impl Executor {
 }
 
 impl Shared {
-    /// Runs all checks that need no data: routing, deadline, API version, limits and region.
+    /// Runs the checks without data: family, routing, deadline, API version, limits and region.
     fn check_access<C: Command>(
         &self,
         ctx: &CommandContext,
@@ -515,6 +516,7 @@ impl Shared {
         replica_read: bool,
         command: &C,
     ) -> Result<Replica, Error> {
+        family(self.api, command.column_family())?;
         let replica = self.router.replica(&ctx.request_context(replica_read))?;
         self.check_deadline(ctx)?;
         let api_check = ApiCheck { cluster: self.api, requested: ctx.api, mode: C::MODE };

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawGet};
 use kiva_base::{Clock, Epoch, KeyRange, RegionError, error};
 use kiva_engine::Cf;
-use kiva_kv::{ApiVersion, CommandContext, Error};
+use kiva_kv::{ApiVersion, CommandContext, Error, Refusal};
 use kiva_txn::MutationOp;
 use support::{Store, block_on, stored};
 
@@ -50,6 +50,24 @@ fn an_outdated_request_context_returns_the_first_mismatch() {
     assert_eq!(read(&store, &ctx), Ok(()), "data requests look at the version only");
     let missing = CommandContext { region: 0, ..valid };
     assert_eq!(read(&store, &missing), Err(RegionError::RegionNotFound { region: 0 }));
+}
+
+/// A region error would make the client retry a request that can never succeed.
+#[test]
+fn an_unknown_column_family_is_refused_before_the_region_is_checked() {
+    let store = Store::new();
+    let ctx = CommandContext { region: 9, ..store.ctx.clone() };
+    macro_rules! assert_refused {
+        ($method:ident: $($command:ident)*) => {$(
+            let command = kiva_api::store::$command { cf: "other".into(), ..Default::default() };
+            let error = block_on(store.executor.$method(&ctx, command)).expect_err("refused");
+            let is_refused = matches!(error, Error::Refused(Refusal::UnknownFamily { .. }));
+            assert!(is_refused, "{}: {error}", stringify!($command));
+        )*};
+    }
+    assert_refused!(read: RawGet RawBatchGet RawGetTtl RawScan RawBatchScan);
+    assert_refused!(write: RawBatchPut RawBatchDelete RawCompareAndSwap);
+    assert_refused!(delete_range: RawDeleteRange);
 }
 
 #[test]

@@ -18,6 +18,10 @@ impl Command for RawCompareAndSwap {
     type Reply = SwapReply;
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Key(&self.key))
     }

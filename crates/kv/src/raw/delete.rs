@@ -15,6 +15,10 @@ impl Command for RawBatchDelete {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Keys(&self.keys))
     }

@@ -17,6 +17,10 @@ impl Command for RawDeleteRange {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Range(&self.start, &self.end))
     }

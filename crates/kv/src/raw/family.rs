@@ -9,7 +9,7 @@ use crate::error::Refusal;
 const SHOWN_MAX: usize = 32;
 
 /// Returns the column family of this name; the empty name is the default family.
-pub(super) fn family(api: ApiVersion, name: &str) -> Result<Cf, Refusal> {
+pub(crate) fn family(api: ApiVersion, name: &str) -> Result<Cf, Refusal> {
     match name {
         "" | "default" => Ok(Cf::Default),
         "lock" if api != ApiVersion::V2 => Ok(Cf::Lock),

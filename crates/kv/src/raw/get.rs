@@ -14,6 +14,10 @@ impl Command for RawGet {
     type Reply = Option<Bytes>;
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Key(&self.key))
     }
@@ -33,6 +37,10 @@ impl ReadCommand for RawGet {
 impl Command for RawBatchGet {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Keys(&self.keys))
@@ -65,6 +73,10 @@ impl ReadCommand for RawBatchGet {
 impl Command for RawGetTtl {
     type Reply = Option<u64>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::Key(&self.key))

@@ -17,6 +17,10 @@ impl Command for RawBatchPut {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         self.pairs.iter().try_for_each(|pair| check(KeyAccess::Key(&pair.key)))
     }

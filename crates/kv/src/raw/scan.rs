@@ -20,8 +20,12 @@ impl Command for RawScan {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
-        let (low, high) = bounds(self.order, &self.start, &self.end);
+        let (low, high) = self.order.orient(&self.start, &self.end);
         check(KeyAccess::Range(low, high))
     }
 }
@@ -38,7 +42,7 @@ impl ReadCommand for RawScan {
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
         let cf = family(view.api, &self.cf)?;
         let (mut pairs, mut size) = (Vec::new(), 0);
-        let (low, high) = bounds(self.order, &self.start, &self.end);
+        let (low, high) = self.order.orient(&self.start, &self.end);
         let Some(range) = view.api.stored_range(KeyMode::Raw, low, high) else {
             return Ok(pairs);
         };
@@ -68,17 +72,20 @@ impl Command for RawBatchScan {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
 
+    fn column_family(&self) -> &str {
+        &self.cf
+    }
+
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         ranges(self).try_for_each(|(start, end)| {
-            let (low, high) = bounds(self.order, start, end);
+            let (low, high) = self.order.orient(start, end);
             check(KeyAccess::Range(low, high))
         })
     }
 
-    fn check(&self, api: ApiVersion) -> Result<(), Refusal> {
-        family(api, &self.cf)?;
+    fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
         let backward = ranges(self).position(|(start, end)| {
-            let (low, high) = bounds(self.order, start, end);
+            let (low, high) = self.order.orient(start, end);
             !high.as_bytes().is_empty() && low >= high
         });
         backward.map_or(Ok(()), |position| Err(Refusal::BackwardRange { position }))
@@ -111,14 +118,6 @@ impl ReadCommand for RawBatchScan {
             pairs.append(&mut more);
         }
         Ok(pairs)
-    }
-}
-
-/// Returns the lower and the upper bound of a scan.
-fn bounds<'a>(order: Order, start: &'a Key, end: &'a Key) -> (&'a Key, &'a Key) {
-    match order {
-        Order::Forward => (start, end),
-        Order::Reverse => (end, start),
     }
 }
 
