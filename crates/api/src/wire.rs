@@ -52,7 +52,7 @@ pub use request::{EncodedRequest, ResponseError, decode_response};
 pub use response::{ReplyMessage, StoreResponse};
 
 use bytes::Bytes;
-use kiva_base::Key;
+use kiva_base::{Key, Order};
 
 fn encode_keys(keys: &[Key]) -> Vec<Bytes> {
     keys.iter().map(|Key(key)| key.clone()).collect()
@@ -60,4 +60,8 @@ fn encode_keys(keys: &[Key]) -> Vec<Bytes> {
 
 fn decode_keys(keys: Vec<Bytes>) -> Vec<Key> {
     keys.into_iter().map(Key).collect()
+}
+
+fn decode_order(reverse: bool) -> Order {
+    if reverse { Order::Reverse } else { Order::Forward }
 }

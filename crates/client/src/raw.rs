@@ -516,7 +516,6 @@ impl MultiRegionCommand for BatchPutTemplate<'_> {
         KvRequest::RawBatchPut(RawBatchPut {
             pairs: pairs.iter().cloned().map(pair).collect(),
             cf: self.cf.to_string(),
-
             for_cas: self.for_cas,
         })
     }

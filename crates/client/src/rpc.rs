@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::clock::BoxFuture;
 use kiva_base::codec::DecodeError;
-
 use kiva_base::{Epoch, Peer, RegionError, RegionId, StoreId, Timestamp};
 
 use kiva_base::api_version::ApiVersion;

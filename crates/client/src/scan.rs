@@ -52,10 +52,7 @@ impl ScanPage {
     }
 
     pub(crate) fn raw_request(self, cf: &str, key_only: bool) -> KvRequest {
-        let (start, end) = match self.direction {
-            Order::Forward => (Key(self.lower), Key(self.upper)),
-            Order::Reverse => (Key(self.upper), Key(self.lower)),
-        };
+        let (start, end) = self.direction.orient(Key(self.lower), Key(self.upper));
         let limit = self.limit as usize;
         RawScan { cf: cf.to_owned(), start, end, limit, key_only, order: self.direction }.into()
     }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kiva_api::wire::{ResponseError, decode_region_error};
+use kiva_api::wire::{ResponseError, decode_region_error, encode_epoch};
 use kiva_base::RegionError;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::codec::DecodeError;
@@ -18,10 +18,7 @@ use crate::rpc::{CallError, Context, SchedulerCallError};
 pub(crate) fn encode_context(context: &Context, timeout: Duration) -> kv::Context {
     kv::Context {
         region_id: context.region.get(),
-        region_epoch: Some(metapb::RegionEpoch {
-            conf_ver: context.epoch.conf_ver,
-            version: context.epoch.version,
-        }),
+        region_epoch: Some(encode_epoch(context.epoch)),
         peer: Some(metapb::Peer {
             id: context.peer.id.get(),
             store_id: context.peer.store.get(),

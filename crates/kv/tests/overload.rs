@@ -10,7 +10,6 @@ use std::time::Duration;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, RegionError, Timestamp};
-
 use kiva_kv::limits::LONG_READS_MAX;
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};

@@ -6,7 +6,7 @@ use kiva_proto::kvrpcpb::*;
 
 use super::error::decode_key_error;
 use super::response::{ReplyMessage, StoreResponse};
-use super::{decode_keys, encode_keys};
+use super::{decode_keys, decode_order, encode_keys};
 use crate::store::{
     Checksum, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawBatchScan, RawChecksum,
     RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPair, RawPut, RawResult,
@@ -408,10 +408,6 @@ fn encode_ranges(ranges: &[(Key, Key)]) -> Vec<KeyRange> {
 
 fn decode_ranges(ranges: Vec<KeyRange>) -> Vec<(Key, Key)> {
     ranges.into_iter().map(|range| (Key(range.start_key), Key(range.end_key))).collect()
-}
-
-fn decode_order(reverse: bool) -> Order {
-    if reverse { Order::Reverse } else { Order::Forward }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use kiva_proto::kvrpcpb::{self, *};
 
 use super::error::{decode_key_error, decode_lock, encode_key_error, encode_lock};
 use super::response::{ReplyMessage, boxed_error, unless};
-use super::{decode_keys, encode_keys};
+use super::{decode_keys, decode_order, encode_keys};
 use crate::store::{BatchGet, BufferBatchGet, BufferedWrite, Get, KeyResult, Pair, Scan, ScanLock};
 
 impl Get {
@@ -77,10 +77,7 @@ impl ReplyMessage for BatchGetResponse {
 impl Scan {
     /// Encodes the request. In the protocol a reverse scan starts at the upper bound.
     pub fn encode(&self, context: Context) -> ScanRequest {
-        let (start, end) = match self.order {
-            Order::Forward => (&self.start, &self.end),
-            Order::Reverse => (&self.end, &self.start),
-        };
+        let (start, end) = self.order.orient(&self.start, &self.end);
         ScanRequest {
             context: Some(context),
             start_key: start.0.clone(),
@@ -95,11 +92,8 @@ impl Scan {
 
     /// Decodes the request.
     pub fn decode(request: ScanRequest) -> Self {
-        let (start, end) = (Key(request.start_key), Key(request.end_key));
-        let (start, end, order) = match request.reverse {
-            false => (start, end, Order::Forward),
-            true => (end, start, Order::Reverse),
-        };
+        let order = decode_order(request.reverse);
+        let (start, end) = order.orient(Key(request.start_key), Key(request.end_key));
         Self {
             start,
             end,

@@ -93,7 +93,6 @@ impl MultiRegionCommand for Prewriter<'_> {
             lock_ttl_ms: lock_ttl_ms(self.core, self.began, self.lock_ttl()),
             txn_size: self.txn_size,
             min_commit_ts: self.min_commit_ts,
-
             mode: match &self.mode {
                 // The region has split since the mode was chosen.
                 CommitMode::OnePhase if mutations.len() as u64 != self.txn_size => {

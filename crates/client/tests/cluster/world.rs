@@ -409,7 +409,7 @@ impl State {
     }
 
     fn raw_scan(&self, region: &KeyRange, scan: &RawScan) -> Vec<RawPair> {
-        let (lower, upper) = bounds(scan);
+        let (lower, upper) = scan.order.orient(&scan.start, &scan.end);
         let requested = KeyRange::new(lower.0.clone(), upper.0.clone()).unwrap();
         let range = requested.intersect(region);
         let pairs = self.raw.iter().filter(|(key, _)| range.contains(key));
@@ -419,14 +419,6 @@ impl State {
             Order::Forward => pairs.take(limit).collect(),
             Order::Reverse => pairs.rev().take(limit).collect(),
         }
-    }
-}
-
-/// Returns the lower and the upper bound of a scan.
-fn bounds(scan: &RawScan) -> (&Key, &Key) {
-    match scan.order {
-        Order::Forward => (&scan.start, &scan.end),
-        Order::Reverse => (&scan.end, &scan.start),
     }
 }
 
@@ -594,7 +586,10 @@ fn line(context: &Context, command: &KvRequest) -> String {
             };
             format!("{} primary={}{mode}", join(&keys), one(&prewrite.primary))
         }
-        KvRequest::RawScan(scan) => range(bounds(scan).0, bounds(scan).1),
+        KvRequest::RawScan(scan) => {
+            let (lower, upper) = scan.order.orient(&scan.start, &scan.end);
+            range(lower, upper)
+        }
         KvRequest::RawChecksum(sum) => range(&sum.ranges[0].0, &sum.ranges[0].1),
         KvRequest::RawDeleteRange(RawDeleteRange { start, end, .. })
         | KvRequest::Scan(Scan { start, end, .. })

@@ -12,7 +12,6 @@ use prost::Message;
 use super::{RecordError, UNKNOWN, WireError, invalid};
 use crate::config::{ScheduleConfig, Setting, Task};
 use crate::keyspace::{Keyspace, KeyspaceState};
-
 use crate::operator_history::OperatorOutcome;
 use crate::rules::{Constraint, Rule, Rules};
 use crate::store::StoreSettings;

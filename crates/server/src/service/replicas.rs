@@ -9,7 +9,6 @@ use kiva_proto::kivapb::replicas_server::{Replicas, ReplicasServer};
 use kiva_proto::kivapb::{DigestRequest, DigestResponse};
 use kiva_raftstore::digest::{self, Digest, DigestFilter};
 use kiva_raftstore::router::Router;
-
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -76,7 +75,7 @@ fn describe(found: Digest) -> ReplicaDigest {
         hash: family.hash,
     });
     ReplicaDigest {
-        region: found.record.region.clone(),
+        region: found.record.region,
         applied: (RaftTerm(found.applied.term.0), found.applied.index.0),
         families: families.collect(),
     }

@@ -77,5 +77,6 @@ fn ttls_are_none_one_for_all_or_one_for_each() {
     assert_eq!(lives(&[]), Ok(vec![0, 0]));
     assert_eq!(lives(&[7]), Ok(vec![7, 7]));
     assert_eq!(lives(&[7, 8]), Ok(vec![7, 8]));
-    assert!(lives(&[7, 8, 9]).is_err_and(|text| text.starts_with("3 TTLs for 2 pairs")));
+    let refusal = "3 TTLs for 2 pairs: send none, one for all, or one for each";
+    assert_eq!(lives(&[7, 8, 9]), Err(refusal.to_owned()));
 }

@@ -206,10 +206,8 @@ impl Command {
                 limit: it.limit.try_into().ok()?,
             },
             KvRequest::RawScan(it) => {
-                let span = match it.order {
-                    Order::Forward => span(it.start, it.end, it.limit, it.order)?,
-                    Order::Reverse => span(it.end, it.start, it.limit, it.order)?,
-                };
+                let (lower, upper) = it.order.orient(it.start, it.end);
+                let span = span(lower, upper, it.limit, it.order)?;
                 Self::RawScan { span, key_only: it.key_only, cf: it.cf.into() }
             }
             KvRequest::Scan(it) => Self::Scan {

@@ -10,7 +10,7 @@ use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Key, Peer, Region, RegionError};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
-use kiva_engine::{Cf, Order};
+use kiva_engine::Order;
 use kiva_kv::{CommandContext, Error, Executor};
 
 use super::message::{RequestBody, StoreReply, StoreRequest};
@@ -285,33 +285,24 @@ pub(super) async fn serve(
         return reply;
     }
     let StoreRequest { target, body } = request;
-    let cf = Cf::Default;
+    let cf = String::new();
     let result = match body {
         RequestBody::Get(key) => {
-            executor.read(&target, RawGet { cf: cf.name().into(), key }).await.map(StoreReply::Got)
+            executor.read(&target, RawGet { cf, key }).await.map(StoreReply::Got)
         }
         RequestBody::Put(key, value) => {
             let pairs = vec![PutPair { key, value, ttl_s: 0 }];
             executor
-                .write(&target, RawBatchPut { cf: cf.name().into(), for_cas: false, pairs })
+                .write(&target, RawBatchPut { cf, for_cas: false, pairs })
                 .await
                 .map(|()| StoreReply::Done)
         }
         RequestBody::Delete(key) => executor
-            .write(
-                &target,
-                RawBatchDelete { cf: cf.name().into(), for_cas: false, keys: vec![key] },
-            )
+            .write(&target, RawBatchDelete { cf, for_cas: false, keys: vec![key] })
             .await
             .map(|()| StoreReply::Done),
         RequestBody::Swap { key, expected, new } => {
-            let command = RawCompareAndSwap {
-                cf: cf.name().into(),
-                key,
-                expected,
-                value: Some(new),
-                ttl_s: 0,
-            };
+            let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s: 0 };
             let swap = executor.write(&target, command).await;
             swap.map(|swap| {
                 StoreReply::Swapped(CasResult { swapped: swap.succeeded, previous: swap.previous })
@@ -319,8 +310,7 @@ pub(super) async fn serve(
         }
         RequestBody::Scan { start, end, limit } => {
             let order = Order::Forward;
-            let command =
-                RawScan { cf: cf.name().into(), start, end, limit, key_only: false, order };
+            let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
         RequestBody::Txn(request) => request.run(executor, &target).await,
