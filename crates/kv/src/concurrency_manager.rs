@@ -59,6 +59,9 @@ struct LeaderRegion {
     waiters: Vec<oneshot::Sender<()>>,
     locks: OldestLocks,
     memory_locks: MemoryLocks,
+    /// Version of the range after the last split in this term. Commands with an older view may have
+    /// keys of another region.
+    split_version: u64,
 }
 
 /// In-memory locks that a proposed batch replaces. Dropped when the batch is applied or has failed.
@@ -222,9 +225,11 @@ impl ConcurrencyManager {
         }
         let region = view.region.id;
         let mut all = self.leader_regions();
-        let Some(leader) = all.get_mut(&region).filter(|leader| leader.term == view.term) else {
-            return Ok(false);
+        // The log rejects a batch of an earlier term or range, and memory must not accept it either.
+        let is_current = |leader: &&mut LeaderRegion| {
+            leader.term == view.term && leader.split_version <= view.region.epoch.version
         };
+        let Some(leader) = all.get_mut(&region).filter(is_current) else { return Ok(false) };
         let is_applied = self.update_counted(&mut leader.memory_locks, |locks| {
             locks.apply_in_memory(batch, &locked)
         });
@@ -304,6 +309,7 @@ impl RegionObserver for ConcurrencyManager {
                     waiters: Vec::new(),
                     locks,
                     memory_locks,
+                    split_version: 0,
                 };
                 let last = self.leader_regions().insert(region, leader);
                 self.drop_memory_locks(last);
@@ -314,9 +320,9 @@ impl RegionObserver for ConcurrencyManager {
                 self.lock_waits().on_leadership_lost(region);
             }
             // Some of the tracked locks now belong to another region.
-            RegionEvent::Shrunk { region } => {
+            RegionEvent::Shrunk { region, version } => {
                 if let Some(leader) = self.leader_regions().get_mut(&region) {
-                    leader.locks = OldestLocks::unknown();
+                    (leader.locks, leader.split_version) = (OldestLocks::unknown(), version);
                     // The locks were moved to the log before the split.
                     self.update_counted(&mut leader.memory_locks, |locks| {
                         *locks = MemoryLocks::default()

@@ -24,6 +24,9 @@
 //! no latches, so it skips locks whose replacement is already ahead in the log; otherwise the old
 //! lock would return. A replacement that is not proposed yet comes later in the log, or is rejected
 //! and leaves the lock as it was.
+//!
+//! **Splits.** A region has in-memory locks of its own keys only. A lock of another region's key
+//! would reach this region's log one day, and overwrite whatever lock that key has by then.
 
 pub(crate) mod overlay;
 

@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
-use kiva_base::{Key, Timestamp};
+use kiva_base::{Key, RegionId, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
+use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{
     Commit, LockedKey, PessimisticLock, PessimisticRollback, Prewrite, Rollback, ScanLock,
@@ -188,6 +189,20 @@ fn an_uncontested_lock_is_not_written_to_the_log() {
     assert!(written() > before);
     assert_eq!(store.executor.stats().proposed, 1);
     lock(&store, "k", 3, Duration::ZERO).expect("the key is unlocked again");
+}
+
+/// The split is applied, and requests with the old epoch still pass the router. A lock kept in
+/// memory now might be for a key of the new region, and would overwrite a prewrite there when it is
+/// moved to the log. Seed 12008053 of the simulator's `bank`.
+#[test]
+fn a_lock_decided_before_a_split_is_not_kept_in_memory() {
+    for (version, proposed) in [(5, 0), (6, 1)] {
+        let store = Store::new();
+        let region = RegionId::new(store.ctx.region).expect("not zero");
+        store.executor.concurrency_manager().on_event(&RegionEvent::Shrunk { region, version });
+        lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
+        assert_eq!(store.executor.stats().proposed, proposed, "split to version {version}");
+    }
 }
 
 /// Locks above the memory limit go to the log, and are granted before they are applied. Other

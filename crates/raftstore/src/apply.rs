@@ -57,9 +57,8 @@ pub struct ApplyLoop {
     completions: Vec<CompletionBatch>,
     /// Parts of the batch that change locks, for the observer.
     lock_changes: Vec<(RegionId, Bytes)>,
-    /// Regions that lose or gain keys with the batch.
-    shrunk: Vec<RegionId>,
-    grown: Vec<RegionId>,
+    /// Splits and merges in the batch, for the observer.
+    range_changes: Vec<RegionEvent<'static>>,
     /// Regions whose apply state is not in the batch yet.
     dirty: Vec<RegionId>,
     state_ring: ApplyStateRing,
@@ -114,8 +113,7 @@ impl ApplyLoop {
             batch: WriteBatch::new(),
             completions: Vec::new(),
             lock_changes: Vec::new(),
-            shrunk: Vec::new(),
-            grown: Vec::new(),
+            range_changes: Vec::new(),
             dirty: Vec::new(),
             state_ring: ApplyStateRing::new(number, options),
         }
@@ -238,8 +236,7 @@ impl ApplyLoop {
                 flaws: self.flaws,
                 batch: &mut self.batch,
                 lock_changes: &mut self.lock_changes,
-                shrunk: &mut self.shrunk,
-                grown: &mut self.grown,
+                range_changes: &mut self.range_changes,
                 changes: &mut changes,
                 compare: &mut compare,
             };
@@ -294,14 +291,9 @@ impl ApplyLoop {
                 observer.on_event(&RegionEvent::Applied { region, batch: &batch });
             }
         }
-        for region in self.shrunk.drain(..) {
+        for event in self.range_changes.drain(..) {
             if let Some(observer) = &self.observer {
-                observer.on_event(&RegionEvent::Shrunk { region });
-            }
-        }
-        for region in self.grown.drain(..) {
-            if let Some(observer) = &self.observer {
-                observer.on_event(&RegionEvent::Grown { region });
+                observer.on_event(&event);
             }
         }
         for (completions, outcome) in self.completions.drain(..) {
@@ -317,8 +309,7 @@ struct EntryOutput<'a> {
     flaws: StoreFlaws,
     batch: &'a mut WriteBatch,
     lock_changes: &'a mut Vec<(RegionId, Bytes)>,
-    shrunk: &'a mut Vec<RegionId>,
-    grown: &'a mut Vec<RegionId>,
+    range_changes: &'a mut Vec<RegionEvent<'static>>,
     changes: &'a mut Vec<RegionChange>,
     /// Set by an entry that starts a consistency check.
     compare: &'a mut Option<u64>,
@@ -425,7 +416,7 @@ impl ApplyDelegate {
                 ));
             }
             meta::remove_region(source.id, out.batch);
-            out.grown.push(record.region.id);
+            out.range_changes.push(RegionEvent::Grown { region: record.region.id });
         }
         meta::save_region(&record, out.batch);
         self.set_record(record.clone());
@@ -440,7 +431,8 @@ impl ApplyDelegate {
         meta::save_region(first, out.batch);
         others.iter().for_each(|piece| meta::save_initial_region(piece.region.clone(), out.batch));
         self.set_record(first.clone());
-        out.shrunk.push(first.region.id);
+        out.range_changes
+            .push(RegionEvent::Shrunk { region: first.region.id, version: self.version });
         out.changes.push(RegionChange::Split(pieces));
         Ok(())
     }

@@ -26,10 +26,12 @@ pub enum RegionEvent<'a> {
         region: RegionId,
     },
     /// The region has lost keys to others. Reported once that is visible, after all writes applied
-    /// with it.
+    /// with it, and before the router refuses requests for the old range.
     Shrunk {
         /// The region.
         region: RegionId,
+        /// Version of the new range.
+        version: u64,
     },
     /// The region has taken over keys of another one, possibly led by another store. Reported once
     /// that is visible.
