@@ -157,7 +157,9 @@ impl ApplyLoop {
                 }
                 ApplyMsg::Remove(region) => {
                     self.write_batch()?;
-                    self.regions.remove(&region);
+                    if let Some(delegate) = self.regions.remove(&region) {
+                        state_ring::save_removed(region, delegate, &mut self.batch);
+                    }
                 }
                 ApplyMsg::ComputeSafeTs(fresh, led) => {
                     self.write_batch()?;

@@ -8,8 +8,9 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raft::{Body, Index};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::{AdminCommand, PeerStatus};
-use kiva_raftstore::meta::INITIAL_ENTRY;
+use kiva_raftstore::meta::{self, INITIAL_ENTRY};
 use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
@@ -322,6 +323,80 @@ fn entries_after_a_snapshot_are_applied_after_it() {
     let status_now = status(&cluster, 3, 2);
     assert_eq!(status_now.state.applied.index, status_now.raft.last);
     assert!(is_caught_up(&cluster, 2));
+}
+
+/// Returns three regions whose apply states share the only slot of the ring on store 3. Messages
+/// of region 2 do not reach that store any more.
+fn sharing_one_slot() -> TestCluster {
+    let regions = vec![region(2, "", "k"), region(3, "k", "s"), region(4, "s", "")];
+    let options = Options { apply_ring_slots: 1, ..options() };
+    let mut cluster = TestCluster::of(options, (1..=3).map(|number| (number, regions.clone())));
+    cluster.isolate(3);
+    cluster.tick(40);
+    [(2, "a"), (3, "k"), (4, "s")].into_iter().for_each(|(id, key)| put(&mut cluster, id, key));
+    cluster.heal();
+    cluster.tick(10);
+    apply_together(&mut cluster, &[(2, "b"), (3, "l"), (4, "t")]);
+    cluster.message_filter = Box::new(|it| it.region.get() != 2 || it.to.store.get() != 3);
+    cluster
+}
+
+/// Writes one key in each region; store 3 learns of all commits in one iteration.
+fn apply_together(cluster: &mut TestCluster, writes: &[(u64, &str)]) {
+    writes.iter().for_each(|(region, key)| put(cluster, *region, key));
+    let held = cluster.stores.remove(&3).expect("it runs");
+    cluster.sent.clear();
+    cluster.tick(2);
+    held.opened.inbox.deliver(cluster.sent.drain(..).filter(|it| it.to.store.get() == 3));
+    cluster.stores.insert(3, held);
+    cluster.run_until_idle();
+}
+
+/// Returns the index up to which store 3 would consider region 2 applied after a restart.
+fn stored_applied(cluster: &TestCluster) -> Index {
+    let state = meta::load_apply_state(&*cluster.stores[&3].engine.snapshot(), region_id(2));
+    state.expect("whole").expect("the region has data").applied.index
+}
+
+/// Other regions overwrite the slot after the snapshot is installed, and before the apply loop
+/// learns of that. Seed 12004033 of the simulator's `large-bank`.
+#[test]
+fn the_apply_state_of_a_snapshot_is_not_overwritten() {
+    let mut cluster = sharing_one_slot();
+    for number in 0..25 {
+        put(&mut cluster, 2, &format!("a{number:02}"));
+        cluster.tick(1);
+    }
+    cluster.store(3).is_task_stalled = true;
+    cluster.heal();
+    while !status(&cluster, 3, 2).is_installing {
+        cluster.tick(1);
+    }
+    cluster.store(3).is_apply_stalled = true;
+    apply_together(&mut cluster, &[(3, "m"), (4, "u")]);
+    cluster.resume_tasks(3);
+    let installed = stored_applied(&cluster);
+    cluster.resume_apply(3);
+    assert!(stored_applied(&cluster) >= installed, "the applied index went back from {installed}");
+    cluster.flush(3);
+    cluster.crash(3);
+    cluster.tick(30);
+    assert!(is_caught_up(&cluster, 2));
+}
+
+/// Other regions overwrite the slot while the tombstone is not durable. After a crash the peer is
+/// back, and must not apply its entries a second time.
+#[test]
+fn the_apply_state_of_a_peer_stays_until_it_is_destroyed() {
+    let mut cluster = sharing_one_slot();
+    let PeerStatus { peer, state, .. } = status(&cluster, 3, 2);
+    assert_eq!(stored_applied(&cluster), state.applied.index);
+    cluster.store(3).is_task_stalled = true;
+    let (region, epoch) = (region_id(2), Epoch { conf_ver: 9, version: 1 });
+    cluster.router(3).on_placement_command(PlacementCommand::PeerRemoved { region, peer, epoch });
+    cluster.run_until_idle();
+    apply_together(&mut cluster, &[(3, "m"), (4, "u")]);
+    assert_eq!(stored_applied(&cluster), state.applied.index);
 }
 
 /// A replica has not applied a membership change when it receives a snapshot with a later

@@ -73,6 +73,14 @@ impl ApplyStateRing {
     }
 }
 
+/// Gives a region that leaves the apply loop a record of its own: nothing would save its newest
+/// state when the shared record is overwritten.
+pub(super) fn save_removed(region: RegionId, mut delegate: ApplyDelegate, batch: &mut WriteBatch) {
+    if delegate.ring_position.is_some() {
+        save_single(region, &mut delegate, batch);
+    }
+}
+
 fn save_single(region: RegionId, delegate: &mut ApplyDelegate, batch: &mut WriteBatch) {
     delegate.ring_position = None;
     meta::save_apply_state(region, delegate.state_to_save(), batch);

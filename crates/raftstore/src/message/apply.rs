@@ -17,7 +17,7 @@ use crate::split::check::SplitCheckResult;
 
 /// Input of the apply loop, in order per region.
 pub enum ApplyMsg {
-    /// Registers a new peer, or resets it after a snapshot was installed.
+    /// Registers a new peer, or one that has installed a snapshot.
     Register(Arc<RegionRecord>, ApplyState),
     /// Committed and locally durable entries, with their waiters.
     Entries {
@@ -28,7 +28,8 @@ pub enum ApplyMsg {
         /// Waiters by ascending index.
         completions: EntryCompletions,
     },
-    /// Removes a destroyed peer. Its remaining entries are not applied.
+    /// Removes a peer whose data a background task is about to delete or replace. The apply loop
+    /// writes nothing for the region afterwards, and does not apply its remaining entries.
     Remove(RegionId),
     /// Computes the safe timestamps of these regions, led by this store, from a fresh timestamp.
     ComputeSafeTs(Timestamp, Vec<LedRegion>),

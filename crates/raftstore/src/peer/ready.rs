@@ -93,6 +93,8 @@ impl PeerFsm {
             .expect("checked when the snapshot arrived");
         self.hot.phase = PeerPhase::InstallingSnapshot([write].into());
         let (gc_watermark, flaws) = (self.gc_watermark.clone(), self.flaws);
+        // The apply loop would otherwise save the old apply state over that of the snapshot.
+        out.apply.push(ApplyMsg::Remove(self.region));
         out.tasks.push(BackgroundTask::InstallSnapshot {
             record: record.into(),
             last,
