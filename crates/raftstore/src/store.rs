@@ -737,6 +737,9 @@ impl StoreLoop {
             // A hibernating leader may have missed a change. Once awake, it finds out whether it
             // still has followers.
             self.wake(region);
+            if let Some(peer) = self.peers.get_mut(&region) {
+                peer.stay_awake(self.options.election_ticks);
+            }
         }
     }
 

@@ -16,11 +16,10 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Creates three stores with this many hibernating regions; the peers on store 1 lead.
 fn hibernating(regions: usize) -> TestCluster {
-    hibernating_with(Options::new(7), regions)
+    hibernating_with(Options { hibernate_ticks: 20, ..Options::new(7) }, regions)
 }
 
 fn hibernating_with(options: Options, regions: usize) -> TestCluster {
-    let options = Options { hibernate_ticks: 20, ..options };
     let mut cluster =
         TestCluster::of(options, (1..=3).map(|number| (number, vec![full_region(3)])));
     cluster.elect(1);
@@ -160,8 +159,19 @@ fn a_lost_hibernate_message_causes_no_election() {
 /// message is answered with the notice of its removal. Seed 300079 of the simulator.
 #[test]
 fn a_leader_replaced_during_hibernation_learns_of_it() {
+    replace_hibernating_leader(20);
+}
+
+/// The leader would hibernate again before it notices that it has no followers. Seed 12001433 of
+/// the simulator's `large-bank`.
+#[test]
+fn a_replaced_leader_stays_awake_for_an_election_timeout() {
+    replace_hibernating_leader(1);
+}
+
+fn replace_hibernating_leader(hibernate_ticks: u64) {
     const REPORT_TICKS: u32 = 50;
-    let options = Options { report_ticks: REPORT_TICKS.into(), ..Options::new(7) };
+    let options = Options { report_ticks: REPORT_TICKS.into(), hibernate_ticks, ..Options::new(7) };
     let mut cluster = hibernating_with(options, 2);
     let region = Region::clone(&cluster.peer_for_key(1, "z").region);
     let asleep = region.id;

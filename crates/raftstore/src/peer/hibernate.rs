@@ -84,6 +84,12 @@ impl PeerFsm {
         self.clock.ticks >= self.idle.since + idle_ticks
     }
 
+    /// Postpones hibernation by this many ticks. A woken leader takes its followers for active, and
+    /// needs an election timeout to notice that they are not.
+    pub(crate) fn stay_awake(&mut self, ticks: u32) {
+        self.idle.since = self.clock.ticks + u64::from(ticks);
+    }
+
     /// Returns true if the leader has served no request yet: it has read nothing, and applied only
     /// the empty entry of its own term.
     fn is_unused(&self) -> bool {
