@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kiva_base::{Epoch, Moment, Peer, RaftTerm, Region, RegionId, RegionLoad};
 use kiva_engine::Size;
+use kiva_raftlog::Tombstone;
 
 use crate::command::PeerChange;
 use crate::meta::RegionRecord;
@@ -101,6 +102,19 @@ pub enum PlacementCommand {
 }
 
 impl PlacementCommand {
+    /// Returns the command for a stale peer whose region the scheduler does not know. `version` is
+    /// that of the region which has the first key of `record` according to the scheduler.
+    ///
+    /// A region keeps its first key in a split. It can give that key up only after a merge, and a
+    /// merge waits for all members. So if another region has the key in a later version, this one
+    /// has merged away or has removed the peer. The command has no effect on a peer that has
+    /// applied a merge step since `record`.
+    pub fn for_replaced_region(record: &RegionRecord, peer: Peer, version: u64) -> Option<Self> {
+        let Region { id: region, epoch, .. } = record.region;
+        let removed = Self::PeerRemoved { region, peer, epoch: Tombstone::epoch_of_merged(epoch) };
+        (version > epoch.version).then_some(removed)
+    }
+
     /// Returns the region of the command.
     pub fn region(&self) -> RegionId {
         match self {

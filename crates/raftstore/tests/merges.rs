@@ -7,8 +7,9 @@ use kiva_base::{KeyRange, PeerRole, Region, RegionError, RegionId};
 use kiva_engine::Engine;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
-use kiva_raftstore::meta;
+use kiva_raftstore::meta::{self, RegionRecord};
 use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::transport::{Content, Envelope, MergeMsg};
 
@@ -277,6 +278,56 @@ fn a_learner_that_missed_its_removal_and_a_merge_is_cleared() {
     cluster.heal();
     cluster.tick(200);
     assert!(cluster.router(3).regions().is_empty() && cluster.data(3).is_empty());
+}
+
+/// The stale peer reaches no store that knows of the merge: only the scheduler can tell that
+/// another region has its keys. Seed 12003448 of the simulator's `lists`.
+#[test]
+fn a_stale_peer_of_a_merged_region_is_cleared_by_the_scheduler() {
+    let (mut cluster, halves) = two(Options::new(7));
+    cluster.tick(5);
+    let stale = RegionRecord::new(halves[1].clone());
+    let answer =
+        |version| PlacementCommand::for_replaced_region(&stale, halves[1].peers[2], version);
+    assert_eq!(answer(full_region(3).epoch.version), None, "the split is not reported yet");
+    cluster.isolate(3);
+    for (key, half) in ["a", "x"].into_iter().zip(&halves) {
+        change_peers(&mut cluster, key, PeerChange::Remove(half.peers[2]));
+    }
+    let now = ["a", "x"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
+    merge(&mut cluster, 1, &now[1], &now[0]).unwrap();
+    cluster.tick(30);
+    assert_eq!((cluster.regions(3).len(), cluster.data(3).len()), (2, 2));
+    let version = cluster.peer_for_key(1, "x").region.epoch.version;
+    cluster.router(3).on_placement_command(answer(version).expect("the version is later"));
+    cluster.run_until_idle();
+    assert_eq!((cluster.regions(3).len(), cluster.stored_value(3, "x")), (1, None));
+}
+
+/// The scheduler's answer is late: the peer has joined the merge since its query, and the target on
+/// its store needs its data.
+#[test]
+fn a_member_of_a_merge_ignores_that_its_region_is_replaced() {
+    let (mut cluster, [left, right]) = two(Options::new(7));
+    cluster.message_filter = cut_off_when_asked(3);
+    merge(&mut cluster, 1, &right, &left).unwrap();
+    cluster.tick(10);
+    let version = cluster.peer_for_key(1, "x").region.epoch.version;
+    let prepared = Region::clone(&cluster.peer_for_key(3, "x").region);
+    assert_eq!((prepared.id, cluster.regions(1).len()), (right.id, 1));
+    for asked in [right.clone(), prepared] {
+        let answer = PlacementCommand::for_replaced_region(
+            &RegionRecord::new(asked),
+            right.peers[2],
+            version,
+        );
+        cluster.router(3).on_placement_command(answer.expect("the version is later"));
+    }
+    cluster.run_until_idle();
+    assert!(cluster.stored_value(3, "x").is_some());
+    cluster.heal();
+    cluster.tick(50);
+    assert_is_one(&cluster);
 }
 
 /// On one store the split that created the target is not applied yet. That store could not take

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
     Clock, ClusterId, Epoch, KeyRange, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
@@ -229,6 +230,24 @@ impl SchedulerConnection {
         check_header("GetRegionByID", &response.header)?;
         let found = response.region.as_ref().map(wire::region_from_wire).transpose();
         found.map_err(|source| SchedulerClientError::Malformed { call: "GetRegionByID", source })
+    }
+
+    /// Returns the region that contains a stored key.
+    async fn region_with(
+        &mut self,
+        key: &Bytes,
+    ) -> Result<Option<metapb::Region>, SchedulerClientError> {
+        let request = ScanRegionsRequest {
+            header: self.header(),
+            start_key: key.clone(),
+            end_key: [key, &[0][..]].concat().into(),
+            limit: 1,
+            with_raw_regions: true,
+        };
+        let response = self.pd.scan_regions(request).await;
+        let response = response.map_err(rpc_error("ScanRegions"))?.into_inner();
+        check_header("ScanRegions", &response.header)?;
+        Ok(response.region_metas.into_iter().next())
     }
 
     /// New timestamp of the timestamp oracle.
@@ -764,17 +783,25 @@ impl HeartbeatTask {
     /// Checks whether a peer without a leader has been removed from its region.
     async fn check_stale_peer(&mut self, record: &RegionRecord, peer: Peer) -> Result<(), Status> {
         let region = record.region.id;
-        let known = self.scheduler.region(region).await;
-        let known = known.map_err(|error| Status::unavailable(error.to_string()))?;
-        if let Some(known) = known
-            && known.peers.iter().all(|listed| listed.id != peer.id)
-        {
-            self.router.on_placement_command(PlacementCommand::PeerRemoved {
-                region,
-                peer,
-                epoch: known.epoch,
-            });
-        }
+        let unavailable = |error: SchedulerClientError| Status::unavailable(error.to_string());
+        let command = match self.scheduler.region(region).await.map_err(unavailable)? {
+            Some(known) => {
+                let is_removed = known.peers.iter().all(|listed| listed.id != peer.id);
+                is_removed.then_some(PlacementCommand::PeerRemoved {
+                    region,
+                    peer,
+                    epoch: known.epoch,
+                })
+            }
+            None => {
+                let owner = self.scheduler.region_with(record.region.range.start()).await;
+                // The region may have been reported between the two calls.
+                let owner = owner.map_err(unavailable)?.filter(|owner| owner.id != region.get());
+                let epoch = owner.and_then(|owner| owner.region_epoch);
+                epoch.and_then(|it| PlacementCommand::for_replaced_region(record, peer, it.version))
+            }
+        };
+        command.into_iter().for_each(|command| self.router.on_placement_command(command));
         Ok(())
     }
 }

@@ -169,7 +169,7 @@ impl StoreLoop {
                 && let Some(record) = peer.record()
             {
                 self.out.stale_peer_checks.push((record.clone(), peer.peer()));
-                // The scheduler does not know regions that have merged; the other members do.
+                // The other members know of a removal or a merge even if the scheduler does not.
                 peer.send_committed(&mut self.out);
             }
             if peer.may_hibernate(&self.options) {

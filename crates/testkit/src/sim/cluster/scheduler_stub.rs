@@ -500,7 +500,11 @@ impl SchedulerStub {
         peer: Peer,
     ) -> Option<PlacementCommand> {
         let region = record.region.id;
-        let known = &self.known.get(&region)?.record.region;
+        let Some(RegionRecord { region: known, .. }) = self.record(region) else {
+            let start = record.region.range.start();
+            let owner = self.records().find(|known| known.region.range.contains(start))?;
+            return PlacementCommand::for_replaced_region(record, peer, owner.region.epoch.version);
+        };
         let is_gone = known.epoch.conf_ver >= record.region.epoch.conf_ver
             && known.peers.iter().all(|listed| listed.id != peer.id);
         is_gone.then_some(PlacementCommand::PeerRemoved { region, peer, epoch: known.epoch })
