@@ -9,6 +9,7 @@
 //! | acknowledged and committed entries survive | when a store starts |
 //! | a peer that lost its disk neither votes nor acknowledges | when a message is sent |
 //! | committed entries never change | before they are applied |
+//! | an entry writes only keys of its region | before it is applied |
 //! | the applied index is stored atomically with its data | after entries are applied |
 //! | equal applied indexes, equal data | after entries are applied, at the end |
 //! | at most one leaseholder per key | after every iteration |
@@ -22,9 +23,10 @@ use std::hash::{BuildHasher, Hasher};
 
 use kiva_base::map::SeededState;
 use kiva_base::{Epoch, KeyRange, PeerId, RegionId, StoreId, Timestamp};
-use kiva_engine::{Cf, Engine, EngineSnapshot, Order};
-use kiva_raft::{Body, Entries, EntryId, Index, LogSlice, NodeId, Payload, RoleName, Term};
+use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, ops_of};
+use kiva_raft::{Body, Entries, Entry, EntryId, Index, LogSlice, NodeId, Payload, RoleName, Term};
 use kiva_raftstore::apply::ApplyLoop;
+use kiva_raftstore::command::LogCommand;
 use kiva_raftstore::consistency_check::ConsistencyStats;
 use kiva_raftstore::digest::DigestFilter;
 use kiva_raftstore::message::PeerStatus;
@@ -58,6 +60,8 @@ pub(super) struct InvariantChecker {
     /// Peers with ids below this lost their disk.
     lost_disks: BTreeMap<StoreId, u64>,
     committed: BTreeMap<(RegionId, Index), (Term, u64)>,
+    /// Range of each region in each version.
+    ranges: BTreeMap<(RegionId, u64), KeyRange>,
     peers: BTreeMap<(StoreId, RegionId, PeerId), ObservedPeer>,
     data: BTreeMap<(RegionId, Index), (StoreId, u64)>,
     /// Result of a stale read at each timestamp, and the store that served it first.
@@ -250,6 +254,9 @@ impl InvariantChecker {
         let raft = &status.raft;
         let (term, commit) = (raft.hard_state.term, raft.hard_state.commit);
         let mut is_new = false;
+        if let Some(RegionRecord { region: here, .. }) = status.record.as_deref() {
+            self.ranges.entry((region, here.epoch.version)).or_insert_with(|| here.range.clone());
+        }
         if raft.role == RoleName::Leader {
             let leader = *self.leaders.entry((region, term)).or_insert_with(|| {
                 is_new = true;
@@ -298,7 +305,11 @@ impl InvariantChecker {
     pub(super) fn on_commit(&mut self, store: StoreId, region: RegionId, entries: &Entries) {
         for entry in entries {
             let found = (entry.term, payload_hash(&entry.payload));
-            let known = *self.committed.entry((region, entry.index)).or_insert(found);
+            let Some(&known) = self.committed.get(&(region, entry.index)) else {
+                self.committed.insert((region, entry.index), found);
+                self.check_keys(region, entry);
+                continue;
+            };
             if known != found {
                 self.fail(format!(
                     "store {store} applies another entry at {} of region {region}: its term is {}, \
@@ -306,6 +317,20 @@ impl InvariantChecker {
                     entry.index, entry.term, known.0
                 ));
             }
+        }
+    }
+
+    /// Checks that an entry writes only keys of its region.
+    fn check_keys(&mut self, region: RegionId, entry: &Entry) {
+        let Payload::Command(bytes) = &entry.payload else { return };
+        let Ok(LogCommand::Write { version, batches }) = LogCommand::decode(bytes) else { return };
+        let Some(range) = self.ranges.get(&(region, version)) else { return };
+        let is_outside = |op: Op<'_>| match op {
+            Op::Put { key, .. } | Op::Delete { key, .. } => !range.contains(key),
+            Op::DeleteRange { start, .. } => !range.contains(start),
+        };
+        if batches.into_iter().flat_map(ops_of).flatten().any(is_outside) {
+            self.fail(format!("entry {} of region {region} has a key of another", entry.id()));
         }
     }
 
@@ -339,15 +364,16 @@ impl InvariantChecker {
                 }
                 continue;
             }
-            if stored != Some(state) {
+            // A merge target that follows in the same batch removes the records of its source.
+            let is_source = matches!(record.merge, Some(MergeState::Into(_)));
+            if stored != Some(state) && !(is_source && is_merged_away(&*view, region)) {
                 self.fail(format!(
                     "store {store} has applied region {region} up to {state:?}, \
                      but stored {stored:?}"
                 ));
             }
             // The target of a merge may already own the keys of the source.
-            let is_still = matches!(record.merge, Some(MergeState::Into(_)));
-            if !is_still && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL) {
+            if !is_source && state.applied.index.0.is_multiple_of(COMPARISON_INTERVAL) {
                 let data = self.data_hash(&*view, &record.region.range);
                 self.compare(store, region, state.applied.index, data);
             }
@@ -437,6 +463,13 @@ impl InvariantChecker {
             ));
         }
     }
+}
+
+/// Returns true when another region of the store has taken this one over.
+fn is_merged_away(view: &dyn EngineSnapshot, region: RegionId) -> bool {
+    meta::load_regions(view).unwrap_or_default().iter().any(|(record, _)| {
+        matches!(&record.merge, Some(MergeState::From { source, .. }) if source.id == region)
+    })
 }
 
 /// Returns everything committed at or below a timestamp.
