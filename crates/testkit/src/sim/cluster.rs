@@ -564,8 +564,14 @@ impl SimCluster {
                 }
             }
             ClusterMsg::SchedulerStep(step) => {
-                if let Some(process) = &self.machine(to).process {
-                    process.router.on_placement_command(step);
+                let hosts_scheduler = self.config.hosts_scheduler;
+                let Some(process) = &self.machine(to).process else { return };
+                match scheduler_member::removed_member(&step).filter(|_| hosts_scheduler) {
+                    Some(member) => {
+                        let removal = process.scheduler.clone().remove_member(member);
+                        sim.executor.start(to, "member removal", removal);
+                    }
+                    None => process.router.on_placement_command(step),
                 }
             }
         }

@@ -8,6 +8,8 @@ use kiva_base::{
     Timestamp,
 };
 use kiva_engine::WriteBatch;
+use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::state::{ClusterMeta, StateCommand};
@@ -99,11 +101,29 @@ fn region(version: u64) -> RegionHeartbeat {
     RegionHeartbeat { leader: Some(peer), ..RegionHeartbeat::new(region) }
 }
 
+/// Returns the store whose peer a command removes.
+pub(super) fn removed_member(command: &PlacementCommand) -> Option<StoreId> {
+    let PlacementCommand::ChangePeers { changes, .. } = command else { return None };
+    let [PeerChange::Remove(peer)] = changes[..] else { return None };
+    Some(peer.store)
+}
+
 impl MemberScheduler {
+    fn if_leader(&self) -> Option<Scheduler> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Removes a member that lost its disk, as administrators are told to do. If only its peer were
+    /// removed, the scheduler would add it again.
+    pub(super) async fn remove_member(self, member: StoreId) {
+        let Some(scheduler) = self.if_leader() else { return };
+        // Repeated as long as the peer is listed.
+        let _ = scheduler.remove_member(member.get()).await;
+    }
+
     /// Executes a client's request if this member leads.
     pub(super) async fn serve(&self, request: SchedulerCall) -> StoreReply {
-        let scheduler = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(scheduler) = scheduler else { return StoreReply::Refused };
+        let Some(scheduler) = self.if_leader() else { return StoreReply::Refused };
         let reply = match request {
             SchedulerCall::Timestamps(count) => match scheduler.try_timestamps(count) {
                 Ok(Some(last)) => Ok(SchedulerReply::Last(last.0)),
