@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         eprintln!("unknown workload\n{}", usage());
         return ExitCode::from(2);
     };
-    let mut totals = RunTotals::default();
+    let (mut totals, mut failed) = (RunTotals::default(), 0_u64);
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let workload = workloads[(seed % workloads.len() as u64) as usize];
         if options.quiet {
@@ -75,12 +75,21 @@ fn main() -> ExitCode {
             }
             Err(failure) => failure,
         };
-        print!("{}", trace.recent_lines());
+        if !options.keep_going {
+            print!("{}", trace.recent_lines());
+        }
         println!("\nseed {seed} {} {hash} FAILED: {failure}", workload.name());
         println!("to reproduce:\n  {}", repro_command(seed, workload, &options));
-        return ExitCode::FAILURE;
+        if !options.keep_going {
+            return ExitCode::FAILURE;
+        }
+        failed += 1;
     }
     println!("{totals}");
+    if failed > 0 {
+        println!("{failed} more seeds FAILED");
+        return ExitCode::FAILURE;
+    }
     ExitCode::SUCCESS
 }
 

@@ -9,7 +9,7 @@ pub(crate) fn usage() -> String {
 
 const USAGE: &str = "\
 usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--lines N=400]
-           [--twice] [--quiet] [--flaw NAME]
+           [--twice] [--quiet] [--keep-going] [--flaw NAME]
 
   --seed      first seed
   --seeds     number of seeds
@@ -21,6 +21,8 @@ usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--
   --lines     number of trace lines to print after a failure
   --twice     run every seed twice and compare the trace hashes
   --quiet     print every hundredth seed only, and record the trace only after a failure: faster
+  --keep-going
+              continue after a failure, and print its command instead of its trace
   --flaw      seeded bug; requires the feature `seeded-bugs`";
 
 /// Options of a run.
@@ -33,6 +35,7 @@ pub(crate) struct Options {
     pub(crate) lines: usize,
     pub(crate) twice: bool,
     pub(crate) quiet: bool,
+    pub(crate) keep_going: bool,
     #[cfg(feature = "seeded-bugs")]
     pub(crate) flaw: Option<SeededBug>,
 }
@@ -69,17 +72,20 @@ impl Options {
             lines: 400,
             twice: false,
             quiet: false,
+            keep_going: false,
             #[cfg(feature = "seeded-bugs")]
             flaw: None,
         };
         let mut arguments = arguments;
         while let Some(name) = arguments.next() {
-            if name == "--twice" {
-                options.twice = true;
-                continue;
-            }
-            if name == "--quiet" {
-                options.quiet = true;
+            let switch = match name.as_str() {
+                "--twice" => Some(&mut options.twice),
+                "--quiet" => Some(&mut options.quiet),
+                "--keep-going" => Some(&mut options.keep_going),
+                _ => None,
+            };
+            if let Some(switch) = switch {
+                *switch = true;
                 continue;
             }
             let value = arguments.next().ok_or_else(|| format!("{name} needs a value"))?;
