@@ -1,0 +1,136 @@
+//! `kiva`: one binary for servers, administration and benchmarks.
+//!
+//! ```text
+//!  playground   a cluster in one process
+//!  scheduler    a member of the scheduler
+//!  store        a store
+//!  ctl          administration, import and export
+//!  bench        benchmarks with verification of the data
+//! ```
+//!
+//! Flags, exit statuses ([`exit::ExitStatus`]) and the `ready` line are a stable interface for
+//! scripts. Results go to stdout, everything else to stderr.
+
+mod allocator;
+mod bench;
+mod connection;
+mod ctl;
+#[cfg(test)]
+mod documented;
+mod encoding;
+mod exit;
+mod logs;
+mod output;
+mod playground;
+mod progress;
+mod runtime;
+mod scheduler;
+mod serve;
+mod signals;
+mod store;
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+
+use crate::exit::{CliError, ExitStatus};
+
+/// Distributed transactional key-value store, compatible with TiKV
+#[derive(Debug, Parser)]
+#[command(
+    name = "kiva",
+    version,
+    propagate_version = true,
+    subcommand_required = true,
+    arg_required_else_help = true,
+    after_help = "Exit status: 0 success, 1 refused or not found, 2 usage error, 3 unreachable or \
+timed out, 4 outcome unknown.
+
+Examples:
+  kiva playground                       a cluster on 127.0.0.1:2379 until Ctrl-C
+  kiva ctl raw put fruit apple          in another terminal
+  kiva ctl raw get fruit
+  kiva bench --workload raw-get --clients 64"
+)]
+struct Kiva {
+    /// Log filter for stderr: error, warn, info, debug, trace, or directives such as
+    /// kiva_server=debug [env: RUST_LOG]
+    #[arg(long, value_name = "FILTER", global = true)]
+    log: Option<String>,
+    #[command(subcommand)]
+    command: CliCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum CliCommand {
+    /// Start a cluster in one process, for development and tests
+    Playground(playground::PlaygroundArgs),
+    /// Start a member of the scheduler
+    Scheduler(scheduler::SchedulerArgs),
+    /// Start a store
+    Store(store::StoreArgs),
+    /// Administer a cluster: data, regions, stores, members, configuration, import and export
+    Ctl(ctl::CtlArgs),
+    /// Run a benchmark and verify the data afterwards
+    Bench(bench::BenchArgs),
+    /// Start a server without storage, for `kiva bench --target echo`
+    #[command(hide = true)]
+    Echo(bench::echo::EchoArgs),
+}
+
+/// Runs the command that the arguments of the process name.
+pub fn main() -> ExitCode {
+    let kiva = Kiva::parse();
+    match run(kiva) {
+        Ok(status) => status.into(),
+        Err(failure) => {
+            report(&failure);
+            failure.status.into()
+        }
+    }
+}
+
+fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
+    let is_server = matches!(
+        kiva.command,
+        CliCommand::Playground(_) | CliCommand::Scheduler(_) | CliCommand::Store(_)
+    );
+    // Info messages of a client command would distract from its result.
+    logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
+    if is_server {
+        allocator::give_back_early();
+    }
+    match kiva.command {
+        CliCommand::Playground(args) => playground::run(args),
+        CliCommand::Scheduler(args) => scheduler::run(args),
+        CliCommand::Store(args) => store::run(args),
+        CliCommand::Ctl(args) => ctl::run(args),
+        CliCommand::Bench(args) => bench::run(args),
+        CliCommand::Echo(args) => bench::echo::run(&args),
+    }
+}
+
+/// Prints the error and its hint to stderr.
+fn report(failure: &CliError) {
+    let mut err = std::io::stderr().lock();
+    // An error of stderr itself cannot be reported.
+    if !failure.message.is_empty() {
+        let _ = writeln!(err, "kiva: {}", failure.message);
+    }
+    if let Some(advice) = &failure.hint {
+        let _ = writeln!(err, "      {advice}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Kiva::command().debug_assert();
+    }
+}
