@@ -98,10 +98,7 @@ impl Plan {
 
 /// Builds, counts, prints the table; false when a count is above its target.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = match &plan.binary {
-        Some(binary) => binary.clone(),
-        None => dist::build(root)?,
-    };
+    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
     let counted = |folder: &Path| count(root, &binary, folder);
     let rows = servers::in_folder(&std::env::temp_dir(), "counts", counted)?;
     let test = ["test", "--package", "kiva-raftstore", "--locked", "--test", "message_count"];

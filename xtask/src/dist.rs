@@ -13,3 +13,8 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf> {
     ensure!(ci::cargo(root, &build, &[])?, "the build of the binary failed");
     Ok(compat::target_dir(root)?.join("dist").join("kiva"))
 }
+
+/// Returns the binary that a flag names, or builds one.
+pub(crate) fn given_or_built(binary: Option<&Path>, root: &Path) -> Result<PathBuf> {
+    binary.map_or_else(|| build(root), |binary| Ok(binary.to_owned()))
+}

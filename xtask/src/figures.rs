@@ -1,10 +1,11 @@
 //! The table of docs/performance.md: figures of this machine, all systems in one run, by one tool.
 //!
 //! One scheduler and as many stores as asked for, each a process of its own, a bare gRPC echo on
-//! the same serving runtime, and as many members of etcd if a binary of it is named. Each round
-//! times every row on every system, one after the other, so that other load on the machine hits all
-//! of them; a ratio is taken within a round, and the table has medians. All of them keep their data
-//! below one directory: a memory file system takes the disk out of the comparison.
+//! the same serving runtime, and as many members of etcd or of another version of Kiva if their
+//! binaries are named. Each round times every row on every system, one after the other, so that
+//! other load on the machine hits all of them; a ratio is taken within a round, and the table has
+//! medians. All of them keep their data below one directory: a memory file system takes the disk
+//! out of the comparison.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,6 +36,10 @@ const ROWS: [(&str, &str, u32); 14] = [
 
 /// Options of the chore.
 pub(crate) struct Plan {
+    /// A binary that was built before; built here when there is none.
+    binary: Option<PathBuf>,
+    /// Another version of Kiva to compare with.
+    baseline: Option<PathBuf>,
     etcd: Option<PathBuf>,
     data_dir: PathBuf,
     replicas: usize,
@@ -45,10 +50,20 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
         let data_dir = std::env::temp_dir();
-        let mut plan = Self { etcd: None, data_dir, replicas: 3, seconds: 5, rounds: 5 };
+        let mut plan = Self {
+            binary: None,
+            baseline: None,
+            etcd: None,
+            data_dir,
+            replicas: 3,
+            seconds: 5,
+            rounds: 5,
+        };
         for pair in crate::pairs(flags) {
             let (flag, value) = pair?;
             match flag {
+                "--binary" => plan.binary = Some(value.into()),
+                "--baseline" => plan.baseline = Some(value.into()),
                 "--etcd" => plan.etcd = Some(value.into()),
                 "--data-dir" => plan.data_dir = value.into(),
                 "--replicas" => plan.replicas = value.parse().context("--replicas")?,
@@ -65,7 +80,7 @@ impl Plan {
 
 /// Builds the binary, times everything and prints the table.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::build(root)?;
+    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
     let measured = |folder: &Path| measure(&binary, plan, folder);
     print(&servers::in_folder(&plan.data_dir, "figures", measured)?, plan);
     Ok(true)
@@ -84,6 +99,8 @@ type Measured = BTreeMap<(usize, &'static str), Vec<Figures>>;
 
 fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Measured> {
     let kiva = Cluster::start(binary, plan.replicas, data_dir)?;
+    let start = |binary| Cluster::start(binary, plan.replicas, &data_dir.join("baseline"));
+    let baseline = plan.baseline.as_deref().map(start).transpose()?;
     let mut echo = Command::new(binary);
     echo.args(["echo", "--addr", "127.0.0.1:0"]);
     let (_echo, echo) = Server::ready(echo)?;
@@ -97,6 +114,9 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Measured> {
                 bench(binary, plan, (workload, wire, clients), target, address)
             };
             let mut row = vec![("kiva", bench("kiva", wire, &["--schedulers", &kiva.scheduler])?)];
+            if let Some(Cluster { scheduler, .. }) = &baseline {
+                row.push(("baseline", bench("kiva", wire, &["--schedulers", scheduler])?));
+            }
             if (workload, wire) == ("raw-get", "unary") {
                 row.push(("echo", bench("echo", wire, &["--endpoints", &echo])?));
             }
@@ -136,8 +156,9 @@ fn print(measured: &Measured, plan: &Plan) {
         "\nmedian of {} rounds of {} s; ratios: median (smallest to largest) over the rounds\n",
         plan.rounds, plan.seconds
     );
-    println!("| workload | wire | clients | Kiva per s | p50 | p99 | of bare echo | times etcd |");
-    println!("|---|---|---:|---:|---:|---:|---:|---:|");
+    let ratios = "of bare echo | times etcd | times baseline";
+    println!("| workload | wire | clients | Kiva per s | p50 | p99 | {ratios} |");
+    println!("|---|---|---:|---:|---:|---:|---:|---:|---:|");
     for (position, (workload, wire, clients)) in ROWS.into_iter().enumerate() {
         let of = |target| measured.get(&(position, target));
         let Some(kiva) = of("kiva") else { continue };
@@ -152,12 +173,13 @@ fn print(measured: &Measured, plan: &Plan) {
             }
         };
         println!(
-            "| `{workload}` | {wire} | {clients} | {:.0} | {} | {} | {} | {} |",
+            "| `{workload}` | {wire} | {clients} | {:.0} | {} | {} | {} | {} | {} |",
             median(kiva, |figures| figures.per_second),
             time(median(kiva, |figures| figures.p50_us)),
             time(median(kiva, |figures| figures.p99_us)),
             ratio(of("echo")),
             ratio(of("etcd")),
+            ratio(of("baseline")),
         );
     }
 }
@@ -182,6 +204,9 @@ mod tests {
         let plan = parse(&["--rounds", "7", "--etcd", "/x/etcd"]).unwrap();
         assert_eq!((plan.rounds, plan.etcd), (7, Some("/x/etcd".into())));
         assert_eq!((plan.replicas, parse(&["--replicas", "1"]).unwrap().replicas), (3, 1));
+        let plan = parse(&["--baseline", "/old/kiva", "--binary", "/new/kiva"]).unwrap();
+        assert_eq!(plan.baseline, Some("/old/kiva".into()));
+        assert_eq!(plan.binary, Some("/new/kiva".into()));
         assert!(parse(&["--replicas", "2"]).is_err());
         assert!(parse(&["--rounds", "0"]).is_err());
         assert!(parse(&["--etcd"]).is_err());

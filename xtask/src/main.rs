@@ -48,9 +48,10 @@ cargo xtask licenses
 cargo xtask compat
     builds the binary and runs compat/run with KIVA_BIN pointing at it
 cargo xtask figures [--etcd BINARY] [--data-dir DIR] [--replicas N] [--seconds N] [--rounds N]
+                    [--binary KIVA] [--baseline KIVA]
     times three stores (or --replicas 1 or 5) beside a bare gRPC echo, and
-    beside as many members of etcd if a binary of it is named; 5 rounds of 5
-    seconds a row unless told otherwise
+    beside as many members of etcd or of another version of Kiva (--baseline) if
+    their binaries are named; 5 rounds of 5 seconds a row unless told otherwise
 cargo xtask counts [--binary FILE]
     system calls, syncs, messages, instructions and allocations of a put and of
     a get, and memory that a write finds in no cache, each beside the most it
