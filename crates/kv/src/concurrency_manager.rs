@@ -225,7 +225,7 @@ impl ConcurrencyManager {
         }
         let region = view.region.id;
         let mut all = self.leader_regions();
-        // The log rejects a batch of an earlier term or range, and memory must not accept it either.
+        // Like the log, memory accepts no batch of an earlier term or range.
         let is_current = |leader: &&mut LeaderRegion| {
             leader.term == view.term && leader.split_version <= view.region.epoch.version
         };

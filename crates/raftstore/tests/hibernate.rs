@@ -182,7 +182,7 @@ fn replace_hibernating_leader(hibernate_ticks: u64) {
     let leader = cluster.peer_for_key(2, "z").leader.expect("there is a new leader").store.get();
     assert_ne!(leader, 1);
     let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(region.peers[0])]);
-    cluster.run(cluster.router(leader).admin(asleep, region.epoch, change)).unwrap();
+    cluster.run(cluster.router(leader).admin(asleep, region.epoch, change)).expect("it leads");
     assert_eq!(cluster.regions(1).len(), 2, "the old leader still hibernates");
     cluster.heal();
     cluster.tick(2 * REPORT_TICKS);
