@@ -94,4 +94,36 @@ impl Options {
             flaws: StoreFlaws::NONE,
         }
     }
+
+    /// Changes the tick, and with it heartbeats, elections and leases. Periodic tasks keep their
+    /// intervals, rounded up to whole ticks.
+    pub fn with_tick(self, tick: Duration) -> Self {
+        let (old, new) = (self.tick.as_micros(), tick.as_micros().max(1));
+        let same_time =
+            |ticks: u64| u64::try_from((u128::from(ticks) * old).div_ceil(new)).unwrap_or(u64::MAX);
+        Self {
+            tick,
+            log_gc_ticks: same_time(self.log_gc_ticks),
+            report_ticks: same_time(self.report_ticks),
+            stale_peer_check_ticks: same_time(self.stale_peer_check_ticks),
+            safe_ts_ticks: same_time(self.safe_ts_ticks),
+            hibernate_ticks: same_time(self.hibernate_ticks),
+            consistency_check_ticks: same_time(self.consistency_check_ticks),
+            ..self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_tick_changes_elections_and_keeps_periodic_tasks() {
+        let slow = Options::new(0).with_tick(Duration::from_secs(2));
+        assert_eq!(slow.tick * slow.election_ticks, Duration::from_secs(20));
+        assert_eq!((slow.report_ticks, slow.log_gc_ticks, slow.safe_ts_ticks), (30, 2, 1));
+        let fast = Options::new(0).with_tick(Duration::from_millis(10));
+        assert_eq!((fast.election_ticks, fast.report_ticks), (10, 6_000));
+    }
 }

@@ -228,6 +228,15 @@ fn a_client_can_detect_versions_and_settings() {
     assert_eq!(config["coprocessor"]["region-split-size"], "256MiB");
 }
 
+#[test]
+fn a_store_uses_the_tick_of_its_cluster() {
+    let mut options = kiva_node::ClusterOptions::default();
+    options.config.scheduler.tick_ms = Some(120);
+    let cluster = Cluster::start_with("1", options);
+    let (status, found) = send(cluster.status_address(), "GET", "/status", "");
+    assert_eq!((status, &found["tick_ms"]), (200, &120.into()));
+}
+
 /// Clients ask for it every two seconds, to know which stale reads any replica can serve.
 #[test]
 fn stores_report_their_resolved_timestamp() {

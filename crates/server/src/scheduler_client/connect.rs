@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use kiva_base::{Clock, ClusterId};
-use kiva_kv::ApiVersion;
 use kiva_net::Dialer;
 use kiva_proto::kivapb::GetSettingsRequest;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::GetMembersRequest;
 use kiva_proto::pdpb::pd_client::PdClient;
-use kiva_scheduler::wire;
+use kiva_scheduler::{ClusterSettings, wire};
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
@@ -19,14 +18,14 @@ use super::{
 use crate::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use crate::runtime::Shutdown;
 
-/// Connects to the first of `endpoints` that answers. Returns the cluster's id and API version with
-/// the connection.
+/// Connects to the first of `endpoints` that answers. Returns the cluster's id and settings with the
+/// connection.
 pub async fn connect(
     dialer: Dialer,
     endpoints: Vec<String>,
     clock: Arc<dyn Clock>,
     mut shutdown: Shutdown,
-) -> Result<(ClusterId, ApiVersion, SchedulerConnection), SchedulerClientError> {
+) -> Result<(ClusterId, ClusterSettings, SchedulerConnection), SchedulerClientError> {
     let give_up = clock.now() + JOIN_TIMEOUT;
     let mut last = "no address was given".to_owned();
     let mut probe = EndpointProbe::new(dialer.clone());
@@ -70,7 +69,7 @@ impl From<Status> for EndpointError {
 async fn connect_to(
     dialer: &Dialer,
     endpoint: &str,
-) -> Result<(ClusterId, ApiVersion, SchedulerConnection), EndpointError> {
+) -> Result<(ClusterId, ClusterSettings, SchedulerConnection), EndpointError> {
     let address = channel::endpoint(endpoint)
         .map_err(|error| EndpointError::Retry(format!("not an address: {error}")))?;
     let channel = dialer
@@ -101,7 +100,7 @@ async fn connect_to(
     })?;
     Ok((
         cluster,
-        settings.api_version,
+        settings,
         SchedulerConnection { cluster, channel: member_channel, pd, cluster_service },
     ))
 }

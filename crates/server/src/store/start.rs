@@ -61,6 +61,7 @@ pub(super) struct StoreStart<'a> {
 pub(super) struct FoundCluster {
     id: ClusterId,
     api: ApiVersion,
+    tick: Duration,
     scheduler: SchedulerConnection,
 }
 
@@ -76,6 +77,8 @@ pub(super) struct StoreDirectory {
 pub(super) struct RegisteredStore {
     pub(super) ident: StoreIdent,
     info: StoreRegistration,
+    /// Raft tick of the cluster.
+    tick: Duration,
     scheduler: SchedulerConnection,
 }
 
@@ -85,6 +88,8 @@ pub(super) struct StoreReplicas {
     executor: Executor,
     /// Reports of the loops to the scheduler.
     reports: ReportReceiver,
+    /// Raft tick of the loops.
+    tick: Duration,
 }
 
 impl<'a> StoreStart<'a> {
@@ -99,7 +104,7 @@ impl<'a> StoreStart<'a> {
         Ok(Self { config, dialer, memory, schedulers, clock: Arc::new(SystemClock), shutdown })
     }
 
-    /// Waits for a scheduler, and learns the cluster's id and API version from it.
+    /// Waits for a scheduler, and learns the cluster's id and settings from it.
     pub(super) fn find_cluster(
         &self,
         background: &BackgroundRuntime,
@@ -110,8 +115,9 @@ impl<'a> StoreStart<'a> {
             self.clock.clone(),
             self.shutdown.clone(),
         );
-        let (id, api, scheduler) = background.block_on(connecting)?;
-        Ok(FoundCluster { id, api, scheduler })
+        let (id, settings, scheduler) = background.block_on(connecting)?;
+        let tick = Duration::from_millis(settings.tick_ms.into());
+        Ok(FoundCluster { id, api: settings.api_version, tick, scheduler })
     }
 
     /// Opens the engine, and refuses the directory of another cluster.
@@ -177,7 +183,7 @@ impl<'a> StoreStart<'a> {
             directory.engine.clone(),
         );
         let (ident, scheduler) = background.block_on(registering)?;
-        Ok(RegisteredStore { ident, info, scheduler })
+        Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
     }
 
     /// Opens the log and the replicas, and starts their loops.
@@ -204,7 +210,7 @@ impl<'a> StoreStart<'a> {
             boundary: kiva_kv::split::boundary,
             expiry_filter: kiva_kv::digest_filter(api),
             proposal_bytes_max: as_usize(self.memory.writes),
-            ..Options::new(random_seed())
+            ..Options::new(random_seed()).with_tick(store.tick)
         };
         let mut opened = open::open(id, &options, &engine, log, clock.clone(), loops, lost_below)?;
         gc_filter.set_gc_watermark(opened.router.gc_watermark());
@@ -226,7 +232,7 @@ impl<'a> StoreStart<'a> {
             placement,
         };
         let running = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
-        Ok(StoreReplicas { running, executor, reports })
+        Ok(StoreReplicas { running, executor, reports, tick: options.tick })
     }
 
     fn open_log(&self) -> Result<kiva_raftlog::OpenedLog, StoreStartError> {
@@ -301,10 +307,11 @@ impl<'a> StoreStart<'a> {
     ) -> Result<RunningServer, StoreStartError> {
         let (executor, log) = (replicas.executor.clone(), replicas.running.log.clone());
         let settings = http::store_config::config(self.config, ident.api, self.memory.cache);
+        let tick = replicas.tick;
         let routes = move || {
             let config = settings.clone();
             let config = get(move || async move { axum::Json(config) });
-            status::routes(ident, executor.clone(), log.clone()).route("/config", config)
+            status::routes(ident, tick, executor.clone(), log.clone()).route("/config", config)
         };
         let make = move || {
             PortService::new(Routes::default(), http::with_server_header("kiva-status", routes()))
@@ -323,8 +330,8 @@ impl<'a> StoreStart<'a> {
         store: RegisteredStore,
         replicas: StoreReplicas,
     ) -> RunningReplicas {
-        let RegisteredStore { ident, info, scheduler } = store;
-        let StoreReplicas { running, executor, reports } = replicas;
+        let RegisteredStore { ident, info, scheduler, .. } = store;
+        let StoreReplicas { running, executor, reports, .. } = replicas;
         let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
         let (schedulers, shutdown) = (self.schedulers.clone(), &self.shutdown);
         let reachability_check = {

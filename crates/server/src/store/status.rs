@@ -1,5 +1,7 @@
 //! Status server of a store.
 
+use std::time::Duration;
+
 use axum::Router as HttpRouter;
 use axum::extract::State;
 use axum::routing::get;
@@ -10,7 +12,12 @@ use kiva_raftstore::router::Router;
 use serde_json::json;
 
 /// Routes of the status server: `/health` for probes, `/status` for administrators.
-pub(super) fn routes(ident: StoreIdent, executor: Executor, log: Log) -> HttpRouter {
+pub(super) fn routes(
+    ident: StoreIdent,
+    tick: Duration,
+    executor: Executor,
+    log: Log,
+) -> HttpRouter {
     let router = executor.router().clone();
     let status = move |State(router): State<Router>| async move {
         let load = executor.stats();
@@ -36,6 +43,7 @@ pub(super) fn routes(ident: StoreIdent, executor: Executor, log: Log) -> HttpRou
             "store_id": ident.store.get(),
             "version": env!("CARGO_PKG_VERSION"),
             "api_version": ident.api.to_string(),
+            "tick_ms": tick.as_millis(),
             "engine": format!("{:?}", router.engine().health()).to_lowercase(),
             "log": {
                 "writes": log.writes,

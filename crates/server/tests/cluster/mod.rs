@@ -33,8 +33,11 @@ fn listen() -> TcpListener {
 
 impl Cluster {
     pub(crate) fn start(api: &str) -> Self {
+        Self::start_with(api, ClusterOptions::default())
+    }
+
+    pub(crate) fn start_with(api: &str, mut options: ClusterOptions) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut options = ClusterOptions::default();
         options.config.scheduler.api_version = Some(api.to_owned());
         options.config.store.cache_bytes = Some(1 << 20);
         options.config.store.memtable_bytes = Some(4 << 20);
