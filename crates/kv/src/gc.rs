@@ -10,7 +10,7 @@
 //!    conflicting versions may be missing. Commits succeed, because their locks exist.
 //!
 //! Garbage never becomes visible again ([`kiva_txn::gc::gc_range`]), so the worker needs no
-//! latches, and leader changes, splits and snapshots do not matter.
+//! latches, and leader changes and splits do not matter. It pauses while a snapshot is installed.
 //!
 //! [`GcWatermark`]: kiva_raftstore::gc_watermark::GcWatermark
 
@@ -63,13 +63,17 @@ impl GcWorker {
                 continue;
             }
             let (mut remaining, mut has_future_garbage) = (Some(region.range.clone()), false);
-            while let Some(range) = remaining {
-                let engine = router.engine().clone();
-                let garbage =
-                    executor.run_blocking(move || gc_step(&*engine, &range, safe_point)).await??;
-                removed += garbage.records;
-                has_future_garbage |= garbage.has_future_garbage;
-                remaining = garbage.remaining;
+            while let Some(range) = remaining.clone() {
+                let router = router.clone();
+                let step = move || {
+                    let step = || gc_step(&**router.engine(), &range, safe_point);
+                    router.gc_watermark().unless_installing(step).transpose()
+                };
+                if let Some(garbage) = executor.run_blocking(step).await?? {
+                    removed += garbage.records;
+                    has_future_garbage |= garbage.has_future_garbage;
+                    remaining = garbage.remaining;
+                }
                 executor.clock().sleep(GC_PAUSE).await;
             }
             match applied.filter(|_| !has_future_garbage) {

@@ -3,14 +3,18 @@
 mod support;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kiva_base::error::{Assertion, KeyError};
 use kiva_base::{EncodedKey, Key, KeyRange, RegionError, Timestamp, codec};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineSnapshot, Order, WriteBatch};
+use kiva_kv::gc::GcWorker;
+use kiva_kv::limits::GC_PAUSE;
 use kiva_kv::{ApiVersion, Command, DeleteVersions, Error, GcCompactionFilter, WriteCommand};
 use kiva_txn::{
     CheckStatus, Cleanup, Commit, FindLocks, Get, Heartbeat, MutationOp, Pair, PessimisticLock,
@@ -397,4 +401,30 @@ fn a_range_deletion_removes_all_versions_in_batches() {
     assert_eq!(left(), [1, 1, 1]);
     delete("", codec::first_key_from(&raw_end).into()).expect("no more keys fit in the region");
     assert_eq!(left(), [0, 0, 0]);
+}
+
+/// A snapshot may bring back a version that a delete marker has to hide. The test holds the lock
+/// that an installation would hold.
+#[test]
+fn gc_waits_for_the_installation_of_a_snapshot() {
+    let store = Store::new();
+    for (op, start_ts) in [(MutationOp::Put("old".into()), 10), (MutationOp::Delete, 20)] {
+        write(&store, support::prewrite(&[("k", op)], start_ts)).expect("no conflict");
+        write(&store, commit(&["k"], start_ts, start_ts + 1)).expect("it holds the lock");
+    }
+    let has_records = || {
+        let view = store.engine.snapshot();
+        view.iter(Cf::Write, &KeyRange::ALL, Order::Forward).next().expect("memory").is_some()
+    };
+    let mut worker = GcWorker::default();
+    let mut pass = pin!(worker.run(&store.executor, Timestamp(30)));
+    let mut step = || {
+        store.clock.advance(GC_PAUSE);
+        pass.as_mut().now_or_never()
+    };
+    let watermark = store.executor.router().gc_watermark();
+    let waited = watermark.unless_installing(|| (0..3).all(|_| step().is_none()));
+    assert_eq!((waited, has_records()), (Some(true), true));
+    let removed = (0..3).find_map(|_| step()).expect("the pass ends").expect("the store works");
+    assert_eq!((removed, has_records()), (2, false));
 }

@@ -3,7 +3,8 @@
 //!
 //! These tasks wait for the disk, so each [`TaskQueue`] has its own thread. While a snapshot is
 //! being installed, its peer applies nothing and writes nothing to the log, and a peer whose data
-//! is being deleted is inactive. So no other thread touches the data that a task changes.
+//! is being deleted is inactive. So no other thread touches the data that a task changes, but
+//! for garbage collection ([`crate::gc_watermark`]).
 
 use std::sync::Arc;
 
@@ -62,6 +63,7 @@ impl BackgroundTask {
                 if !flaws.has(StoreFlaw::SnapshotWithoutGcWatermark) {
                     gc_watermark.raise(file.meta().gc_watermark, engine)?;
                 }
+                let _paused = gc_watermark.pause_gc();
                 install_snapshot(engine, record, last, &file, flaws)
             }
             Self::FlushSplit(new_peers) => {

@@ -12,9 +12,13 @@
 //! A reader that checks the watermark after taking its view learns of every version that may be
 //! missing there. The watermark is durable before any version is deleted, because a deletion may
 //! become durable at once.
+//!
+//! A snapshot may bring back versions that this store has deleted already. Garbage that was found
+//! before its installation is therefore no garbage afterwards: a delete marker may hide one of
+//! these versions again. So a step of GC and an installation exclude each other.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 use kiva_base::Timestamp;
 use kiva_engine::{Engine, EngineError, WriteBatch};
@@ -27,12 +31,14 @@ pub struct GcWatermark {
     ts: AtomicU64,
     /// Held while a new value is saved.
     save_lock: Mutex<()>,
+    /// Held during a step of GC, and while a snapshot is installed.
+    install_lock: Mutex<()>,
 }
 
 impl GcWatermark {
     /// Creates the watermark with its saved value.
     pub(crate) fn new(ts: Timestamp) -> Self {
-        Self { ts: AtomicU64::new(ts.0), save_lock: Mutex::default() }
+        Self { ts: AtomicU64::new(ts.0), ..Self::default() }
     }
 
     /// Returns the watermark. Reads at this timestamp or later are complete.
@@ -54,5 +60,17 @@ impl GcWatermark {
         engine.flush()?;
         self.ts.store(to.0, Ordering::SeqCst);
         Ok(())
+    }
+
+    /// Runs a short step that finds garbage and deletes it; installations wait meanwhile. Returns
+    /// `None` at once while a snapshot is being installed, which may take seconds.
+    pub fn unless_installing<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+        let guard = self.install_lock.try_lock();
+        (!matches!(guard, Err(TryLockError::WouldBlock))).then(step)
+    }
+
+    /// Pauses GC for the installation of a snapshot, until the guard is dropped.
+    pub(crate) fn pause_gc(&self) -> MutexGuard<'_, ()> {
+        self.install_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,6 +2,9 @@
 
 mod cluster;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use cluster::machine::{EngineCall, ObservedEngine};
 use cluster::{TestCluster, peer, peer_id, region_id, store_id};
 use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region};
 use kiva_engine::{Cf, Engine, WriteBatch};
@@ -301,11 +304,7 @@ fn a_snapshot_older_than_the_log_leaves_no_gap() {
 fn entries_after_a_snapshot_are_applied_after_it() {
     let mut cluster = cluster(&[region(2, "", "")]);
     leave_store_behind(&mut cluster, 2);
-    cluster.store(3).is_task_stalled = true;
-    cluster.heal();
-    while !status(&cluster, 3, 2).is_installing {
-        cluster.tick(1);
-    }
+    start_installing(&mut cluster);
     let old = status(&cluster, 3, 2);
     write(&mut cluster, 2, |batch| batch.put(Cf::Default, b"a00", b"newer"));
     write(&mut cluster, 2, |batch| batch.delete(Cf::Default, b"a01"));
@@ -323,6 +322,34 @@ fn entries_after_a_snapshot_are_applied_after_it() {
     let status_now = status(&cluster, 3, 2);
     assert_eq!(status_now.state.applied.index, status_now.raft.last);
     assert!(is_caught_up(&cluster, 2));
+}
+
+/// Garbage that was found in the old data must not be deleted from the new data.
+#[test]
+fn gc_pauses_while_a_snapshot_is_installed() {
+    let mut cluster = cluster(&[region(2, "", "")]);
+    leave_store_behind(&mut cluster, 2);
+    start_installing(&mut cluster);
+    let watermark = cluster.router(3).gc_watermark().clone();
+    let is_paused = || watermark.unless_installing(|| ()).is_none();
+    let paused_writes = AtomicUsize::new(0);
+    let watch = |call: EngineCall<'_>| {
+        let is_paused_write = matches!(call, EngineCall::Write(_)) && is_paused();
+        paused_writes.fetch_add(is_paused_write.into(), Ordering::Relaxed);
+    };
+    let engine = ObservedEngine { engine: cluster.store(3).engine.clone(), watch };
+    cluster.take_next_task(3).run(&engine).unwrap();
+    assert!(cluster.stored_value(3, "a00").is_some());
+    assert_eq!((paused_writes.load(Ordering::Relaxed), is_paused()), (1, false));
+}
+
+/// Lets store 3 receive its snapshot of region 2, and holds back the installation.
+fn start_installing(cluster: &mut TestCluster) {
+    cluster.store(3).is_task_stalled = true;
+    cluster.heal();
+    while !status(cluster, 3, 2).is_installing {
+        cluster.tick(1);
+    }
 }
 
 /// Returns three regions whose apply states share the only slot of the ring on store 3. Messages
@@ -367,11 +394,7 @@ fn the_apply_state_of_a_snapshot_is_not_overwritten() {
         put(&mut cluster, 2, &format!("a{number:02}"));
         cluster.tick(1);
     }
-    cluster.store(3).is_task_stalled = true;
-    cluster.heal();
-    while !status(&cluster, 3, 2).is_installing {
-        cluster.tick(1);
-    }
+    start_installing(&mut cluster);
     cluster.store(3).is_apply_stalled = true;
     apply_together(&mut cluster, &[(3, "m"), (4, "u")]);
     cluster.resume_tasks(3);

@@ -409,11 +409,15 @@ impl TestCluster {
         self.run_until_idle();
     }
 
+    /// Removes the first held-back task.
+    pub(crate) fn take_next_task(&mut self, number: u64) -> BackgroundTask {
+        self.store(number).stalled_tasks.remove(0)
+    }
+
     /// Runs only the first held-back task.
     pub(crate) fn run_next_task(&mut self, number: u64) {
-        let store = self.store(number);
-        let task = store.stalled_tasks.remove(0);
-        store.run(vec![task]).expect("memory");
+        let task = self.take_next_task(number);
+        self.store(number).run(vec![task]).expect("memory");
         self.run_until_idle();
     }
 
