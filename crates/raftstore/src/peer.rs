@@ -592,12 +592,9 @@ impl PeerFsm {
             ApplyResult::SnapshotInstalled { record, state, size } => {
                 out.apply.push(ApplyMsg::Register(record.clone(), state));
                 self.hot.state = state;
-                // The region may have more keys than before.
-                self.reset_safe_ts();
                 self.set_record(record);
                 self.split.size.set_measured(size);
                 self.truncate();
-                self.advance_safe_ts();
                 self.hot.proposals.on_snapshot(state.applied.index);
                 self.unlisted_peers.clear();
                 let waiting = match std::mem::replace(&mut self.hot.phase, PeerPhase::Normal) {

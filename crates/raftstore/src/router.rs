@@ -338,17 +338,8 @@ impl Replica {
         mailbox.request(StoreMsg::ReadIndex(region, read))?;
         let closed = Err(RegionError::Other("store is shutting down".into()));
         answer.await.unwrap_or(closed)?;
-        let info = self.delegate.info();
-        if info.region.epoch.version != self.info.region.epoch.version {
-            let current = vec![Region::clone(&info.region)];
-            return Err(RegionError::EpochNotMatch { current });
-        }
         let snapshot = self.shared.engine.snapshot();
-        // Checked again: the range may have changed before the snapshot was taken.
-        if self.delegate.info().region.epoch.version != info.region.epoch.version {
-            let current = vec![Region::clone(&self.delegate.info().region)];
-            return Err(RegionError::EpochNotMatch { current });
-        }
+        let info = self.check_range()?;
         // Another peer may have led and written since the request. A write decided on this view
         // must fail then, so the view gets the term from before the request.
         let term = self.info.term;
@@ -363,7 +354,19 @@ impl Replica {
         let snapshot = self.shared.engine.snapshot();
         // Checked again: the data of a replica removed meanwhile may be partly deleted.
         self.check_safe_ts(ts)?;
+        self.check_range()?;
         Ok(self.view(snapshot, &self.info))
+    }
+
+    /// Returns the current state, or an error if the range has changed since the request was
+    /// checked. To be called after the snapshot is taken.
+    fn check_range(&self) -> Result<Arc<PeerInfo>, RegionError> {
+        let info = self.delegate.info();
+        if info.region.epoch.version != self.info.region.epoch.version {
+            let current = vec![Region::clone(&info.region)];
+            return Err(RegionError::EpochNotMatch { current });
+        }
+        Ok(info)
     }
 
     fn check_safe_ts(&self, ts: Timestamp) -> Result<(), RegionError> {

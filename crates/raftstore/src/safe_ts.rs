@@ -20,7 +20,8 @@
 //!    below T are final.
 //!
 //! The statement covers the keys of one range. After the region has taken over a neighbour it does
-//! not cover the new keys, and is ignored.
+//! not cover the new keys, and is ignored. After a split it does not cover the keys that are gone:
+//! the new range is published first, and a reader checks the range after the safe timestamp.
 
 use kiva_base::{RaftTerm, RegionId, Timestamp};
 use kiva_raft::Index;
@@ -67,6 +68,10 @@ pub(crate) struct PendingSafeTs {
 }
 
 impl PendingSafeTs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.next.is_none()
+    }
+
     pub(crate) fn push(&mut self, safe: SafeTs) {
         let place = if self.next.is_none() { &mut self.next } else { &mut self.newest };
         if place.is_none_or(|known| (known.version, known.ts) < (safe.version, safe.ts)) {

@@ -3,16 +3,17 @@
 
 mod cluster;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cluster::{REGION, TestCluster, peer, region_id, store_id};
-use kiva_base::{RaftTerm, Region, RegionError, Timestamp};
+use cluster::{REGION, TestCluster, full_region, peer, region_id, store_id};
+use kiva_base::{Clock, RaftTerm, Region, RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use kiva_raftstore::router::{Replica, RequestContext};
-use kiva_raftstore::transport::Content;
+use kiva_raftstore::transport::{Content, Envelope};
 
 struct Lockless;
 
@@ -135,4 +136,60 @@ fn a_removed_replica_serves_no_stale_reads() {
     cluster.tick(20);
     assert_eq!(cluster.stored_value(3, "k"), None, "its data is deleted");
     assert!(before.stale_read_view(ts).is_err(), "also with a replica handle from before");
+}
+
+/// After a split the safe timestamp says nothing about the keys of the new region. Readers run on
+/// other threads, and may ask in the middle of an iteration or with a handle from before.
+#[test]
+fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
+    let mut cluster = cluster();
+    cluster.tick(4);
+    cluster.store(3).is_apply_stalled = true;
+    cluster.split(1, &full_region(3), &["b"]).unwrap();
+    cluster.tick(4);
+    let (before, ts) = (replica(&cluster, 3), safe_ts(&cluster, 1));
+    cluster.apply_held_back(3);
+    let now = cluster.clock.now();
+    let (pair, mut messages) = (&mut cluster.store(3).opened.loops[0], VecDeque::new());
+    pair.mailbox.take(&mut messages);
+    pair.store.begin(now);
+    messages.into_iter().for_each(|message| pair.store.handle(message, now));
+    assert_eq!(replica(&cluster, 3).region(), before.region(), "the split is not published yet");
+    assert!(before.stale_read_view(ts).is_err());
+    cluster.run_until_idle();
+    assert_eq!(safe_ts(&cluster, 3), ts);
+    let refusal = before.stale_read_view(ts).err();
+    assert!(matches!(refusal, Some(RegionError::EpochNotMatch { .. })), "{refusal:?}");
+}
+
+/// A snapshot of a smaller range deletes the other keys before the peer learns of its new range.
+#[test]
+fn a_replica_serves_no_stale_reads_while_it_installs_a_snapshot() {
+    let mut cluster = cluster();
+    (cluster.options.log_entries_max, cluster.options.log_gc_ticks) = (10, 1);
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    cluster.tick(4);
+    let ts = safe_ts(&cluster, 3);
+    assert_eq!(shown(&cluster, 3, ts), Ok(Some("v".into())));
+    let is_late = |it: &&Envelope| it.to == peer(3) && matches!(it.content, Content::SafeTs(_));
+    let late = cluster.sent.iter().rfind(is_late).cloned();
+    cluster.isolate(3);
+    for _ in 0..25 {
+        cluster.put(1, "a", "v").unwrap();
+        cluster.tick(1);
+    }
+    cluster.store(3).is_task_stalled = true;
+    cluster.message_filter = Box::new(|it| !matches!(it.content, Content::SafeTs(_)));
+    while !cluster.status(3).is_installing {
+        cluster.tick(1);
+    }
+    cluster.stores[&3].opened.inbox.deliver(late);
+    cluster.run_until_idle();
+    assert!(shown(&cluster, 3, ts).is_err());
+    cluster.heal();
+    cluster.resume_tasks(3);
+    cluster.tick(4);
+    assert_eq!(shown(&cluster, 3, ts), Ok(Some("v".into())));
 }

@@ -67,6 +67,7 @@ impl PeerFsm {
         }
         // Published before the messages are sent: one of them may end the lease.
         self.publish();
+        self.advance_safe_ts();
         self.complete_reads();
         self.send(messages, out);
         self.save_commit_index(out);
@@ -92,6 +93,8 @@ impl PeerFsm {
         let record = meta::decode_region(self.region, &snapshot.data)
             .expect("checked when the snapshot arrived");
         self.hot.phase = PeerPhase::InstallingSnapshot([write].into());
+        // The snapshot may have other keys than the range that readers see until it is installed.
+        self.reset_safe_ts();
         let (gc_watermark, flaws) = (self.gc_watermark.clone(), self.flaws);
         // The apply loop would otherwise save the old apply state over that of the snapshot.
         out.apply.push(ApplyMsg::Remove(self.region));

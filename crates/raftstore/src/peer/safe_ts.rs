@@ -108,16 +108,24 @@ impl PeerFsm {
         }
     }
 
-    /// Publishes the newest safe timestamp that the applied entries cover.
+    /// Publishes the newest safe timestamp that the applied entries cover. It waits while readers
+    /// see another range than it is meant for, or a snapshot may replace the data.
     pub(super) fn advance_safe_ts(&mut self) {
+        if self.safe_ts.pending.is_empty() || self.is_installing() {
+            return;
+        }
         let version = self.epoch().version;
+        if version != self.read_delegate.info().region.epoch.version {
+            return;
+        }
         if let Some(ts) = self.safe_ts.pending.advance(self.hot.state.applied.index, version) {
             self.read_delegate.raise_safe_ts(ts);
         }
     }
 
-    /// Resets the safe timestamp after the region has gained keys. Earlier safe timestamps do not
-    /// cover these keys, and timestamps requested before may be older than reads of them.
+    /// Resets the safe timestamp when the region gains keys or a snapshot replaces them. Earlier
+    /// safe timestamps do not cover new keys, and timestamps requested before may be older than
+    /// reads of them.
     pub(super) fn reset_safe_ts(&mut self) {
         self.read_delegate.reset_safe_ts();
         (self.safe_ts.serving_since, self.safe_ts.timestamp_term) = (None, None);

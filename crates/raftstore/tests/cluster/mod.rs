@@ -392,12 +392,17 @@ impl TestCluster {
 
     /// Applies the held-back entries, and resumes applying.
     pub(crate) fn resume_apply(&mut self, number: u64) {
+        self.apply_held_back(number);
+        self.run_until_idle();
+    }
+
+    /// Like [`Self::resume_apply`], but leaves the results in the mailbox.
+    pub(crate) fn apply_held_back(&mut self, number: u64) {
         let store = self.store(number);
         store.is_apply_stalled = false;
         for (round, tasks) in std::mem::take(&mut store.unapplied) {
             store.apply(round, tasks).expect("memory");
         }
-        self.run_until_idle();
     }
 
     /// Runs the held-back tasks, and resumes them.
