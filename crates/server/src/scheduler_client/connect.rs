@@ -18,8 +18,8 @@ use super::{
 use crate::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use crate::runtime::Shutdown;
 
-/// Connects to the first of `endpoints` that answers. Returns the cluster's id and settings with the
-/// connection.
+/// Connects to the first of `endpoints` that answers. Returns the cluster's id and settings with
+/// the connection.
 pub async fn connect(
     dialer: Dialer,
     endpoints: Vec<String>,
