@@ -105,7 +105,8 @@ impl TestScheduler {
         let joined =
             scheduler_client::connect(Dialer::Tcp, endpoints, Arc::new(SystemClock), shutdown)
                 .await;
-        let (_, api, placement) = joined.unwrap();
+        let (_, settings, placement) = joined.unwrap();
+        let api = settings.api_version;
         let store_info = StoreRegistration {
             address: format!("{name}:1"),
             status_address: format!("{name}:2"),
