@@ -9,9 +9,12 @@ use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::MethodDescriptorProto;
 
 /// Root files of the compilation. They import all other files.
-const ROOTS: [&str; 8] = [
+const ROOTS: [&str; 11] = [
     "echopb.proto",
-    "etcdserverpb.proto",
+    "etcdserverpb/watch.proto",
+    "kivaetcdpb.proto",
+    "v3electionpb.proto",
+    "v3lockpb.proto",
     "keyspacepb.proto",
     "kivapb.proto",
     "meta_storagepb.proto",

@@ -4,6 +4,7 @@
 //!  playground   a cluster in one process
 //!  scheduler    a member of the scheduler
 //!  store        a store
+//!  etcd         a member that serves etcd's API alone
 //!  ctl          administration, import and export
 //!  bench        benchmarks with verification of the data
 //! ```
@@ -18,6 +19,7 @@ mod ctl;
 #[cfg(test)]
 mod documented;
 mod encoding;
+mod etcd;
 mod exit;
 mod logs;
 mod output;
@@ -70,6 +72,8 @@ enum CliCommand {
     Scheduler(scheduler::SchedulerArgs),
     /// Start a store
     Store(store::StoreArgs),
+    /// Start a replacement for etcd, with its flags
+    Etcd(etcd::EtcdArgs),
     /// Administer a cluster: data, regions, stores, members, configuration, import and export
     Ctl(ctl::CtlArgs),
     /// Run a benchmark and verify the data afterwards
@@ -81,7 +85,12 @@ enum CliCommand {
 
 /// Runs the command that the arguments of the process name.
 pub fn main() -> ExitCode {
-    let kiva = Kiva::parse();
+    let mut words: Vec<_> = std::env::args_os().collect();
+    // A link with this name stands in for etcd's binary.
+    if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
+        words.insert(1, "etcd".into());
+    }
+    let kiva = Kiva::parse_from(words);
     match run(kiva) {
         Ok(status) => status.into(),
         Err(failure) => {
@@ -97,7 +106,9 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Playground(_) | CliCommand::Scheduler(_) | CliCommand::Store(_)
     );
     // Info messages of a client command would distract from its result.
-    logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
+    if !matches!(kiva.command, CliCommand::Etcd(_)) {
+        logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
+    }
     if is_server {
         allocator::give_back_early();
     }
@@ -105,6 +116,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Playground(args) => playground::run(args),
         CliCommand::Scheduler(args) => scheduler::run(args),
         CliCommand::Store(args) => store::run(args),
+        CliCommand::Etcd(args) => etcd::run(args, kiva.log.as_deref()),
         CliCommand::Ctl(args) => ctl::run(args),
         CliCommand::Bench(args) => bench::run(args),
         CliCommand::Echo(args) => bench::echo::run(&args),

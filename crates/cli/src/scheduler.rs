@@ -73,6 +73,7 @@ impl SchedulerArgs {
             tick_ms: file.tick_ms,
             store_down_ms: file.store_down_ms,
             location_labels: file.location_labels,
+            etcd: file.etcd,
         };
         config.validate()?;
         Ok(config)

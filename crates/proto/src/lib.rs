@@ -14,8 +14,9 @@
 //!  keyspacepb   keyspaces
 //!  meta_storagepb, resource_manager
 //!               pairs shared by clients, and resource groups
-//!  etcdserverpb, mvccpb
-//!               the part of etcd's API used by clients of the scheduler
+//!  etcdserverpb, mvccpb, authpb, v3lockpb, v3electionpb
+//!               etcd's API
+//!  kivaetcdpb   records and messages behind it
 //!  kivapb       messages between Kiva's own processes
 //!  metapb       stores, regions, peers
 //!  deadlock     wait-for entries of deadlock detection
@@ -98,7 +99,7 @@ pub mod errorpb {
     tonic::include_proto!("errorpb");
 }
 
-/// The part of etcd's API used by TiKV clients and `kiva bench`.
+/// Services of etcd's API.
 #[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
@@ -156,4 +157,28 @@ pub mod resource_manager {
 #[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
 pub mod tikvpb {
     tonic::include_proto!("tikvpb");
+}
+
+/// Users and roles of etcd's API.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod authpb {
+    tonic::include_proto!("authpb");
+}
+
+/// Records and messages of the members that serve etcd's API.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod kivaetcdpb {
+    tonic::include_proto!("kivaetcdpb");
+}
+
+/// Elections of etcd's API.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod v3electionpb {
+    tonic::include_proto!("v3electionpb");
+}
+
+/// Locks of etcd's API.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod v3lockpb {
+    tonic::include_proto!("v3lockpb");
 }

@@ -87,6 +87,11 @@ impl Members {
         self.0.get(&id).filter(|member| !member.is_removed)
     }
 
+    /// Returns true if this is or was a member.
+    pub fn knows(&self, id: StoreId) -> bool {
+        self.0.contains_key(&id)
+    }
+
     /// Decides a join request. Returns the resulting member, and the records to save in this order.
     /// `is_active` tells whether a member is active.
     pub fn join(
@@ -96,6 +101,9 @@ impl Members {
     ) -> Result<(Member, Vec<Member>), RequestError> {
         let JoinRequest { id, name, peer_address, client_address } = request;
         let same_name = self.present().find(|member| member.name == name);
+        // etcd's clients announce a member without a name, for which its address stands in.
+        let is_announced = |it: &&Member| it.client_address.is_empty() && it.name == peer_address;
+        let same_name = same_name.or_else(|| self.present().find(is_announced));
         let become_member =
             |id| Member { id, name: name.clone(), peer_address, client_address, is_removed: false };
         if let Some(id) = id {

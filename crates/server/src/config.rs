@@ -4,6 +4,7 @@
 //! with [`Config::load`], applies its flags, and validates the result. Settings that must agree in
 //! the whole cluster are `Option`s: if omitted, the cluster's value applies.
 
+mod etcd;
 mod memory;
 mod store;
 
@@ -17,6 +18,7 @@ use kiva_scheduler::limits::{REPLICAS_MAX, STORE_DOWN_MS_MAX, STORE_DOWN_MS_MIN}
 use kiva_scheduler::{ApiVersion, RequestedSettings};
 use serde::Deserialize;
 
+pub use etcd::EtcdConfig;
 pub use memory::MemoryBudget;
 pub use store::StoreConfig;
 
@@ -71,6 +73,8 @@ pub struct SchedulerConfig {
     /// Client addresses of members of a cluster to join, `ADDR,…`. Used only with an empty data
     /// directory. Default: none.
     pub join: Option<String>,
+    /// Settings of etcd's API.
+    pub etcd: EtcdConfig,
 }
 
 impl Default for SchedulerConfig {
@@ -89,6 +93,7 @@ impl Default for SchedulerConfig {
             location_labels: None,
             initial_cluster: None,
             join: None,
+            etcd: EtcdConfig::default(),
         }
     }
 }
@@ -156,6 +161,7 @@ impl SchedulerConfig {
         let advertised = self.advertise_peer_addr.as_deref();
         check_advertised("scheduler.peer-addr", &self.peer_addr, advertised)?;
         self.settings()?;
+        self.etcd.validate()?;
         check_range(
             "scheduler.store-down-ms",
             self.store_down_ms,

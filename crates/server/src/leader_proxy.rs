@@ -32,7 +32,7 @@ use crate::limits::{
 };
 use crate::runtime::{PortService, is_grpc};
 use crate::service::is_client_streaming;
-use request_budget::RequestBudget;
+pub(crate) use request_budget::RequestBudget;
 
 /// Header of a forwarded call, which must not be forwarded again.
 const FORWARDED: HeaderName = HeaderName::from_static("kiva-handed-on");

@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod config;
 mod decompression;
+pub mod etcd;
 mod grpc_message;
 pub mod http;
 mod initial_regions;

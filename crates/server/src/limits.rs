@@ -306,6 +306,17 @@ pub const THREADS_MAX: usize = 1024;
 /// Finished operators per response.
 pub const OUTCOMES_LISTED_MAX: usize = 1_000;
 
+/// Upper bound of `max-request-bytes` of etcd's API. Its documentation advises at most 10 MiB.
+pub const ETCD_REQUEST_SIZE_MAX: usize = 32 * 1024 * 1024;
+/// Bytes beyond that setting that gRPC still accepts, so that the refusal has etcd's text.
+pub const ETCD_REQUEST_SLACK: usize = 512 * 1024;
+/// Memtable size of etcd's data. Lists step over the overwritten versions in it.
+pub const ETCD_MEMTABLE_BYTES: u64 = 32 * 1024 * 1024;
+/// Size of a segment of etcd's Raft log.
+pub const ETCD_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
+/// Time without a leader after which requests that require one end: several elections.
+pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);
+
 const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());
 const _: () = assert!(STREAM_WINDOW <= CONNECTION_WINDOW);
 const _: () = assert!(REQUEST_SIZE_MAX <= RESPONSE_SIZE_MAX);

@@ -5,18 +5,22 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use kiva_base::Clock;
-use kiva_engine::Engine;
+use kiva_base::{Clock, Moment, Peer};
+use kiva_engine::{Engine, Size};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::open::OpenedStore;
-use kiva_raftstore::placement::Placement;
+use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
 use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
+use kiva_raftstore::split::check::SizeBounds;
 
-use crate::runtime::{Shutdown, shutdown};
+use crate::runtime::{Shutdown, random_seed, shutdown};
 use crate::start_error::{StartIoError, io_error};
 use crate::transport::{AddressResolver, LocalStore, Network, TransportOptions};
 
@@ -83,4 +87,33 @@ impl RunningReplicas {
         drop(self.threads);
         drop(self.network);
     }
+}
+
+/// Ticks that are never reached, which disables hibernation.
+pub(crate) const NEVER_TICKS: u64 = 1 << 40;
+
+/// Returns the options of a single region, which never splits or hibernates.
+pub(crate) fn single_region(tick: Duration) -> Options {
+    let unlimited = Size { bytes: u64::MAX, keys: u64::MAX };
+    Options {
+        tick,
+        region_bounds: SizeBounds { max: unlimited, piece: unlimited },
+        region_load_max: u64::MAX,
+        hibernate_ticks: NEVER_TICKS,
+        ..Options::new(random_seed())
+    }
+}
+
+/// Placement port without a scheduler: the regions of its members have none.
+#[derive(Clone)]
+pub(crate) struct NoPlacement;
+
+impl Placement for NoPlacement {
+    fn report_region(&mut self, _: RegionReport) {}
+
+    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
+
+    fn request_split_ids(&mut self, _: SplitIdRequest) {}
+
+    fn request_timestamp(&mut self, _: Moment) {}
 }

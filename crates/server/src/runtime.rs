@@ -35,14 +35,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, LazyLock, Once};
 use std::task::{Context, Poll};
 use std::thread;
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderValue, Request, Response};
+use axum::http::{HeaderMap, HeaderValue, Request, Response};
 use axum::routing::future::RouteFuture;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
@@ -53,7 +53,7 @@ use hyper_util::service::TowerToHyperService;
 use kiva_kv::Executor;
 use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::service::Routes;
 use tower::Service;
@@ -115,6 +115,18 @@ pub struct PortService {
     http: Router,
     /// Accounts for the memory of large requests and responses.
     executor: Option<Executor>,
+    front: Option<Arc<dyn FrontService>>,
+}
+
+/// Service that takes its requests before the routes of a port see them.
+pub(crate) trait FrontService: Send + Sync {
+    /// Returns true for a request of this service.
+    fn claims(&self, path: &str, headers: &HeaderMap) -> bool;
+    /// Serves a request.
+    fn serve(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>>;
 }
 
 impl PortService {
@@ -122,7 +134,7 @@ impl PortService {
     /// `UNIMPLEMENTED`.
     pub fn new(grpc: Routes, http: Router) -> Self {
         let grpc = grpc.prepare().into_axum_router();
-        Self { grpc, http: http.with_state(()), executor: None }
+        Self { grpc, http: http.with_state(()), executor: None, front: None }
     }
 
     /// Limits the memory of large requests and responses in transit.
@@ -130,9 +142,14 @@ impl PortService {
         Self { executor: Some(executor), ..self }
     }
 
+    /// Puts a service in front of the routes.
+    pub(crate) fn with_front(self, front: Arc<dyn FrontService>) -> Self {
+        Self { front: Some(front), ..self }
+    }
+
     /// Serves gRPC and HTTP with the same router.
     pub(crate) fn from_router(router: Router) -> Self {
-        Self { grpc: router.clone(), http: router, executor: None }
+        Self { grpc: router.clone(), http: router, executor: None, front: None }
     }
 }
 
@@ -152,6 +169,12 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
+        if let Some(front) = &self.front
+            && front.claims(request.uri().path(), request.headers())
+            && !decompression::is_gzip(request.headers())
+        {
+            return Either::Right(front.clone().serve(request.map(Body::new)));
+        }
         if !request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
             return Either::Left(self.http.call(request));
         }
@@ -286,6 +309,15 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
             Err(_) => std::future::pending().await,
         },
     }
+}
+
+/// Starts a long read on a thread of the blocking pool. As many run at a time as there are cores.
+pub(crate) fn spawn_read(read: Box<dyn FnOnce() + Send>) {
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));
+    spawn(async {
+        let _permit = THREADS.acquire().await;
+        blocking(read).await;
+    });
 }
 
 /// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`].

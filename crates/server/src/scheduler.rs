@@ -12,8 +12,9 @@ mod addresses;
 mod background;
 mod bootstrap;
 mod gc;
-mod grpc;
+pub(crate) mod grpc;
 mod member_port;
+mod mirror;
 mod start;
 
 use std::net::SocketAddr;
@@ -33,6 +34,7 @@ use kiva_scheduler::{Scheduler, SchedulerOpenError};
 use tokio::time::sleep;
 
 use crate::config::{SchedulerConfig, ServerConfigError};
+use crate::etcd::RunningEtcd;
 use crate::replicas::RunningReplicas;
 use crate::runtime::{BackgroundRuntime, RunningServer, Shutdown, ShutdownTrigger};
 use crate::start_error::{StartIoError, io_error};
@@ -72,6 +74,12 @@ pub enum SchedulerStartError {
     /// A setting differs from the one that the cluster was created with.
     #[error(transparent)]
     Settings(#[from] SettingsMismatch),
+    /// Unreadable data of etcd's API.
+    #[error(transparent)]
+    Etcd(#[from] kiva_etcd::EtcdError),
+    /// Failure to load a backup of etcd.
+    #[error("cannot restore: {0}")]
+    Restore(#[from] kiva_etcd::backup::BackupError),
     /// The existing members refuse this one.
     #[error("cannot join the scheduler: {reason}")]
     JoinRefused {
@@ -89,7 +97,8 @@ pub struct RunningScheduler {
     background: BackgroundRuntime,
     /// Ends the background work of the member.
     background_end: ShutdownTrigger,
-    failures: [Shutdown; 2],
+    failures: [Shutdown; 3],
+    etcd: RunningEtcd,
     replicas: RunningReplicas,
 }
 
@@ -110,13 +119,22 @@ pub fn run(
         .map_err(io_error("start", "the leadership thread"))?;
     let bootstrapped = start.bootstrap(&background, &meeting)?;
     let ident = bootstrapped.ident;
-    let replicas = start.start_replica(bootstrapped)?;
-    let (peers, peer_route) = start.join_group(meeting, &replicas);
-    let (serving, port) = start.serve_clients(listener, ident)?;
+    let (replicas, etcd) = start.start_replicas(bootstrapped)?;
+    let (serving, port, proxy) = start.serve_clients(listener, ident)?;
+    let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let (background_end, ended) =
         start.start_background(&mut background, ident, &replicas, port.clone(), peer_route);
-    let failures = [replicas.failure.clone(), ended];
-    Ok(RunningScheduler { serving, peers, port, background, background_end, failures, replicas })
+    let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
+    Ok(RunningScheduler {
+        serving,
+        peers,
+        port,
+        background,
+        background_end,
+        failures,
+        etcd,
+        replicas,
+    })
 }
 
 impl RunningScheduler {
@@ -128,6 +146,11 @@ impl RunningScheduler {
     /// Address for other members.
     pub fn peer_address(&self) -> SocketAddr {
         self.peers.address()
+    }
+
+    /// Handle to etcd's API on this member.
+    pub fn etcd(&self) -> &crate::etcd::EtcdHandle {
+        &self.etcd.handle
     }
 
     /// Scheduler in this process; `None` while another member leads.
@@ -180,9 +203,10 @@ impl RunningScheduler {
         }
         self.background_end.request();
         self.background.join();
+        let stopped = self.etcd.join();
         self.peers.join();
         self.replicas.stop();
-        Ok(())
+        stopped
     }
 }
 

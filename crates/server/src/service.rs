@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub(crate) mod discovery;
+pub(crate) mod etcd;
 pub(crate) mod health;
 pub mod keyspace;
 pub mod replicas;

@@ -54,7 +54,11 @@ pub use service::PeersService;
 use crate::limits::{PEER_QUEUE_MAX, SNAPSHOT_BYTES_PER_SECOND};
 use crate::runtime::Shutdown;
 use link::StoreLink;
+pub(crate) use link::connect;
 use runtime::{TaskSpawner, TransportRuntime};
+
+/// Header that names the Raft group of a call.
+pub const GROUP_HEADER: &str = "kiva-group";
 
 /// Identity of this store on the network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,6 +77,8 @@ pub struct TransportOptions {
     /// Address of this store, sent with each greeting, so that the other store can answer without
     /// asking the scheduler.
     pub address: Option<String>,
+    /// Value of [`GROUP_HEADER`], for a second Raft group behind the same port. Default: none.
+    pub group: Option<&'static str>,
     /// Capacity of the queue per store, in bytes; envelopes beyond it are dropped. Default 32 MiB.
     pub queue_bytes_max: usize,
     /// Rate limit for all outgoing snapshots together. Default 100 MiB per second.
@@ -93,6 +99,7 @@ impl TransportOptions {
         Self {
             dialer: Dialer::Tcp,
             address: None,
+            group: None,
             queue_bytes_max: PEER_QUEUE_MAX,
             snapshot_bytes_per_second: NonZeroU64::new(SNAPSHOT_BYTES_PER_SECOND),
             snapshots_sending_max: SNAPSHOTS_SENDING_MAX,
@@ -166,6 +173,17 @@ impl Network {
 }
 
 impl Shared {
+    /// Request to the same group on another store.
+    fn request<T>(&self, messages: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(messages);
+        if let Some(group) = self.options.group {
+            request
+                .metadata_mut()
+                .insert(GROUP_HEADER, tonic::metadata::MetadataValue::from_static(group));
+        }
+        request
+    }
+
     /// Link to a store, opened on first use.
     fn link(self: &Arc<Self>, store: StoreId) -> Arc<StoreLink> {
         let mut links = self.links();

@@ -251,7 +251,7 @@ async fn a_follower_forwards_streams() {
     assert_eq!(answer.header.unwrap().error.unwrap().r#type(), ErrorType::NotBootstrapped);
 
     let nothing = tokio_stream::pending::<Result<bytes::Bytes, Infallible>>();
-    let request = axum::http::Request::post("/etcdserverpb.Watch/Watch")
+    let request = axum::http::Request::post("/tsopb.TSO/Tso")
         .header("content-type", "application/grpc")
         .body(tonic::body::Body::new(Body::from_stream(nothing)));
     let answer = client.channel.oneshot(request.unwrap()).await.unwrap();

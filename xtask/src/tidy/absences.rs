@@ -57,7 +57,7 @@ const ABSENCES: [Absence; 8] = [
         words: &["kiva_proto"],
         may: |source| {
             is_in(source, &["wire", "grpc", "service"])
-                || is_crate(source, &["proto"])
+                || is_crate(source, &["proto", "etcd"])
                 || (is_crate(source, &["server"])
                     && is_in(source, &["transport", "scheduler_client"]))
         },

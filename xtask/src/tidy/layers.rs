@@ -17,7 +17,7 @@ const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 18] = [
+const TABLE: [Row; 19] = [
     row("base", &[]),
     row("proto", &[]),
     row("net", &[]),
@@ -30,6 +30,7 @@ const TABLE: [Row; 18] = [
     row("raftstore", &["base", "proto", "raft", "engine", "raftlog"]),
     row("kv", &["base", "api", "engine", "txn", "coprocessor", "raftstore"]),
     row("scheduler", &["base", "proto", "api", "engine", "raftstore"]),
+    row("etcd", &["base", "proto", "engine", "raftstore"]),
     row("client", &["base", "proto", "net", "api"]),
     row(
         "server",
@@ -45,6 +46,7 @@ const TABLE: [Row; 18] = [
             "raftstore",
             "kv",
             "scheduler",
+            "etcd",
             "client",
             "net",
         ],
@@ -67,6 +69,7 @@ const TABLE: [Row; 18] = [
             "raftstore",
             "kv",
             "scheduler",
+            "etcd",
             "client",
         ],
     ),
@@ -87,6 +90,7 @@ const RUNTIMES: [(&[&str], &[&str]); 2] = [
             "raftstore",
             "kv",
             "scheduler",
+            "etcd",
             "testkit",
         ],
         &["tokio", "tokio-stream", "tonic", "axum", "hyper-util", "async-std", "smol"],

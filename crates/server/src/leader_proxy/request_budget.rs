@@ -20,7 +20,7 @@ use crate::limits::{COUNTED_MESSAGE_SIZE_MIN, INCOMING_SIZE_MAX, REQUEST_SIZE_MA
 
 /// Bytes in use. Clones share the budget.
 #[derive(Clone, Default)]
-pub(super) struct RequestBudget(Arc<AtomicUsize>);
+pub(crate) struct RequestBudget(Arc<AtomicUsize>);
 
 /// Part of the budget in use by one message, released on drop.
 struct BudgetShare {
@@ -30,11 +30,11 @@ struct BudgetShare {
 
 /// Reservation of one request, held until its last clone is dropped.
 #[derive(Clone, Default)]
-pub(super) struct RequestReservation(Arc<Mutex<Option<BudgetShare>>>);
+pub(crate) struct RequestReservation(Arc<Mutex<Option<BudgetShare>>>);
 
 impl RequestBudget {
     /// Adds accounting to a request, and returns its reservation.
-    pub(super) fn track(
+    pub(crate) fn track(
         &self,
         request: Request<Body>,
         is_stream: bool,

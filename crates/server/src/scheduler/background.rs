@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::bootstrap::MemberConfig;
-use super::gc;
 use super::grpc::{EnrolError, enrol};
 use super::member_port::MemberPort;
+use super::{gc, mirror};
+use crate::etcd::EtcdHandle;
 use crate::leader_proxy::LeaderRoute;
 use crate::limits::SCHEDULER_RETRY_PAUSE;
 use crate::runtime::{Shutdown, ShutdownTrigger};
@@ -32,6 +33,7 @@ pub(super) struct MemberTask {
     pub(super) member_config: MemberConfig,
     pub(super) file_settings: FileSettings,
     pub(super) port: MemberPort,
+    pub(super) etcd: EtcdHandle,
     /// Keeps the port for other members open until the work ends.
     pub(super) peer_route: watch::Sender<LeaderRoute>,
 }
@@ -42,7 +44,10 @@ impl MemberTask {
         let _alive = alive;
         let leading = async {
             match self.leader_loop.run(&self.port).await {
-                Ok(()) => tracing::error!("member was removed from the scheduler: stopping"),
+                Ok(()) => {
+                    tracing::error!("member was removed from the scheduler: stopping");
+                    self.etcd.leave_group().await;
+                }
                 Err(error) => tracing::error!(%error, "cannot read scheduler records: stopping"),
             }
         };
@@ -59,8 +64,14 @@ impl MemberTask {
             end.requested().await;
         };
         let MemberConfig { dialer, client_address, .. } = self.member_config.clone();
-        let collecting = gc::run(self.port.scheduler(), dialer, client_address);
-        let ends: [BoxFuture<'_, ()>; 5] = [
+        let collecting = async {
+            match self.etcd.config.is_standalone() {
+                true => pending().await,
+                false => gc::run(self.port.scheduler(), dialer, client_address).await,
+            }
+        };
+        let ends: [BoxFuture<'_, ()>; 6] = [
+            Box::pin(mirror::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
             Box::pin(registering),
             Box::pin(collecting),

@@ -38,7 +38,7 @@ pub(super) struct Enrolled {
     pub(super) members: Vec<Member>,
 }
 
-async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, Status> {
+pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, Status> {
     let wrong = |error: tonic::transport::Error| Status::unavailable(error.to_string());
     let endpoint = Endpoint::from_shared(http::url(address)).map_err(wrong)?;
     let endpoint = endpoint.timeout(SCHEDULER_TIMEOUT).connect_timeout(LINK_TIMEOUT);

@@ -8,17 +8,15 @@ use std::sync::Arc;
 
 use axum::Router as HttpRouter;
 use futures_util::future::{Either, select};
-use kiva_base::{Clock, Moment, Peer};
+use kiva_base::Clock;
+use kiva_engine::Engine;
 use kiva_engine::tree::{self, TreeEngine};
-use kiva_engine::{Engine, Size};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
-use kiva_raftstore::meta::{RegionRecord, StoreIdent};
+use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::open;
-use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
-use kiva_raftstore::split::check::SizeBounds;
+
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::leadership::LeaderLoop;
 use tokio::sync::watch;
@@ -31,21 +29,22 @@ use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
 use super::member_port::MemberPort;
 use crate::clock::SystemClock;
 use crate::config::{BootstrapMode, SchedulerConfig};
+use crate::etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
     MEMBER_SEGMENT_BYTES, MEMBER_TICK, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
 };
-use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
+use crate::replicas::{
+    ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
+};
 use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, ShutdownTrigger, cores, random_seed,
     serve, shutdown,
 };
 use crate::service::discovery::DiscoveryService;
+use crate::service::etcd::{ClientFront, PeerFront};
 use crate::start_error::io_error;
 use crate::transport::{LocalStore, TransportOptions};
-
-/// Ticks that are never reached, which disables hibernation.
-const NEVER_TICKS: u64 = 1 << 40;
 
 /// Settings and handles that all steps share.
 pub(super) struct MemberStart<'a> {
@@ -53,6 +52,7 @@ pub(super) struct MemberStart<'a> {
     member_config: MemberConfig,
     clock: Arc<dyn Clock>,
     engine: Arc<TreeEngine>,
+    etcd: EtcdHandle,
     stop: Shutdown,
 }
 
@@ -76,16 +76,22 @@ impl<'a> MemberStart<'a> {
         let advertised = |configured: &Option<String>, bound: SocketAddr| {
             configured.clone().unwrap_or_else(|| bound.to_string())
         };
+        let peer_address = advertised(&config.advertise_peer_addr, peer_address);
         let member_config = MemberConfig {
             dialer,
             name: config.name.clone(),
-            client_address: advertised(&config.advertise_addr, address),
-            peer_address: advertised(&config.advertise_peer_addr, peer_address),
+            client_address: match config.etcd.is_standalone() {
+                // The scheduler only keeps the list of members then, out of reach of etcd's clients.
+                true => peer_address.clone(),
+                false => advertised(&config.advertise_addr, address),
+            },
+            peer_address,
             settings: config.settings()?,
             bootstrap_mode: config.bootstrap_mode()?,
         };
         let engine = open_engine(config)?;
-        Ok(Self { config, member_config, clock: Arc::new(SystemClock), engine, stop })
+        let etcd = EtcdHost::new(config.etcd.clone(), stop.clone());
+        Ok(Self { config, etcd, member_config, clock: Arc::new(SystemClock), engine, stop })
     }
 
     /// Answers other members that discover this one.
@@ -99,7 +105,9 @@ impl<'a> MemberStart<'a> {
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
         let route = watch::Sender::new(route);
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
-        let make = move || proxy.clone().into_port_service();
+        let etcd = self.etcd.clone();
+        let make =
+            move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
         let address = super::local_addr(&listener)?;
         let serving = serve("members", listener, 1, make, self.stop.clone())
             .map_err(io_error("serve", address))?;
@@ -129,22 +137,14 @@ impl<'a> MemberStart<'a> {
         Ok(bootstrapped)
     }
 
-    /// Opens the replica of the scheduler's region, and starts its loop.
-    pub(super) fn start_replica(
+    /// Starts the replica of the scheduler's region, and that of etcd's group.
+    pub(super) fn start_replicas(
         &self,
         bootstrapped: Bootstrapped,
-    ) -> Result<RunningReplicas, SchedulerStartError> {
+    ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
-        let unlimited = Size { bytes: u64::MAX, keys: u64::MAX };
-        let options = Options {
-            tick: MEMBER_TICK,
-            // A single region, which never splits or hibernates.
-            region_bounds: SizeBounds { max: unlimited, piece: unlimited },
-            region_load_max: u64::MAX,
-            hibernate_ticks: NEVER_TICKS,
-            ..Options::new(random_seed())
-        };
+        let options = single_region(MEMBER_TICK);
         let log = {
             let path = self.config.data_dir.join(LOG_FOLDER);
             let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
@@ -167,7 +167,18 @@ impl<'a> MemberStart<'a> {
             },
             placement: NoPlacement,
         };
-        Ok(RunningReplicas::start(opened, &self.config.data_dir, ports)?)
+        let (addresses, transport) = (ports.addresses.clone(), ports.transport.clone());
+        let replicas = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
+        let place = EtcdPlace {
+            ident,
+            name: self.config.name.clone(),
+            scheduler_address: self.member_config.client_address.clone(),
+            path: self.config.data_dir.join("etcd"),
+            scheduler: replicas.router.clone(),
+            addresses,
+            transport,
+        };
+        Ok((replicas, self.etcd.start(place)?))
     }
 
     /// Accepts Raft messages of the other members.
@@ -175,10 +186,15 @@ impl<'a> MemberStart<'a> {
         &self,
         meeting: MemberMeeting,
         replica: &RunningReplicas,
+        scheduler: LeaderProxy,
     ) -> (RunningServer, watch::Sender<LeaderRoute>) {
         let MemberMeeting { serving, route, discovery } = meeting;
         let members = replica.network.service(replica.snapshots.clone(), self.stop.clone());
         let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
+        let routes = match self.config.etcd.is_standalone() {
+            true => routes.into_axum_router().fallback_service(scheduler).into(),
+            false => routes,
+        };
         let port_service = PortService::new(routes, HttpRouter::new());
         route.send_replace(LeaderRoute::Local(port_service));
         (serving, route)
@@ -189,16 +205,19 @@ impl<'a> MemberStart<'a> {
         &self,
         listener: Listener,
         ident: StoreIdent,
-    ) -> Result<(RunningServer, MemberPort), SchedulerStartError> {
+    ) -> Result<(RunningServer, MemberPort, LeaderProxy), SchedulerStartError> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
-        let make = move || proxy.clone().into_port_service();
+        let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
+        let make = move || {
+            scheduler.clone().into_port_service().with_front(ClientFront::start(etcd.clone()))
+        };
         let address = super::local_addr(&listener)?;
         // Within the process there are few clients.
         let threads = if listener.dialer().is_local() { 1 } else { cores() };
         let serving = serve("scheduler", listener, threads, make, self.stop.clone())
             .map_err(io_error("serve", address))?;
-        Ok((serving, MemberPort::new(ident.store, self.engine.clone(), route)))
+        Ok((serving, MemberPort::new(ident.store, self.engine.clone(), route), proxy))
     }
 
     /// Starts to take part in elections. Returns a trigger that ends the background work, and the
@@ -223,6 +242,7 @@ impl<'a> MemberStart<'a> {
             },
             port,
             peer_route,
+            etcd: self.etcd,
         };
         background.spawn(task.run(self.stop, end, alive));
         (background_end, ended)
@@ -239,18 +259,4 @@ fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerSta
         ..tree::Options::default()
     };
     Ok(Arc::new(TreeEngine::open(path, options)?))
-}
-
-/// Placement port without a scheduler: the scheduler's own region has none.
-#[derive(Clone)]
-struct NoPlacement;
-
-impl Placement for NoPlacement {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
-
-    fn request_split_ids(&mut self, _: SplitIdRequest) {}
-
-    fn request_timestamp(&mut self, _: Moment) {}
 }

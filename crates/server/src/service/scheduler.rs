@@ -57,7 +57,6 @@
 //!    its own.
 
 mod errors;
-mod etcd;
 mod gc;
 mod global_config;
 mod leader_streams;
@@ -71,8 +70,6 @@ mod stream;
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
 use kiva_base::{RegionId, StoreId, Timestamp};
-use kiva_proto::etcdserverpb::cluster_server::ClusterServer as EtcdClusterServer;
-use kiva_proto::etcdserverpb::kv_server::KvServer;
 use kiva_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use kiva_proto::kivapb::cluster_server::ClusterServer;
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorageServer;
@@ -136,8 +133,6 @@ impl SchedulerService {
             .add_service(ClusterServer::new(self.clone()))
             .add_service(MetaStorageServer::new(self.clone()))
             .add_service(ResourceManagerServer::new(self.clone()))
-            .add_service(EtcdClusterServer::new(self.clone()))
-            .add_service(KvServer::new(self))
             .add_service(health)
     }
 

@@ -31,7 +31,7 @@ pub(super) struct StoreLink {
 
 /// Reasons why a link is down.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkError {
+pub(crate) enum LinkError {
     /// Unknown address.
     #[error(transparent)]
     Address(#[from] StoreAddressError),
@@ -157,7 +157,7 @@ async fn run_stream(
     last_address.is_verified = false;
     let mut client = PeersClient::new(connect(&shared.options.dialer, &address).await?);
     let frames = link.queue.open(shared.greeting(link.store));
-    let call = timeout(LINK_TIMEOUT, client.frames(frames));
+    let call = timeout(LINK_TIMEOUT, client.frames(shared.request(frames)));
     let mut answers = call.await.map_err(|_| LinkError::Timeout)??.into_inner();
     tracing::info!(store = link.store.get(), address, "connected to a store");
     *was_accepted = true;
@@ -167,7 +167,7 @@ async fn run_stream(
 }
 
 /// Opens a new connection to a store.
-pub(super) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, LinkError> {
+pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, LinkError> {
     let failed = |source| LinkError::Connect { address: address.to_owned(), source };
     let url = match address.contains("://") {
         true => address.to_owned(),

@@ -136,7 +136,7 @@ async fn attempt(
     let sending = async {
         tokio::try_join!(async { Ok(reading.await?) }, send_chunks(shared, first, read, messages),)
     };
-    let call = client.send_snapshot(ReceiverStream::new(requests));
+    let call = client.send_snapshot(shared.request(ReceiverStream::new(requests)));
     tokio::pin!(call);
     tokio::select! {
         biased;

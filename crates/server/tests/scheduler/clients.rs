@@ -188,7 +188,13 @@ async fn pairs_are_shared_and_watched() {
 
     let mut etcd = KvClient::new(world.channel.clone());
     let range = RangeRequest { key: "group/b".into(), ..RangeRequest::default() };
-    let found = etcd.range(range).await.unwrap().into_inner();
+    // The pairs are copied in the background.
+    let found = loop {
+        let found = etcd.range(range.clone()).await.unwrap().into_inner();
+        if found.count > 0 {
+            break found;
+        }
+    };
     assert_eq!((found.kvs[0].value.clone(), found.count), ("3".into(), 1));
 }
 
@@ -370,14 +376,14 @@ async fn a_client_advances_both_safe_points() {
     let put = |key: &str, value: &str| EtcdPutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
+        ..Default::default()
     };
     for (written, read) in [("45", "45"), ("7", "30")] {
         etcd.put(put("/tidb/store/gcworker/saved_safe_point", written)).await.unwrap();
         let found = etcd.range(range("/tidb", "/tidc")).await.unwrap().into_inner();
         assert_eq!((&found.kvs[0].value[..], found.count), (read.as_bytes(), 1));
     }
-    let refused = etcd.put(put("/tidb/other", "1")).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unimplemented);
+    etcd.put(put("/tidb/other", "1")).await.unwrap();
     let other = etcd.range(range("/tidb/store", "")).await.unwrap().into_inner();
     assert_eq!(other.count, 0);
 
@@ -427,7 +433,7 @@ async fn endless(channel: Channel, path: &str) -> Code {
 async fn unknown_methods_are_refused_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let world = TestScheduler::start(dir.path()).await;
-    for path in ["/pdpb.PD/FromTheFuture", "/etcdserverpb.Watch/Watch", "/tsopb.TSO/Tso"] {
+    for path in ["/pdpb.PD/FromTheFuture", "/etcdserverpb.KV/RangeStream", "/tsopb.TSO/Tso"] {
         assert_eq!(endless(world.channel.clone(), path).await, Code::Unimplemented, "{path}");
     }
 }

@@ -39,7 +39,7 @@ impl Etcd {
 
     /// Writes a key.
     pub(crate) async fn put(&self, key: Bytes, value: Bytes) -> Result<(), CliError> {
-        match self.kv.clone().put(PutRequest { key, value }).await {
+        match self.kv.clone().put(PutRequest { key, value, ..PutRequest::default() }).await {
             Ok(_) => Ok(()),
             Err(status) => Err(write_failed(&status)),
         }

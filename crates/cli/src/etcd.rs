@@ -1,0 +1,218 @@
+//! `kiva etcd`: a member that serves etcd's API alone, started like etcd.
+
+mod flags;
+
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+
+use clap::Args;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use kiva_server::config::{EtcdConfig, SchedulerConfig};
+use kiva_server::etcd::ETCD_VERSION;
+use kiva_server::runtime::RunningServer;
+use kiva_server::scheduler::{self, RunningScheduler};
+
+use crate::exit::{CliError, ExitStatus};
+use crate::serve::{self, ServerHandle};
+use flags::{EtcdFlags, address, duration_ms, invalid};
+
+/// Command line of `kiva etcd`.
+#[derive(Debug, Args)]
+#[command(after_help = flags::help(), disable_version_flag = true)]
+pub(crate) struct EtcdArgs {
+    /// Flags of etcd
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    flags: Vec<String>,
+}
+
+/// Member with the servers of its further addresses.
+struct EtcdServers {
+    member: RunningScheduler,
+    others: Vec<RunningServer>,
+}
+
+/// Runs the member until a signal arrives.
+pub(crate) fn run(args: EtcdArgs, log: Option<&str>) -> Result<ExitStatus, CliError> {
+    if args.flags.iter().any(|flag| matches!(flag.as_str(), "--version" | "-version")) {
+        let own = env!("CARGO_PKG_VERSION");
+        writeln!(std::io::stdout(), "etcd Version: {ETCD_VERSION}\nKiva Version: {own}")?;
+        return Ok(ExitStatus::Done);
+    }
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let flags = EtcdFlags::parse(args.flags, variables)?;
+    crate::logs::start(
+        log,
+        match flags.text("log-level") {
+            "panic" | "fatal" => "error",
+            level @ ("debug" | "info" | "warn" | "error") => level,
+            other => return Err(invalid("log-level", other, "debug, info, warn or error")),
+        },
+    )?;
+    if let ignored @ [_, ..] = &flags.ignored()[..] {
+        tracing::info!(flags = ignored.join(", "), "ignoring flags without a meaning in Kiva");
+    }
+    let mut clients = bind(&flags, "listen-client-urls")?;
+    let bound = clients.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
+    clients.extend(bind(&flags, "listen-client-http-urls")?);
+    let health = bind(&flags, "listen-metrics-urls")?;
+    let Ok([peers]) = <[_; 1]>::try_from(bind(&flags, "listen-peer-urls")?) else {
+        return Err(invalid("listen-peer-urls", flags.text("listen-peer-urls"), "one URL"));
+    };
+    let config = settings(&flags, &bound)?;
+    serve::until_signal(move |shutdown| {
+        let member = scheduler::run(&config, clients.remove(0), peers, shutdown)?;
+        let clients = clients.into_iter().map(|it| member.etcd().serve_clients(it.into()));
+        let health = health.into_iter().map(|it| member.etcd().serve_health(it.into()));
+        Ok(EtcdServers { others: clients.chain(health).collect::<Result<_, _>>()?, member })
+    })
+}
+
+fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<TcpListener>, CliError> {
+    // Go prefers IPv4 for this name, and etcd's clients dial 127.0.0.1 by default.
+    let as_in_go = |address: &str| {
+        address
+            .strip_prefix("localhost:")
+            .map_or(address.to_owned(), |port| format!("127.0.0.1:{port}"))
+    };
+    flags
+        .addresses(name)?
+        .into_iter()
+        .map(|it| serve::bind(&as_in_go(it), &format!("--{name}")))
+        .collect()
+}
+
+fn settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<SchedulerConfig, CliError> {
+    let name = flags.text("name").to_owned();
+    let data_dir = PathBuf::from(match flags.text("data-dir") {
+        "" => format!("{name}.etcd"),
+        path => path.to_owned(),
+    });
+    let etcd = api_settings(flags, bound)?;
+    let is_new = !data_dir.join("data").exists();
+    if is_new && etcd.restore_from.is_none() && data_dir.join("member").exists() {
+        return Err(CliError::refused(format!(
+            "{} has the files of etcd, not of Kiva",
+            data_dir.display()
+        ))
+        .with_hint("run `etcdctl snapshot save FILE` on etcd, and add --restore-from FILE"));
+    }
+    let peer_addr = flags.addresses("listen-peer-urls")?.concat();
+    let advertised =
+        flags.addresses("initial-advertise-peer-urls")?.first().map(|it| it.to_string());
+    let mut members = Vec::new();
+    for member in flags.list("initial-cluster") {
+        let (name, url) =
+            member.split_once('=').ok_or_else(|| invalid("initial-cluster", member, "NAME=URL"))?;
+        members.push((name, address("initial-cluster", url)?));
+    }
+    let advertised =
+        advertised.or_else(|| members.iter().find(|it| it.0 == name).map(|it| it.1.to_owned()));
+    // As in etcd, a member on all interfaces is alone unless it says where the others find it.
+    let advertised = advertised
+        .or_else(|| peer_addr.strip_prefix("0.0.0.0").map(|port| format!("127.0.0.1{port}")));
+    let mut config = SchedulerConfig {
+        name,
+        data_dir,
+        peer_addr,
+        advertise_peer_addr: advertised,
+        etcd,
+        ..Default::default()
+    };
+    match flags.text("initial-cluster-state") {
+        "existing" if is_new => {
+            let others =
+                Vec::from_iter(members.iter().filter(|it| it.0 != config.name).map(|it| it.1));
+            if others.is_empty() {
+                return Err(CliError::usage("--initial-cluster names no other member to join"));
+            }
+            config.join = Some(others.join(","));
+        }
+        "new" | "existing" => {
+            config.initial_cluster = Some(
+                Vec::from_iter(members.iter().map(|(name, at)| format!("{name}={at}"))).join(","),
+            );
+            // Leases of leaders rely on equal ticks, so a cluster keeps its first ones.
+            config.tick_ms = flags
+                .number::<u32>("election-timeout")?
+                .filter(|_| is_new)
+                .map(|ms| (ms / 10).clamp(10, 2_000));
+        }
+        other => return Err(invalid("initial-cluster-state", other, "new or existing")),
+    }
+    Ok(config)
+}
+
+fn api_settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<EtcdConfig, CliError> {
+    const RETENTION: &str = "auto-compaction-retention";
+    const PROGRESS: &str = "watch-progress-notify-interval";
+    if bound.is_empty() {
+        return Err(invalid("listen-client-urls", "", "a URL"));
+    }
+    let default = EtcdConfig::default();
+    let (retention_ms, retention_revisions) =
+        match (flags.text("auto-compaction-mode"), flags.number::<u64>(RETENTION)) {
+            ("revision", revisions) => (0, revisions?.unwrap_or(0)),
+            ("periodic", Ok(hours)) => (hours.unwrap_or(0).saturating_mul(3_600_000), 0),
+            ("periodic", Err(_)) => (duration_ms(RETENTION, flags.text(RETENTION))?, 0),
+            (other, _) => {
+                return Err(invalid("auto-compaction-mode", other, "periodic or revision"));
+            }
+        };
+    Ok(EtcdConfig {
+        max_request_bytes: flags.number("max-request-bytes")?.unwrap_or(default.max_request_bytes),
+        max_txn_ops: flags.number("max-txn-ops")?.unwrap_or(default.max_txn_ops),
+        // A negative quota is none, too.
+        quota_bytes: flags
+            .number::<i64>("quota-backend-bytes")?
+            .map_or(0, |it| it.max(0).unsigned_abs()),
+        progress_interval_ms: match duration_ms(PROGRESS, flags.text(PROGRESS))? {
+            0 => default.progress_interval_ms,
+            ms => ms,
+        },
+        retention_ms,
+        retention_revisions,
+        token_ttl_ms: match flags.list("auth-token").find_map(|option| option.strip_prefix("ttl="))
+        {
+            Some(ttl) => duration_ms("auth-token", ttl)?,
+            None => flags
+                .number::<u32>("auth-token-ttl")?
+                .map_or(default.token_ttl_ms, |it| u64::from(it) * 1_000),
+        },
+        bcrypt_cost: flags.number("bcrypt-cost")?.unwrap_or(default.bcrypt_cost),
+        cache_bytes: flags.number("cache-bytes")?.unwrap_or(default.cache_bytes),
+        standalone_urls: match &flags.addresses("advertise-client-urls")?[..] {
+            [] => bound.iter().map(|address| format!("http://{address}")).collect(),
+            advertised => advertised.iter().map(|address| format!("http://{address}")).collect(),
+        },
+        restore_from: Some(flags.text("restore-from"))
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from),
+    })
+}
+
+impl ServerHandle for EtcdServers {
+    fn addresses(&self) -> Vec<SocketAddr> {
+        vec![self.member.address()]
+    }
+
+    fn ready(&self) -> BoxFuture<'static, ()> {
+        let etcd = self.member.etcd().clone();
+        Box::pin(async move {
+            etcd.ready().await;
+            // Tools wait for these words.
+            tracing::info!("ready to serve client requests");
+        })
+    }
+
+    fn failed(&self) -> BoxFuture<'static, ()> {
+        self.member.failed().boxed()
+    }
+
+    fn join(self) -> Result<(), CliError> {
+        self.others.into_iter().for_each(RunningServer::join);
+        Ok(self.member.join()?)
+    }
+}

@@ -1,0 +1,334 @@
+//! Settings as etcd takes them: Go's flag syntax, `ETCD_*` variables, or a YAML file.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::time::Duration;
+
+use yaml_rust2::{Yaml, YamlLoader};
+
+use crate::exit::CliError;
+
+/// Name, kind of value, default and description of the flags with an effect.
+const FLAGS: &[(&str, &str, &str, &str)] = &[
+    ("name", "NAME", "default", "Name of this member"),
+    ("data-dir", "DIR", "", "Data directory [default: NAME.etcd]"),
+    ("listen-client-urls", "URLS", "http://localhost:2379", "Addresses for clients"),
+    (
+        "advertise-client-urls",
+        "URLS",
+        "",
+        "Client URLs in the list of members [default: the bound ones]",
+    ),
+    ("listen-client-http-urls", "URLS", "", "Further addresses for clients"),
+    ("listen-metrics-urls", "URLS", "", "Addresses for health checks and metrics only"),
+    ("listen-peer-urls", "URL", "http://localhost:2380", "Address for other members"),
+    (
+        "initial-advertise-peer-urls",
+        "URL",
+        "",
+        "URL that other members dial [default: the bound one]",
+    ),
+    ("initial-cluster", "MEMBERS", "", "All members as NAME=URL,… [default: this one alone]"),
+    ("initial-cluster-state", "STATE", "new", "`existing` to join after `etcdctl member add`"),
+    ("restore-from", "FILE", "", "Snapshot of etcd or Kiva with the data of a new cluster"),
+    ("config-file", "FILE", "", "These settings as YAML; replaces flags and variables"),
+    ("election-timeout", "MS", "500", "Election timeout of a new cluster"),
+    ("auto-compaction-mode", "MODE", "periodic", "Or `revision`"),
+    (
+        "auto-compaction-retention",
+        "AMOUNT",
+        "0",
+        "Hours, a duration or revisions to keep; 0 keeps all",
+    ),
+    ("quota-backend-bytes", "BYTES", "0", "Size that raises the alarm NOSPACE; 0 for none"),
+    ("max-request-bytes", "BYTES", "", "Largest write request [default: 1572864]"),
+    ("max-txn-ops", "N", "", "Most operations of a transaction [default: 128]"),
+    ("watch-progress-notify-interval", "DURATION", "10m", "Interval for idle watches"),
+    ("auth-token", "KIND", "simple", "Only its option `ttl` has an effect"),
+    ("auth-token-ttl", "SECONDS", "300", "Life of an unused token"),
+    ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
+    ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),
+    ("log-level", "LEVEL", "info", "One of debug, info, warn, error"),
+];
+
+/// Flags that tune parts of etcd that Kiva does not have. So do most that begin with `experimental-`.
+const IGNORED: &str = "\
+    backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
+    bootstrap-defrag-threshold-megabytes cipher-suites compact-hash-check-time \
+    compaction-batch-limit compaction-sleep-interval corrupt-check-time cors discovery-fallback \
+    downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
+    feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
+    heartbeat-interval initial-cluster-token initial-election-tick-advance log-format \
+    log-outputs log-rotation-config-json logger max-concurrent-streams max-learners \
+    max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
+    proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
+    raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries \
+    snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check tls-max-version \
+    tls-min-version unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration \
+    warning-unary-request-duration enable-grpc-gateway";
+
+/// Flags that need TLS, also with `peer-` in front.
+const TLS: &str = "\
+    auto-tls cert-allowed-cn cert-allowed-hostname cert-file client-cert-allowed-hostname \
+    client-cert-auth client-cert-file client-crl-file client-key-file crl-file key-file \
+    trusted-ca-file";
+
+/// Flags that ask for a behaviour that Kiva lacks, with the alternative.
+const UNSUPPORTED: [(&str, &str); 3] = [
+    ("discovery", "name the members with --initial-cluster"),
+    ("force-new-cluster", "start a new cluster with --restore-from"),
+    ("host-whitelist", "restrict the clients by a firewall"),
+];
+
+/// Values by the name of their flag.
+#[derive(Debug, Default)]
+pub(super) struct EtcdFlags(BTreeMap<String, String>);
+
+impl EtcdFlags {
+    /// Parses a command line, and adds variables for the flags that it lacks.
+    pub(super) fn parse(
+        words: Vec<String>,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> Result<Self, CliError> {
+        let mut flags = Self::default();
+        for (variable, value) in variables {
+            let name =
+                variable.strip_prefix("ETCD_").unwrap_or_default().to_lowercase().replace('_', "-");
+            // Images and orchestrators set variables of their own with this prefix.
+            if is_known(&name) {
+                flags.set(&name, value);
+            }
+        }
+        let mut words = words.into_iter().peekable();
+        while let Some(word) = words.next() {
+            let flag = word.trim_start_matches('-');
+            let (name, value) = flag
+                .split_once('=')
+                .map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
+            if flag == word || !is_known(name) {
+                return Err(CliError::usage(format!("unknown flag {name:?}"))
+                    .with_hint("`kiva etcd --help` lists the flags"));
+            }
+            let value =
+                value.or_else(|| words.next_if(|next| has_effect(name) || !next.starts_with('-')));
+            if value.is_none() && has_effect(name) {
+                return Err(CliError::usage(format!("--{name} needs a value")));
+            }
+            flags.set(name, value.unwrap_or_else(|| "true".to_owned()));
+        }
+        if let Some(path) = flags.0.get("config-file") {
+            flags = Self::load(path)?;
+        }
+        flags.0.iter().try_for_each(|(name, value)| check_supported(name, value))?;
+        Ok(flags)
+    }
+
+    fn load(path: &str) -> Result<Self, CliError> {
+        let failed = |error: &dyn std::fmt::Display| {
+            CliError::usage(format!("--config-file {path}: {error}"))
+        };
+        let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+        let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| failed(&error))?;
+        let settings = documents
+            .first()
+            .filter(|it| it.is_hash())
+            .ok_or_else(|| failed(&"expected lines of `flag: value`"))?;
+        let mut flags = Self::default();
+        flags.add_yaml("", settings);
+        Ok(flags)
+    }
+
+    fn add_yaml(&mut self, name: &str, value: &Yaml) {
+        match value {
+            Yaml::Hash(settings) => settings
+                .iter()
+                .for_each(|(name, value)| self.add_yaml(name.as_str().unwrap_or_default(), value)),
+            Yaml::Array(items) => {
+                self.set(name, Vec::from_iter(items.iter().filter_map(Yaml::as_str)).join(","))
+            }
+            Yaml::String(text) | Yaml::Real(text) => self.set(name, text.clone()),
+            // A duration in a file is a number of nanoseconds.
+            Yaml::Integer(number) if name.ends_with("notify-interval") => {
+                self.set(name, format!("{number}ns"))
+            }
+            Yaml::Integer(number) => self.set(name, number.to_string()),
+            Yaml::Boolean(flag) => self.set(name, flag.to_string()),
+            _ => {}
+        }
+    }
+
+    fn set(&mut self, name: &str, value: String) {
+        if !value.is_empty() {
+            self.0.insert(name.strip_prefix("experimental-").unwrap_or(name).to_owned(), value);
+        }
+    }
+
+    /// Returns the flags that were given and have no effect.
+    pub(super) fn ignored(&self) -> Vec<&str> {
+        self.0.keys().map(String::as_str).filter(|name| !has_effect(name)).collect()
+    }
+
+    /// Returns the value of a flag, or its default.
+    pub(super) fn text(&self, name: &str) -> &str {
+        let default = || FLAGS.iter().find(|flag| flag.0 == name).map_or("", |flag| flag.2);
+        self.0.get(name).map_or_else(default, String::as_str)
+    }
+
+    /// Returns a number; `None` without a value.
+    pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, CliError> {
+        let text = Some(self.text(name)).filter(|text| !text.is_empty());
+        text.map(|text| text.parse().map_err(|_| invalid(name, text, "a whole number"))).transpose()
+    }
+
+    /// Returns `host:port` of each URL in a list.
+    pub(super) fn addresses(&self, name: &str) -> Result<Vec<&str>, CliError> {
+        self.list(name).map(|url| address(name, url)).collect()
+    }
+
+    pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.text(name).split(',').map(str::trim).filter(|it| !it.is_empty())
+    }
+}
+
+fn has_effect(name: &str) -> bool {
+    FLAGS.iter().any(|flag| flag.0 == name)
+}
+
+fn is_in(list: &str, name: &str) -> bool {
+    list.split(' ').any(|other| other == name)
+}
+
+fn is_known(name: &str) -> bool {
+    has_effect(name)
+        || is_in(IGNORED, name)
+        || name.starts_with("experimental-")
+        || check_supported(name, "true").is_err()
+}
+
+fn check_supported(name: &str, value: &str) -> Result<(), CliError> {
+    if matches!(value, "false" | "*") || is_in(IGNORED, name) {
+        return Ok(());
+    }
+    if is_in(TLS, name.strip_prefix("peer-").unwrap_or(name)) {
+        return Err(no_tls(name));
+    }
+    match UNSUPPORTED.iter().find(|(flag, _)| name.starts_with(flag)) {
+        Some((_, alternative)) => {
+            Err(CliError::usage(format!("--{name} is not supported")).with_hint(*alternative))
+        }
+        None => Ok(()),
+    }
+}
+
+fn no_tls(name: &str) -> CliError {
+    CliError::usage(format!("--{name}: TLS is not supported"))
+        .with_hint("use http:// in a trusted network, or behind a proxy that terminates TLS")
+}
+
+pub(super) fn invalid(name: &str, value: &str, expected: &str) -> CliError {
+    CliError::usage(format!("--{name} is {value:?}, expected {expected}"))
+}
+
+/// Returns `host:port` of a URL in the flag `name`.
+pub(super) fn address<'a>(name: &str, url: &'a str) -> Result<&'a str, CliError> {
+    let has_port = |address: &str| {
+        address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    };
+    match url.trim_end_matches('/').split_once("://") {
+        Some(("http", address)) if has_port(address) => Ok(address),
+        Some(("https", _)) => Err(no_tls(name)),
+        _ => Err(invalid(name, url, "http://HOST:PORT")),
+    }
+}
+
+/// Parses a duration as Go writes it, such as `1h30m`, into milliseconds.
+pub(super) fn duration_ms(name: &str, text: &str) -> Result<u64, CliError> {
+    const UNITS: [(&str, f64); 7] = [
+        ("ns", 1e-9),
+        ("us", 1e-6),
+        ("µs", 1e-6),
+        ("ms", 1e-3),
+        ("s", 1.0),
+        ("m", 60.0),
+        ("h", 3600.0),
+    ];
+    let parse = || {
+        let (mut rest, mut seconds) = (if text == "0" { "" } else { text }, 0.0);
+        while !rest.is_empty() {
+            let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
+            let (unit, factor) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
+            seconds += number.parse::<f64>().ok()? * factor;
+            rest = &tail[unit.len()..];
+        }
+        u64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_millis()).ok()
+    };
+    parse().ok_or_else(|| invalid(name, text, "a duration such as 90s or 1h30m"))
+}
+
+/// Returns the part of the help with the flags.
+pub(super) fn help() -> String {
+    let mut text = "Flags, each also as a variable such as ETCD_DATA_DIR:\n".to_owned();
+    for (name, kind, default, about) in FLAGS {
+        let default =
+            if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
+        text += &format!("  --{name} <{kind}>\n          {about}{default}\n");
+    }
+    text + "\nFlags that tune the internals of etcd are accepted and ignored. TLS is refused.\n\n\
+        Examples:\n  kiva etcd --data-dir data\n  \
+        kiva etcd --data-dir data --restore-from snapshot.db"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str, variables: &[(&str, &str)]) -> Result<EtcdFlags, String> {
+        let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        EtcdFlags::parse(line.split_whitespace().map(str::to_owned).collect(), variables)
+            .map_err(|it| it.message)
+    }
+
+    #[test]
+    fn flags_have_the_syntax_of_go_and_win_over_variables() {
+        let variables = [("ETCD_NAME", "b"), ("ETCD_MAX_TXN_OPS", "7"), ("ETCD_VERSION", "3")];
+        let line = "-name a --pre-vote --experimental-watch-progress-notify-interval=5s";
+        let flags = parse(line, &variables).unwrap();
+        assert_eq!(
+            ["name", "max-txn-ops", "watch-progress-notify-interval"].map(|it| flags.text(it)),
+            ["a", "7", "5s"]
+        );
+        assert_eq!(flags.ignored(), ["pre-vote"]);
+        assert_eq!(parse("--nmae a", &[]).unwrap_err(), "unknown flag \"nmae\"");
+        assert_eq!(parse("--name", &[]).unwrap_err(), "--name needs a value");
+    }
+
+    #[test]
+    fn tls_is_never_ignored() {
+        assert!(parse("--client-cert-auth=false", &[]).is_ok());
+        assert_eq!(
+            parse("", &[("ETCD_PEER_AUTO_TLS", "true")]).unwrap_err(),
+            "--peer-auto-tls: TLS is not supported"
+        );
+        assert!(address("flag", "https://host:1").is_err());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |text| {
+            std::fs::write(&file, text).unwrap();
+            parse(&format!("--config-file {}", file.path().display()), &[])
+        };
+        assert_eq!(
+            load("name: a\nclient-transport-security:\n  cert-file:\n").unwrap().text("name"),
+            "a"
+        );
+        assert!(
+            load("client-transport-security:\n  cert-file: a.pem\n").unwrap_err().contains("TLS")
+        );
+    }
+
+    #[test]
+    fn durations_are_those_of_go() {
+        let parsed =
+            ["1h30m", "1.5s", "100ms", "0", "5", "-1s", "1d"].map(|it| duration_ms("", it).ok());
+        assert_eq!(parsed, [Some(5_400_000), Some(1_500), Some(100), Some(0), None, None, None]);
+    }
+}

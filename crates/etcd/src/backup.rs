@@ -1,0 +1,228 @@
+//! Backups in etcd's format, so that data can move in both directions.
+//!
+//! A backup is a [bolt] file, followed by its SHA-256. The bucket `key` has every version by
+//! revision; the others have leases, users, roles and the compacted revision.
+
+mod bolt;
+
+use std::io::{self, Read, Seek, Write};
+
+use bytes::Bytes;
+use kiva_base::KeyRange;
+use kiva_engine::{Engine, EngineError, WriteBatch};
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use crate::draft::Draft;
+use crate::error::EtcdError;
+use crate::flaw::EtcdFlaws;
+use crate::limits::{BATCH_SIZE, ENTRY_SIZE, KEY_SIZE_MAX, VALUE_SIZE_MAX};
+use crate::pb::{AuthState, KeyValue, LeaseRecord, LoggedChange, Role, User};
+use crate::records::{self, META};
+use crate::view::MvccView;
+use bolt::{BoltReader, BoltWriter};
+
+/// Version of etcd's storage format.
+pub const STORAGE_VERSION: &str = "3.6.0";
+/// Size of the checksum at the end of a backup.
+pub const CHECKSUM_SIZE: u64 = 32;
+
+/// Failure to write or read a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// Failure of the file.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// Failure to read the data of the member.
+    #[error(transparent)]
+    Read(#[from] EtcdError),
+    /// Failure to write the data of the member.
+    #[error(transparent)]
+    Write(#[from] EngineError),
+    /// Malformed record in the file.
+    #[error("damaged snapshot: {0}")]
+    Record(#[from] prost::DecodeError),
+    /// Malformed file.
+    #[error("not a complete snapshot of etcd ({0}): create one with `etcdctl snapshot save`")]
+    Malformed(&'static str),
+    /// Pair beyond the limits.
+    #[error("revision {0} has a key above 48 KiB or a value above 3 MiB")]
+    TooLarge(i64),
+}
+
+type BackupResult<T> = Result<T, BackupError>;
+
+/// Writes a backup to an empty file.
+pub fn save(view: &MvccView, file: &mut (impl Read + Write + Seek)) -> BackupResult<()> {
+    let auth = view.auth()?;
+    let mut bolt = BoltWriter::new(io::BufWriter::new(&mut *file))?;
+    bolt.end_bucket("alarm")?;
+    bolt.put(b"authEnabled", &[auth.is_enabled.into()])?;
+    bolt.put(b"authRevision", &auth.revision.to_be_bytes())?;
+    bolt.end_bucket("auth")?;
+    auth.roles
+        .iter()
+        .try_for_each(|(name, role)| bolt.put(name.as_bytes(), &role.encode_to_vec()))?;
+    bolt.end_bucket("authRoles")?;
+    auth.users
+        .iter()
+        .try_for_each(|(name, user)| bolt.put(name.as_bytes(), &user.encode_to_vec()))?;
+    bolt.end_bucket("authUsers")?;
+    bolt.end_bucket("cluster")?;
+    save_versions(view, &mut bolt)?;
+    bolt.end_bucket("key")?;
+    view.leases()?.iter().try_for_each(|it| bolt.put(&it.id.to_be_bytes(), &it.encode_to_vec()))?;
+    ["lease", "members", "members_removed"]
+        .into_iter()
+        .try_for_each(|name| bolt.end_bucket(name))?;
+    if view.state.compacted > 0 {
+        bolt.put(b"finishedCompactRev", &revision_key(view.state.compacted, 0))?;
+        bolt.put(b"scheduledCompactRev", &revision_key(view.state.compacted, 0))?;
+    }
+    bolt.put(b"storageVersion", STORAGE_VERSION.as_bytes())?;
+    bolt.end_bucket("meta")?;
+    let size = bolt.finish()?;
+    let checksum = checksum(file, size)?;
+    Ok(file.write_all(&checksum)?)
+}
+
+fn save_versions(view: &MvccView, bolt: &mut BoltWriter<impl Write + Seek>) -> BackupResult<()> {
+    let (mut revision, mut position) = (0, 0);
+    let mut save = |change: LoggedChange| {
+        position = if change.revision == revision { position + 1 } else { 0 };
+        revision = change.revision;
+        let mut key = revision_key(revision, position);
+        key.extend(change.is_delete.then_some(b't'));
+        bolt.put(&key, &view.written_by(&change)?.encode_to_vec()).map_err(EtcdError::other)?;
+        Ok(true)
+    };
+    // Versions from before the compaction have no change log, so their keys are sorted here.
+    let (compacted, mut old) = (view.state.compacted, Vec::new());
+    view.scan(&KeyRange::ALL, compacted, &mut |version| {
+        old.extend(
+            (version.mod_revision < compacted)
+                .then(|| (version.mod_revision, version.key.to_vec())),
+        );
+        Ok(true)
+    })?;
+    old.sort();
+    for (revision, key) in old {
+        save(LoggedChange { revision, key: key.into(), ..Default::default() })?;
+    }
+    Ok(view.changes(compacted, save)?)
+}
+
+/// Loads a backup, or the database file of a stopped etcd, into an empty engine. `token_key` signs
+/// tokens from then on. Returns the revision.
+pub fn restore(
+    mut file: impl Read + Seek,
+    engine: &dyn Engine,
+    token_key: Bytes,
+) -> BackupResult<i64> {
+    let size = file.seek(io::SeekFrom::End(0))?;
+    if size % 512 == CHECKSUM_SIZE {
+        let (computed, mut stored) = (checksum(&mut file, size - CHECKSUM_SIZE)?, [0; 32]);
+        file.read_exact(&mut stored)?;
+        if computed != stored {
+            return Err(BackupError::Malformed("wrong checksum"));
+        }
+    }
+    let mut bolt = BoltReader::open(file, size)?;
+    restore_versions(&mut bolt, engine)?;
+    let (mut state, mut batch) = (MvccView::open(engine.snapshot())?.state, WriteBatch::new());
+    bolt.bucket("meta", |key, value| {
+        if key.ends_with(b"CompactRev") {
+            state.compacted = state.compacted.max(number(&value)?);
+        }
+        Ok(())
+    })?;
+    state.revision = state.revision.max(state.compacted);
+    bolt.bucket("lease", |_, value| {
+        let lease = LeaseRecord::decode(value)?;
+        batch.put(META, &records::lease_key(lease.id), &lease.encode_to_vec());
+        Ok(())
+    })?;
+    batch.put(
+        META,
+        records::AUTH_KEY,
+        &AuthState { token_key, ..read_auth(&mut bolt)? }.encode_to_vec(),
+    );
+    state.auth_sequence = state.sequence;
+    records::set_state(&mut batch, &state);
+    engine.write(&batch)?;
+    Ok(state.revision)
+}
+
+fn restore_versions(
+    bolt: &mut BoltReader<impl Read + Seek>,
+    engine: &dyn Engine,
+) -> BackupResult<()> {
+    let new_draft =
+        || MvccView::open(engine.snapshot()).map(|view| Draft::new(view, EtcdFlaws::NONE));
+    let write = |draft: Draft| -> BackupResult<()> {
+        draft.into_entries(ENTRY_SIZE).try_for_each(|entry| Ok(engine.write(&entry?)?))
+    };
+    let mut draft = new_draft()?;
+    bolt.bucket("key", |key, value| {
+        let version = KeyValue { mod_revision: number(&key)?, ..KeyValue::decode(value)? };
+        if version.key.len() > KEY_SIZE_MAX || version.value.len() > VALUE_SIZE_MAX {
+            return Err(BackupError::TooLarge(version.mod_revision));
+        }
+        if version.mod_revision < draft.state.revision {
+            return Err(BackupError::Malformed("revisions out of order"));
+        }
+        if draft.size() > BATCH_SIZE && version.mod_revision > draft.state.revision {
+            write(std::mem::replace(&mut draft, new_draft()?))?;
+            draft = new_draft()?;
+        }
+        Ok(draft.replay(version, key.get(17) == Some(&b't'))?)
+    })?;
+    write(draft)
+}
+
+fn read_auth(bolt: &mut BoltReader<impl Read + Seek>) -> BackupResult<AuthState> {
+    let mut auth = AuthState::default();
+    bolt.bucket("auth", |key, value| {
+        match &key[..] {
+            b"authEnabled" => auth.is_enabled = value[..] == [1],
+            b"authRevision" => auth.revision = number(&value)?.unsigned_abs(),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    bolt.bucket("authUsers", |_, value| {
+        let user = User::decode(value)?;
+        auth.users.insert(user.name.clone(), user);
+        Ok(())
+    })?;
+    bolt.bucket("authRoles", |_, value| {
+        let role = Role::decode(value)?;
+        auth.roles.insert(role.name.clone(), role);
+        Ok(())
+    })?;
+    Ok(auth)
+}
+
+fn revision_key(revision: i64, position: u64) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
+}
+
+/// Decodes a leading revision, with room to count on.
+fn number(bytes: &[u8]) -> BackupResult<i64> {
+    let number = bytes.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
+    number
+        .filter(|it| (0..i64::MAX / 2).contains(it))
+        .ok_or(BackupError::Malformed("invalid revision"))
+}
+
+/// Hashes the first bytes of a file, and leaves its position after them.
+fn checksum(file: &mut (impl Read + Seek), size: u64) -> io::Result<[u8; 32]> {
+    file.rewind()?;
+    let (mut hasher, mut content, mut buffer) = (Sha256::new(), file.take(size), vec![0; 1 << 16]);
+    loop {
+        match content.read(&mut buffer)? {
+            0 => return Ok(hasher.finalize().into()),
+            read => hasher.update(&buffer[..read]),
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! Transactions, decided on a snapshot and on the earlier writes of their batch.
+
+mod entries;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use kiva_base::{KeyRange, Order};
+use kiva_engine::WriteBatch;
+
+use crate::error::{EtcdError, EtcdResult};
+use crate::flaw::{EtcdFlaw, EtcdFlaws};
+use crate::keys::{bounds, span};
+use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX};
+use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::pb::*;
+use crate::range::{collect, header};
+use crate::records::{META, attachment_key, size_of};
+use crate::validate::{operations, refuse_if};
+use crate::view::{MvccView, VersionVisitor};
+
+pub(crate) use entries::roll_back_entry;
+
+/// Batch that is being decided.
+///
+/// Invariants:
+/// - `changes` ascend by revision, and a revision changes a key at most once.
+/// - `overlay` has the position of the last change of each key.
+pub(crate) struct Draft {
+    pub(crate) view: MvccView,
+    /// State after the batch.
+    pub(crate) state: GroupState,
+    /// Writes of other records than keys.
+    pub(crate) records: WriteBatch,
+    changes: Vec<KeyChange>,
+    overlay: BTreeMap<Bytes, usize>,
+    /// Bytes of the versions in `changes`.
+    size: usize,
+    flaws: EtcdFlaws,
+}
+
+/// Change of a key.
+struct KeyChange {
+    key: Bytes,
+    revision: i64,
+    /// New version; `None` for a delete.
+    version: Option<KeyValue>,
+    previous: PreviousVersion,
+}
+
+/// Version that a change replaces.
+enum PreviousVersion {
+    Known(Option<KeyValue>),
+    /// The one in the snapshot, read again when it is written: a deleted range may exceed memory.
+    Stored,
+}
+
+/// Progress of one transaction.
+struct TxnRun<'a> {
+    /// Results of the compares on the chosen path, in the order of execution.
+    path: VecDeque<bool>,
+    has_lease: &'a dyn Fn(i64) -> bool,
+    /// Bytes of the versions that it has read.
+    response_size: i64,
+}
+
+impl TxnRun<'_> {
+    fn count(&mut self, version: &KeyValue) -> EtcdResult<()> {
+        self.response_size += size_of(version);
+        refuse_if(self.response_size > RESPONSE_SIZE_MAX as i64, EtcdError::RESPONSE_TOO_LARGE)
+    }
+}
+
+impl Draft {
+    pub(crate) fn new(view: MvccView, flaws: EtcdFlaws) -> Self {
+        Self {
+            state: view.state.clone(),
+            view,
+            records: WriteBatch::new(),
+            changes: Vec::new(),
+            overlay: BTreeMap::new(),
+            size: 0,
+            flaws,
+        }
+    }
+
+    /// Returns the approximate size of the batch in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.size + self.records.size()
+    }
+
+    /// Returns true if the batch has anything to write.
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.records.is_empty() || self.state != self.view.state
+    }
+
+    /// Executes a valid operation, completely or not at all. Its changes take one revision.
+    ///
+    /// NB: a range at a given revision sees the snapshot only, so it has to be the first of a batch.
+    pub(crate) fn execute(
+        &mut self,
+        operation: &Operation,
+        has_lease: &dyn Fn(i64) -> bool,
+    ) -> EtcdResult<OperationResult> {
+        let mut run = TxnRun { path: VecDeque::new(), has_lease, response_size: 0 };
+        self.choose_path(operation, &mut run.path)?;
+        self.atomically(|draft| draft.run(operation, &mut run))
+    }
+
+    /// Deletes keys in one revision.
+    pub(crate) fn delete_keys(&mut self, keys: &BTreeSet<Bytes>) -> EtcdResult<()> {
+        self.atomically(|draft| {
+            for key in keys {
+                if let Some(previous) = draft.get(key)? {
+                    let change = draft.deletion(previous, draft.size);
+                    draft.push(change);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Adds a change of a backup, with its own revision.
+    pub(crate) fn replay(&mut self, version: KeyValue, is_delete: bool) -> EtcdResult<()> {
+        let (key, revision) = (version.key.clone(), version.mod_revision);
+        // `etcdutl --bump-revision` leaves a version without a key.
+        if !key.is_empty() {
+            let previous = PreviousVersion::Known(self.get(&key)?);
+            let version = (!is_delete).then_some(version);
+            self.state.size += version.as_ref().map_or(0, size_of);
+            self.push(KeyChange { key, revision, version, previous });
+        }
+        self.state.revision = revision;
+        Ok(())
+    }
+
+    /// Returns the keys that are attached to a lease.
+    pub(crate) fn lease_keys(&self, lease: i64) -> EtcdResult<BTreeSet<Bytes>> {
+        let prefix = attachment_key(lease, &[]);
+        let skipped = prefix.len();
+        let mut stored = self.view.snapshot.iter(META, &KeyRange::prefix(prefix), Order::Forward);
+        let mut keys = BTreeSet::new();
+        while let Some((key, _)) = stored.next()? {
+            keys.insert(key.slice(skipped..));
+        }
+        keys.retain(|key| !self.overlay.contains_key(key));
+        let written = self.overlay.values().filter_map(|at| self.changes[*at].version.as_ref());
+        keys.extend(written.filter(|it| it.lease == lease).map(|it| it.key.clone()));
+        Ok(keys)
+    }
+
+    fn atomically<T>(&mut self, write: impl FnOnce(&mut Self) -> EtcdResult<T>) -> EtcdResult<T> {
+        let before = self.changes.len();
+        let result = write(self);
+        if result.is_err() && self.changes.len() > before {
+            self.changes.truncate(before);
+            self.overlay = self.changes.iter().map(|change| change.key.clone()).zip(0..).collect();
+        }
+        self.state.revision = self.revision();
+        self.state.size +=
+            self.changes[before..].iter().flat_map(|it| &it.version).map(size_of).sum::<i64>();
+        result
+    }
+
+    /// Returns the revision including the changes of the running transaction.
+    fn revision(&self) -> i64 {
+        self.changes.last().map_or(self.state.revision, |change| change.revision)
+    }
+
+    /// Evaluates all compares, also nested ones, on the state before the transaction.
+    fn choose_path(&self, operation: &Operation, path: &mut VecDeque<bool>) -> EtcdResult<()> {
+        let Operation::RequestTxn(txn) = operation else { return Ok(()) };
+        let mut holds = true;
+        for compare in &txn.compare {
+            holds = holds && self.holds(compare)?;
+        }
+        path.push_back(holds);
+        operations(if holds { &txn.success } else { &txn.failure })
+            .try_for_each(|it| self.choose_path(it, path))
+    }
+
+    /// Returns true if all keys of the range satisfy a compare. A missing key has zeros, and no value.
+    fn holds(&self, compare: &Compare) -> EtcdResult<bool> {
+        let mut result = None;
+        self.scan(&compare.key, &compare.range_end, &mut |version| {
+            Ok(*result.insert(satisfies(&version, compare)))
+        })?;
+        Ok(result.unwrap_or_else(|| {
+            compare.target() != CompareTarget::Value && satisfies(&KeyValue::default(), compare)
+        }))
+    }
+
+    fn run(&mut self, operation: &Operation, run: &mut TxnRun<'_>) -> EtcdResult<OperationResult> {
+        Ok(match operation {
+            Operation::RequestRange(range) => {
+                let response = self.range(range)?;
+                response.kvs.iter().try_for_each(|version| run.count(version))?;
+                OperationResult::ResponseRange(response)
+            }
+            Operation::RequestPut(put) => OperationResult::ResponsePut(self.put(put, run)?),
+            Operation::RequestDeleteRange(delete) => {
+                OperationResult::ResponseDeleteRange(self.delete_range(delete, run)?)
+            }
+            Operation::RequestTxn(txn) => {
+                let succeeded = run.path.pop_front().unwrap_or_default();
+                let mut responses = Vec::new();
+                for nested in operations(if succeeded { &txn.success } else { &txn.failure }) {
+                    responses.push(ResponseOp { response: Some(self.run(nested, run)?) });
+                }
+                OperationResult::ResponseTxn(TxnResponse {
+                    header: header(0),
+                    succeeded,
+                    responses,
+                })
+            }
+        })
+    }
+
+    fn range(&self, range: &RangeRequest) -> EtcdResult<RangeResponse> {
+        match range.revision {
+            ..=0 => collect(range, self.revision(), None, |visit| {
+                self.scan(&range.key, &range.range_end, visit)
+            }),
+            _ => Ok(RangeResponse {
+                header: header(self.revision()),
+                ..self.view.range(range, None)?
+            }),
+        }
+    }
+
+    fn put(&mut self, put: &PutRequest, run: &TxnRun<'_>) -> EtcdResult<PutResponse> {
+        let previous = self.get(&put.key)?;
+        let existing = || previous.as_ref().ok_or(EtcdError::KEY_NOT_FOUND);
+        let revision = self.state.revision + 1;
+        let version = KeyValue {
+            key: put.key.clone(),
+            create_revision: previous.as_ref().map_or(revision, |it| it.create_revision),
+            mod_revision: revision,
+            version: previous.as_ref().map_or(0, |it| it.version) + 1,
+            value: if put.ignore_value { existing()?.value.clone() } else { put.value.clone() },
+            lease: if put.ignore_lease { existing()?.lease } else { put.lease },
+        };
+        refuse_if(put.lease != 0 && !(run.has_lease)(put.lease), EtcdError::LEASE_NOT_FOUND)?;
+        let prev_kv = previous.as_ref().filter(|_| put.prev_kv).cloned();
+        self.push(KeyChange {
+            key: put.key.clone(),
+            revision,
+            version: Some(version),
+            previous: PreviousVersion::Known(previous),
+        });
+        Ok(PutResponse { header: header(revision), prev_kv })
+    }
+
+    fn delete_range(
+        &mut self,
+        delete: &DeleteRangeRequest,
+        run: &mut TxnRun<'_>,
+    ) -> EtcdResult<DeleteRangeResponse> {
+        let (mut changes, mut prev_kvs, mut size) = (Vec::new(), Vec::new(), self.size);
+        self.scan(&delete.key, &delete.range_end, &mut |previous| {
+            if delete.prev_kv {
+                run.count(&previous)?;
+                prev_kvs.push(previous.clone());
+            }
+            let before = size;
+            size += size_of(&previous) as usize;
+            changes.push(self.deletion(previous, before));
+            Ok(true)
+        })?;
+        let deleted = changes.len() as i64;
+        changes.into_iter().for_each(|change| self.push(change));
+        Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
+    }
+
+    /// Returns the change that deletes a version, for a batch that has `size` bytes so far.
+    fn deletion(&self, previous: KeyValue, size: usize) -> KeyChange {
+        let is_stored = previous.mod_revision <= self.view.state.revision;
+        KeyChange {
+            key: Bytes::copy_from_slice(&previous.key),
+            revision: self.state.revision + 1,
+            version: None,
+            previous: match is_stored && size > ENTRY_SIZE {
+                true => PreviousVersion::Stored,
+                false => PreviousVersion::Known(Some(previous)),
+            },
+        }
+    }
+
+    fn push(&mut self, change: KeyChange) {
+        if let PreviousVersion::Known(previous) = &change.previous {
+            self.size += previous.iter().chain(&change.version).map(size_of).sum::<i64>() as usize;
+        }
+        self.overlay.insert(change.key.clone(), self.changes.len());
+        self.changes.push(change);
+    }
+
+    fn get(&self, key: &Bytes) -> EtcdResult<Option<KeyValue>> {
+        match self.overlay.get(key).filter(|_| !self.flaws.has(EtcdFlaw::CompareMissesBatch)) {
+            Some(position) => Ok(self.changes[*position].version.clone()),
+            None => self.view.get(key, self.view.state.revision),
+        }
+    }
+
+    /// Visits the current versions of the keys of a request.
+    fn scan(&self, key: &Bytes, end: &Bytes, visit: VersionVisitor<'_>) -> EtcdResult<()> {
+        if end.is_empty() {
+            return self.get(key)?.map(visit).transpose().map(drop);
+        }
+        let keys = span(key, end);
+        let written = self.overlay.range::<[u8], _>(bounds(&keys));
+        let mut written =
+            written.filter_map(|(_, at)| self.changes[*at].version.clone()).peekable();
+        let mut goes_on = true;
+        self.view.scan(&keys, self.view.state.revision, &mut |stored| {
+            while goes_on && let Some(version) = written.next_if(|it| it.key < stored.key) {
+                goes_on = visit(version)?;
+            }
+            goes_on = goes_on && (self.overlay.contains_key(&stored.key) || visit(stored)?);
+            Ok(goes_on)
+        })?;
+        while goes_on && let Some(version) = written.next() {
+            goes_on = visit(version)?;
+        }
+        Ok(())
+    }
+}
+
+/// Evaluates a compare. An operand of another kind than the target counts as zero or empty.
+fn satisfies(version: &KeyValue, compare: &Compare) -> bool {
+    use {CompareTarget as Target, TargetUnion as Operand};
+    let target = compare.target();
+    let (number, bytes) = match (target, &compare.target_union) {
+        (Target::Version, Some(Operand::Version(it)))
+        | (Target::Create, Some(Operand::CreateRevision(it)))
+        | (Target::Mod, Some(Operand::ModRevision(it)))
+        | (Target::Lease, Some(Operand::Lease(it))) => (*it, &[][..]),
+        (Target::Value, Some(Operand::Value(it))) => (0, &it[..]),
+        _ => (0, &[][..]),
+    };
+    let order = match target {
+        Target::Version => version.version.cmp(&number),
+        Target::Create => version.create_revision.cmp(&number),
+        Target::Mod => version.mod_revision.cmp(&number),
+        Target::Lease => version.lease.cmp(&number),
+        Target::Value => version.value[..].cmp(bytes),
+    };
+    match compare.result() {
+        CompareResult::Equal => order.is_eq(),
+        CompareResult::Greater => order.is_gt(),
+        CompareResult::Less => order.is_lt(),
+        CompareResult::NotEqual => order.is_ne(),
+    }
+}

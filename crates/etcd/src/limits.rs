@@ -1,0 +1,49 @@
+//! Limits and intervals, each with its reason.
+
+use std::time::Duration;
+
+use kiva_raftstore::limits::ENTRY_SIZE_MAX;
+
+/// Longest key in bytes. Its encoding in the history has to fit the engine's limit.
+pub const KEY_SIZE_MAX: usize = 48 * 1024;
+/// Longest value in bytes. A log entry has room for a value and the one that it replaces.
+pub const VALUE_SIZE_MAX: usize = 3 * 1024 * 1024;
+/// Largest response that clients accept.
+pub const RESPONSE_SIZE_MAX: usize = i32::MAX as usize;
+/// Largest record of all users and roles: some ten thousand of them.
+pub const AUTH_SIZE_MAX: usize = 4 * 1024 * 1024;
+/// Bytes from which a batch takes no further command.
+pub const BATCH_SIZE: usize = 512 * 1024;
+/// Most commands of a batch, which bounds the wait of the first one.
+pub const BATCH_COMMANDS_MAX: usize = 1024;
+/// Bytes from which the changes of a batch continue in another log entry.
+pub const ENTRY_SIZE: usize = 1024 * 1024;
+/// Memory of waiting commands from which new ones are refused.
+pub const QUEUE_SIZE_MAX: usize = 256 * 1024 * 1024;
+/// Memory of a command or an event besides its keys and values.
+pub const ITEM_OVERHEAD: usize = 256;
+/// Batches that a follower has in flight to the leader: one is replicated while the next waits.
+pub const FORWARDS_MAX: usize = 2;
+/// Memory of the ring of recent events. Watches that are further behind read the engine.
+pub const RING_SIZE: usize = 16 * 1024 * 1024;
+/// Bytes of events that a watch stream takes at a time, unless one revision has more.
+pub const WATCH_STEP_SIZE: usize = 256 * 1024;
+/// Most watches of a stream.
+pub const WATCHES_MAX: usize = 1 << 20;
+/// Bytes of deletes that a batch spends on compacted history, so that writes stay steady.
+pub const SWEEP_SIZE: usize = 16 * 1024;
+/// Longest time of a request in the server, as in etcd.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Pause before a request looks for the leader again.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval of checks for expired leases and installed snapshots.
+pub const TICK: Duration = Duration::from_millis(100);
+/// Shortest TTL of a lease in seconds: longer than an election.
+pub const LEASE_TTL_MIN: i64 = 2;
+/// Longest TTL of a lease in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+/// Paginated lists with a cached count.
+pub const CACHED_COUNTS_MAX: usize = 256;
+
+const _: () = assert!(ENTRY_SIZE + 2 * VALUE_SIZE_MAX + 8 * KEY_SIZE_MAX < ENTRY_SIZE_MAX);
+const _: () = assert!(KEY_SIZE_MAX / 8 * 9 + 32 < kiva_engine::limits::KEY_SIZE_MAX);

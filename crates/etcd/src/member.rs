@@ -1,0 +1,402 @@
+//! One member of the group: the entrance for all requests.
+
+use std::pin::pin;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use futures_util::future::{Either, join_all, join3, select};
+use kiva_base::{Clock, ClusterId, RegionId, StoreId};
+use kiva_raftstore::observer::RegionObserver;
+use kiva_raftstore::read_delegate::PeerInfo;
+use kiva_raftstore::router::{Replica, RequestContext, Router};
+
+use crate::auth::{Rights, TokenUse};
+use crate::draft::Draft;
+use crate::error::{EtcdError, EtcdResult};
+use crate::flaw::{EtcdFlaw, EtcdFlaws};
+use crate::forward::LeaderPort;
+use crate::limits::{self, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
+use crate::pb::*;
+use crate::queue::CommandQueue;
+use crate::range::CountCache;
+use crate::validate::{any, refuse_if, validate};
+use crate::view::MvccView;
+use crate::watch::WatchHub;
+
+/// Id of the group's only region.
+pub const REGION: RegionId = RegionId::new(1).expect("not zero");
+
+/// Settings of a member. The defaults are those of etcd, without its quota.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Largest write request in bytes.
+    pub request_size_max: usize,
+    /// Most operations in a branch of a transaction.
+    pub txn_ops_max: usize,
+    /// Size of the data at which the alarm `NOSPACE` is raised.
+    pub quota_bytes: Option<i64>,
+    /// Interval of progress notifications for idle watches.
+    pub progress_interval: Duration,
+    /// Time after which an unused token expires.
+    pub token_ttl: Duration,
+    /// Size of log entries, at most [`limits::ENTRY_SIZE`].
+    pub entry_size: usize,
+    /// Memory of the ring of recent events.
+    pub ring_size: usize,
+    /// Bytes of events that a watch stream takes at a time.
+    pub watch_step_size: usize,
+    /// Starts a read of many keys where it may block.
+    pub run_blocking: fn(Box<dyn FnOnce() + Send>),
+    /// Seeded bugs.
+    pub flaws: EtcdFlaws,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            request_size_max: 1_572_864,
+            txn_ops_max: 128,
+            quota_bytes: None,
+            progress_interval: Duration::from_secs(600),
+            token_ttl: Duration::from_secs(300),
+            entry_size: limits::ENTRY_SIZE,
+            ring_size: limits::RING_SIZE,
+            watch_step_size: limits::WATCH_STEP_SIZE,
+            run_blocking: |read| read(),
+            flaws: EtcdFlaws::NONE,
+        }
+    }
+}
+
+/// Member of the group. Serves reads and watches itself, and passes writes to the leader.
+pub struct EtcdMember {
+    cluster: ClusterId,
+    pub(crate) router: Router,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) options: Options,
+    pub(crate) hub: Arc<WatchHub>,
+    /// Commands for the sequencer of this member.
+    pub(crate) local: CommandQueue,
+    /// Commands for the leader.
+    pub(crate) remote: CommandQueue,
+    pub(crate) tokens: TokenUse,
+    /// Users and roles, with the batch that has written them.
+    auth: RwLock<(u64, Arc<AuthState>)>,
+    counts: Arc<CountCache>,
+}
+
+impl EtcdMember {
+    /// Opens a member on replicas that do not run yet. They have to report to [`Self::observer`].
+    pub fn open(
+        cluster: ClusterId,
+        router: Router,
+        clock: Arc<dyn Clock>,
+        options: Options,
+    ) -> EtcdResult<Arc<Self>> {
+        let view = MvccView::open(router.engine().snapshot())?;
+        Ok(Arc::new(Self {
+            cluster,
+            router,
+            clock,
+            hub: Arc::new(WatchHub::new(&view.state, options.ring_size, options.flaws)),
+            options,
+            local: CommandQueue::default(),
+            remote: CommandQueue::default(),
+            tokens: TokenUse::default(),
+            auth: RwLock::new((view.state.auth_sequence, Arc::new(view.auth()?))),
+            counts: Arc::default(),
+        }))
+    }
+
+    /// Returns the receiver of applied batches.
+    pub fn observer(&self) -> Arc<dyn RegionObserver> {
+        self.hub.clone()
+    }
+
+    /// Executes and forwards commands, and expires leases. Never returns.
+    pub async fn run(&self, port: &dyn LeaderPort) {
+        let ticks = async {
+            loop {
+                self.local.tick();
+                // A snapshot is not reported. Anything else that the engine has now is by the next tick.
+                let stored = self.local_view().map(|view| view.state);
+                self.clock.sleep(TICK).await;
+                stored.iter().for_each(|state| self.hub.skip_to(state));
+            }
+        };
+        let forwarding = join_all((0..FORWARDS_MAX).map(|_| self.run_forwarding(port)));
+        join3(crate::sequencer::run(self), forwarding, ticks).await;
+    }
+
+    /// Refuses all requests that need the group, after [`Self::run`] was dropped.
+    pub fn close(&self) {
+        self.local.close();
+        self.remote.close();
+    }
+
+    /// Returns the id of this member.
+    pub fn id(&self) -> StoreId {
+        self.router.store()
+    }
+
+    /// Returns the settings.
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// Returns the router to the replica.
+    pub fn router(&self) -> &Router {
+        &self.router
+    }
+
+    /// Returns the state of the replica; `None` before the member is added and after its removal.
+    pub fn peer(&self) -> Option<Arc<PeerInfo>> {
+        Some(self.router.read_delegate(REGION)?.info())
+    }
+
+    /// Returns the leader as known here.
+    pub fn leader(&self) -> Option<StoreId> {
+        Some(self.peer()?.leader?.store)
+    }
+
+    /// Returns the header of a response.
+    pub fn header(&self, revision: i64) -> Option<ResponseHeader> {
+        let raft_term = self.peer().map_or(0, |peer| peer.term.0);
+        Some(ResponseHeader {
+            cluster_id: self.cluster.get(),
+            member_id: self.id().get(),
+            revision,
+            raft_term,
+        })
+    }
+
+    /// Returns a view of the data applied here, which may be behind.
+    pub fn local_view(&self) -> EtcdResult<MvccView> {
+        MvccView::open(self.router.engine().snapshot())
+    }
+
+    /// Returns a view with every write that was acknowledged before the call.
+    pub async fn linearizable_view(&self) -> EtcdResult<MvccView> {
+        if self.options.flaws.has(EtcdFlaw::LocalLinearizableRead) {
+            return self.local_view();
+        }
+        let attempts = async {
+            loop {
+                if let Ok(replica) = self.replica(true)
+                    && let Ok(view) = replica.read_view().await
+                {
+                    return MvccView::open(view.snapshot);
+                }
+                refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
+                self.clock.sleep(RETRY_INTERVAL).await;
+            }
+        };
+        self.with_timeout(attempts).await?
+    }
+
+    /// Returns the users and roles of a view.
+    pub fn auth(&self, view: &MvccView) -> EtcdResult<Arc<AuthState>> {
+        let (sequence, cached) = self.auth.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if sequence == view.state.auth_sequence {
+            return Ok(cached);
+        }
+        let auth = Arc::new(view.auth()?);
+        *self.auth.write().unwrap_or_else(PoisonError::into_inner) =
+            (view.state.auth_sequence, auth.clone());
+        Ok(auth)
+    }
+
+    /// Reads a key or a range.
+    pub async fn range(&self, caller: &Caller, request: RangeRequest) -> EtcdResult<RangeResponse> {
+        match self.read(caller, Operation::RequestRange(request)).await? {
+            (revision, OperationResult::ResponseRange(it)) => {
+                Ok(RangeResponse { header: self.header(revision), ..it })
+            }
+            _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    /// Writes a key.
+    pub async fn put(&self, caller: &Caller, request: PutRequest) -> EtcdResult<PutResponse> {
+        match self.write(caller, Operation::RequestPut(request)).await? {
+            (revision, OperationResult::ResponsePut(it)) => {
+                Ok(PutResponse { header: self.header(revision), ..it })
+            }
+            _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    /// Deletes a key or a range.
+    pub async fn delete_range(
+        &self,
+        caller: &Caller,
+        request: DeleteRangeRequest,
+    ) -> EtcdResult<DeleteRangeResponse> {
+        match self.write(caller, Operation::RequestDeleteRange(request)).await? {
+            (revision, OperationResult::ResponseDeleteRange(it)) => {
+                Ok(DeleteRangeResponse { header: self.header(revision), ..it })
+            }
+            _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    /// Executes a transaction.
+    pub async fn txn(&self, caller: &Caller, request: TxnRequest) -> EtcdResult<TxnResponse> {
+        match self.read_or_write(caller, Operation::RequestTxn(request)).await? {
+            (revision, OperationResult::ResponseTxn(it)) => {
+                Ok(TxnResponse { header: self.header(revision), ..it })
+            }
+            _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    /// Discards the history below a revision.
+    pub async fn compact(
+        &self,
+        caller: &Caller,
+        request: CompactionRequest,
+    ) -> EtcdResult<CompactionResponse> {
+        let reply = self.execute(caller, Op::Compact(request.revision)).await?;
+        while request.physical && self.linearizable_view().await?.state.swept < request.revision {
+            self.clock.sleep(RETRY_INTERVAL).await;
+        }
+        Ok(CompactionResponse { header: self.header(reply.revision) })
+    }
+
+    /// Executes a command on the leader, at most once. Waits for an election.
+    pub async fn execute(&self, caller: &Caller, op: Op) -> EtcdResult<Reply> {
+        let is_idempotent =
+            matches!(op, Op::LeaseKeepAlive(_) | Op::LeaseTimeToLive(_) | Op::LeaseLeases(_))
+                || self.options.flaws.has(EtcdFlaw::UnknownWriteRetried);
+        let command = Command { caller: Some(caller.clone()), op: Some(op) };
+        let attempts = async {
+            loop {
+                let queue =
+                    if self.leader() == Some(self.id()) { &self.local } else { &self.remote };
+                match queue.push(command.clone()).await {
+                    Err(error)
+                        if error == EtcdError::NOT_LEADER
+                            || is_idempotent && error.is_unknown() =>
+                    {
+                        self.clock.sleep(RETRY_INTERVAL).await
+                    }
+                    result => return result,
+                }
+            }
+        };
+        self.with_timeout(attempts).await?
+    }
+
+    /// Runs a read of many keys where it holds up no other request.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> EtcdResult<T> + Send + 'static,
+    ) -> EtcdResult<T> {
+        let (sender, result) = oneshot::channel();
+        (self.options.run_blocking)(Box::new(move || {
+            if !sender.is_canceled() {
+                let _ = sender.send(read());
+            }
+        }));
+        result.await.unwrap_or(Err(EtcdError::STOPPED))
+    }
+
+    async fn read_or_write(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+    ) -> EtcdResult<(i64, OperationResult)> {
+        match any(&operation, &mut |it| {
+            matches!(it, Operation::RequestPut(_) | Operation::RequestDeleteRange(_))
+        }) {
+            true => self.write(caller, operation).await,
+            false => self.read(caller, operation).await,
+        }
+    }
+
+    async fn write(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+    ) -> EtcdResult<(i64, OperationResult)> {
+        refuse_if(request_size(&operation) > self.options.request_size_max, EtcdError::TOO_LARGE)?;
+        let reply = self.execute(caller, Op::Kv(RequestOp { request: Some(operation) })).await?;
+        match reply.outcome {
+            Some(Outcome::Kv(ResponseOp { response: Some(result) })) => {
+                Ok((reply.revision, result))
+            }
+            _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    async fn read(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+    ) -> EtcdResult<(i64, OperationResult)> {
+        validate(&operation, self.options.txn_ops_max)?;
+        let has_range = |serializable| {
+            any(
+                &operation,
+                &mut |it| matches!(it, Operation::RequestRange(it) if it.serializable == serializable),
+            )
+        };
+        let view = match has_range(true) && !has_range(false) {
+            true => self.local_view()?,
+            false => self.linearizable_view().await?,
+        };
+        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
+        Rights::of(&*self.auth(&view)?, caller)?.check_operation(&operation)?;
+        let revision = view.state.revision;
+        let result = match operation {
+            Operation::RequestRange(get) if get.range_end.is_empty() => {
+                OperationResult::ResponseRange(view.range(&get, None)?)
+            }
+            Operation::RequestRange(list) => {
+                let counts = self.counts.clone();
+                OperationResult::ResponseRange(
+                    self.blocking(move || view.range(&list, Some(&counts))).await?,
+                )
+            }
+            txn => {
+                self.blocking(move || Draft::new(view, EtcdFlaws::NONE).execute(&txn, &|_| false))
+                    .await?
+            }
+        };
+        Ok((revision, result))
+    }
+
+    /// Returns the local replica; unless `replica_read`, only that of the leader.
+    pub(crate) fn replica(&self, replica_read: bool) -> EtcdResult<Replica> {
+        let peer = self.peer().ok_or(EtcdError::NOT_LEADER)?;
+        let context = RequestContext {
+            store: self.id().get(),
+            region: REGION.get(),
+            peer: peer.peer.id.get(),
+            term: 0,
+            epoch: Some(peer.region.epoch),
+            replica_read,
+        };
+        self.router.replica(&context).map_err(|_| EtcdError::NOT_LEADER)
+    }
+
+    /// Limits the time of a request. One that is ready at once starts no timer.
+    pub(crate) async fn with_timeout<T>(&self, work: impl Future<Output = T>) -> EtcdResult<T> {
+        match select(pin!(work), pin!(async { self.clock.sleep(REQUEST_TIMEOUT).await })).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right(_) => Err(EtcdError::TIMEOUT),
+        }
+    }
+}
+
+/// Returns the size of the message that the client has sent.
+fn request_size(operation: &Operation) -> usize {
+    use prost::Message;
+    match operation {
+        Operation::RequestRange(it) => it.encoded_len(),
+        Operation::RequestPut(it) => it.encoded_len(),
+        Operation::RequestDeleteRange(it) => it.encoded_len(),
+        Operation::RequestTxn(it) => it.encoded_len(),
+    }
+}

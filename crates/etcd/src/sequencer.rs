@@ -1,0 +1,174 @@
+//! Sequencer: the leader's loop, which decides commands and gives them their revisions.
+//!
+//! One batch is in flight at a time, and the next one gathers meanwhile (group commit). So a batch
+//! is always decided on applied data, and no revision can rest on one that is lost.
+//!
+//! Invariants:
+//!
+//! - The snapshot of a batch is taken after its commands have arrived, under a lease or ReadIndex.
+//!   So commands that write nothing are linearizable, too.
+//! - Replies are sent after the whole batch is applied: each may depend on an earlier command.
+//! - After a failed proposal the memory of the leader is loaded again, behind a barrier.
+
+mod commands;
+
+use std::collections::VecDeque;
+
+use kiva_base::RaftTerm;
+use kiva_engine::WriteBatch;
+use kiva_raftstore::proposal::ProposalError;
+
+use crate::draft::{Draft, roll_back_entry};
+use crate::error::{EtcdError, EtcdResult};
+use crate::flaw::EtcdFlaw;
+use crate::lease::LeaseTable;
+use crate::limits::BATCH_SIZE;
+use crate::member::EtcdMember;
+use crate::pb::{AuthState, Reply};
+use crate::queue::{QueuedCommand, fail_all};
+use crate::records::META;
+use crate::validate::refuse_if;
+use crate::view::MvccView;
+
+/// Memory of the leader during one term.
+struct Sequencer<'a> {
+    member: &'a EtcdMember,
+    term: RaftTerm,
+    leases: LeaseTable,
+    auth: AuthState,
+    last_lease: i64,
+}
+
+/// Executes the commands of a member's queue while it leads, and refuses them otherwise.
+pub(crate) async fn run(member: &EtcdMember) {
+    let mut leading = None;
+    loop {
+        let mut commands = member.local.next_batch().await;
+        let executed = async {
+            let mut sequencer = match leading.take() {
+                Some(sequencer) => sequencer,
+                None => Sequencer::take_over(member).await?,
+            };
+            loop {
+                sequencer.execute_batch(&mut commands).await?;
+                if commands.is_empty() {
+                    return Ok(sequencer);
+                }
+            }
+        };
+        match executed.await {
+            Ok(sequencer) => leading = Some(sequencer),
+            Err(error) => {
+                let error = if error == EtcdError::CORRUPT { error } else { EtcdError::NOT_LEADER };
+                fail_all(commands.into_iter().map(|it| it.reply), &error);
+            }
+        }
+    }
+}
+
+impl<'a> Sequencer<'a> {
+    async fn take_over(member: &'a EtcdMember) -> EtcdResult<Self> {
+        let term = member.replica(false)?.term();
+        // Ids rise with the time, so that a late renewal meets no later lease.
+        let last_lease = (member.clock.wall_ms() << 20) as i64 & i64::MAX;
+        let mut sequencer = Self {
+            member,
+            term,
+            leases: LeaseTable::default(),
+            auth: AuthState::default(),
+            last_lease,
+        };
+        // The barrier follows all earlier proposals, also those with an unknown outcome.
+        let mut barrier = WriteBatch::new();
+        barrier.delete(META, b"barrier");
+        sequencer.propose(barrier).await?;
+        let mut view = sequencer.view().await?;
+        while view.state.is_partial && !member.options.flaws.has(EtcdFlaw::PartialRevisionKept) {
+            sequencer.propose(roll_back_entry(&view)?).await?;
+            view = sequencer.view().await?;
+        }
+        sequencer.auth = view.auth()?;
+        let now = member.clock.now();
+        view.leases()?.iter().for_each(|lease| sequencer.leases.start(lease.id, lease.ttl, now));
+        Ok(sequencer)
+    }
+
+    /// Executes and answers the first commands, with due background work.
+    async fn execute_batch(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<()> {
+        let mut draft = Draft::new(self.view().await?, self.member.options.flaws);
+        let mut replies = Vec::with_capacity(commands.len());
+        while draft.size() < BATCH_SIZE
+            && let Some(next) = commands
+                .pop_front_if(|it| !draft.has_writes() || !commands::must_be_first(&it.command))
+        {
+            let outcome = self.decide(&mut draft, next.command);
+            replies.push((next.reply, draft.state.revision, outcome));
+        }
+        match self.commit(draft).await {
+            Ok(sequence) => {
+                for (sender, revision, outcome) in replies {
+                    let _ =
+                        sender.send(outcome.map(|outcome| Reply { revision, sequence, outcome }));
+                }
+                Ok(())
+            }
+            Err(error) => {
+                fail_all(replies.into_iter().map(|(sender, ..)| sender), &error);
+                Err(error)
+            }
+        }
+    }
+
+    /// Replicates a batch, and returns its number.
+    async fn commit(&mut self, mut draft: Draft) -> EtcdResult<u64> {
+        self.add_background_work(&mut draft)?;
+        let sequence = draft.state.sequence;
+        if !draft.has_writes() {
+            return Ok(sequence);
+        }
+        for entry in draft.into_entries(self.member.options.entry_size) {
+            self.propose(entry?).await?;
+        }
+        Ok(sequence + 1)
+    }
+
+    /// Revokes expired leases and deletes compacted history, a part at a time.
+    fn add_background_work(&mut self, draft: &mut Draft) -> EtcdResult<()> {
+        let (now, size_max) = (self.member.clock.now(), draft.size() + BATCH_SIZE / 8);
+        while draft.size() < size_max
+            && let Some(lease) = self.leases.first_expired(now)
+        {
+            self.revoke(draft, lease)?;
+        }
+        let compacted = draft.view.state.compacted;
+        if draft.state.swept < compacted {
+            // A watch may start at the compacted revision, so its events stay.
+            draft.sweep(
+                compacted
+                    + i64::from(self.member.options.flaws.has(EtcdFlaw::DeleteAtCompactionSwept)),
+            )?;
+        }
+        if draft.state.swept < draft.state.compacted || self.leases.first_expired(now).is_some() {
+            self.member.local.tick();
+        }
+        Ok(())
+    }
+
+    async fn view(&self) -> EtcdResult<MvccView> {
+        let view =
+            self.member.replica(false)?.read_view().await.map_err(|_| EtcdError::NOT_LEADER)?;
+        // Checked after the read: another member may have led in between.
+        refuse_if(self.member.replica(false)?.term() != self.term, EtcdError::NOT_LEADER)?;
+        MvccView::open(view.snapshot)
+    }
+
+    async fn propose(&self, batch: WriteBatch) -> EtcdResult<()> {
+        let proposed = self.member.replica(false)?.propose(self.term, batch, Box::new(())).await;
+        proposed.map_err(|error| match error {
+            ProposalError::Unknown => EtcdError::LEADER_FAILED,
+            ProposalError::Refused(_) | ProposalError::CommitTsTooSmall { .. } => {
+                EtcdError::NOT_LEADER
+            }
+        })
+    }
+}

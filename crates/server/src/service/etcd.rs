@@ -1,0 +1,136 @@
+//! Services of etcd's API, on every member.
+
+mod auth;
+mod cluster;
+mod forward;
+mod front;
+mod gateway;
+mod kv;
+mod lease;
+mod lock;
+mod maintenance;
+mod watch;
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+use kiva_etcd::auth::Rights;
+use kiva_etcd::pb::{Caller, Op, Outcome, ResponseHeader};
+use kiva_etcd::{EtcdError, EtcdMember, EtcdResult, MvccView};
+use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::etcd::{EtcdGroup, EtcdHandle};
+use crate::wake_batch::WakeBatch;
+
+pub(crate) use forward::{GrpcLeaderPort, peer_service};
+pub(crate) use front::{ClientFront, PeerFront};
+
+/// Metadata of a request that is to fail without a leader.
+const REQUIRES_LEADER: &str = "hasleader";
+
+/// Result of a method.
+type Served<T> = Result<Response<T>, Status>;
+
+/// All services on one runtime.
+#[derive(Clone)]
+struct EtcdService {
+    host: EtcdHandle,
+    group: Arc<EtcdGroup>,
+    member: Arc<EtcdMember>,
+    wakeups: WakeBatch,
+}
+
+fn status(error: EtcdError) -> Status {
+    Status::new(error.code.into(), error.text)
+}
+
+fn respond<T>(result: EtcdResult<T>) -> Served<T> {
+    result.map(Response::new).map_err(status)
+}
+
+impl EtcdService {
+    async fn caller(&self, metadata: &MetadataMap) -> EtcdResult<Caller> {
+        let Some(token) = metadata.get("token").or_else(|| metadata.get("authorization")) else {
+            return Ok(Caller::default());
+        };
+        let token = token.as_bytes();
+        Box::pin(self.member.identify(token.strip_prefix(b"Bearer ").unwrap_or(token))).await
+    }
+
+    /// Returns the sender and the message of a request.
+    async fn open<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
+        let (metadata, _, message) = request.into_parts();
+        Ok((self.caller(&metadata).await.map_err(status)?, message))
+    }
+
+    /// Executes a request as a command of the leader.
+    async fn execute<T>(
+        &self,
+        request: Request<T>,
+        op: impl FnOnce(T) -> Op,
+    ) -> Result<(Option<ResponseHeader>, Option<Outcome>), Status> {
+        let (caller, message) = self.open(request).await?;
+        let reply = self.member.execute(&caller, op(message)).await.map_err(status)?;
+        Ok((self.member.header(reply.revision), reply.outcome))
+    }
+
+    /// Returns the local data if the sender is a user, or if authentication is disabled.
+    async fn as_user(&self, metadata: &MetadataMap) -> Result<MvccView, Status> {
+        self.authorize(metadata, |_| Ok(())).await.map_err(status)
+    }
+
+    /// Returns the local data if the sender may do everything.
+    async fn as_root(&self, metadata: &MetadataMap) -> Result<MvccView, Status> {
+        self.authorize(metadata, |rights| rights.check_root_or(|_| false)).await.map_err(status)
+    }
+
+    async fn authorize(
+        &self,
+        metadata: &MetadataMap,
+        check: fn(Rights<'_>) -> EtcdResult<()>,
+    ) -> EtcdResult<MvccView> {
+        let (caller, view) = (self.caller(metadata).await?, self.member.local_view()?);
+        check(Rights::of(&*self.member.auth(&view)?, &caller)?)?;
+        Ok(view)
+    }
+
+    fn header(&self, view: &MvccView) -> Option<ResponseHeader> {
+        self.member.header(view.state.revision)
+    }
+
+    /// Resolves when a request without an end of its own has to fail.
+    fn interruption(&self, metadata: &MetadataMap) -> impl Future<Output = Status> + Send + use<> {
+        let requires_leader = metadata.get(REQUIRES_LEADER).is_some_and(|it| it == "true");
+        let (mut stop, mut phase) = (self.host.stop.clone(), self.host.phase.subscribe());
+        async move {
+            let leaderless = phase.wait_for(|phase| requires_leader && phase.is_leaderless);
+            tokio::select! {
+                () = stop.requested() => status(EtcdError::STOPPED),
+                _ = leaderless => status(EtcdError::NO_LEADER),
+            }
+        }
+    }
+
+    /// Responds with a stream that ends at its first error, or by an interruption.
+    fn stream<T: 'static>(
+        &self,
+        metadata: &MetadataMap,
+        messages: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    ) -> Served<BoxStream<T>> {
+        let mut running = Some((messages.boxed(), self.interruption(metadata).boxed()));
+        Ok(Response::new(Box::pin(stream::poll_fn(move |context| {
+            let Some((messages, interruption)) = &mut running else { return Poll::Ready(None) };
+            let next = match messages.poll_next_unpin(context) {
+                Poll::Ready(next) => next,
+                Poll::Pending => Some(Err(std::task::ready!(interruption.poll_unpin(context)))),
+            };
+            if !matches!(next, Some(Ok(_))) {
+                running = None;
+            }
+            Poll::Ready(next)
+        }))))
+    }
+}

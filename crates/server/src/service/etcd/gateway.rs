@@ -1,0 +1,251 @@
+//! JSON gateway: converts a request to a gRPC call within the process, and its responses back.
+
+use std::convert::Infallible;
+use std::sync::LazyLock;
+
+use axum::Json;
+use axum::body::{Body, BodyDataStream};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::http::{Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use prost::Message;
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+    SerializeOptions,
+};
+use serde::de::IgnoredAny;
+use serde_json::{Deserializer, Serializer, Value, json};
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic::{Code, Status, Streaming};
+
+use super::ClientFront;
+use crate::grpc_message::framed;
+
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(kiva_proto::FILE_DESCRIPTOR_SET).expect("the build has encoded them")
+});
+
+/// Returns the method behind a path.
+pub(super) fn method(path: &str) -> Option<MethodDescriptor> {
+    let (service, method) = match path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/"))? {
+        "kv/range" => ("etcdserverpb.KV", "Range"),
+        "kv/put" => ("etcdserverpb.KV", "Put"),
+        "kv/deleterange" => ("etcdserverpb.KV", "DeleteRange"),
+        "kv/txn" => ("etcdserverpb.KV", "Txn"),
+        "kv/compaction" => ("etcdserverpb.KV", "Compact"),
+        "watch" => ("etcdserverpb.Watch", "Watch"),
+        "lease/grant" => ("etcdserverpb.Lease", "LeaseGrant"),
+        "lease/revoke" => ("etcdserverpb.Lease", "LeaseRevoke"),
+        "lease/keepalive" => ("etcdserverpb.Lease", "LeaseKeepAlive"),
+        "lease/timetolive" => ("etcdserverpb.Lease", "LeaseTimeToLive"),
+        "lease/leases" => ("etcdserverpb.Lease", "LeaseLeases"),
+        "kv/lease/revoke" => ("etcdserverpb.Lease", "LeaseRevoke"),
+        "kv/lease/timetolive" => ("etcdserverpb.Lease", "LeaseTimeToLive"),
+        "kv/lease/leases" => ("etcdserverpb.Lease", "LeaseLeases"),
+        "cluster/member/add" => ("etcdserverpb.Cluster", "MemberAdd"),
+        "cluster/member/remove" => ("etcdserverpb.Cluster", "MemberRemove"),
+        "cluster/member/update" => ("etcdserverpb.Cluster", "MemberUpdate"),
+        "cluster/member/list" => ("etcdserverpb.Cluster", "MemberList"),
+        "cluster/member/promote" => ("etcdserverpb.Cluster", "MemberPromote"),
+        "maintenance/alarm" => ("etcdserverpb.Maintenance", "Alarm"),
+        "maintenance/status" => ("etcdserverpb.Maintenance", "Status"),
+        "maintenance/defragment" => ("etcdserverpb.Maintenance", "Defragment"),
+        "maintenance/hash" => ("etcdserverpb.Maintenance", "Hash"),
+        "maintenance/hashkv" => ("etcdserverpb.Maintenance", "HashKV"),
+        "maintenance/snapshot" => ("etcdserverpb.Maintenance", "Snapshot"),
+        "maintenance/transfer-leadership" => ("etcdserverpb.Maintenance", "MoveLeader"),
+        "maintenance/downgrade" => ("etcdserverpb.Maintenance", "Downgrade"),
+        "auth/enable" => ("etcdserverpb.Auth", "AuthEnable"),
+        "auth/disable" => ("etcdserverpb.Auth", "AuthDisable"),
+        "auth/status" => ("etcdserverpb.Auth", "AuthStatus"),
+        "auth/authenticate" => ("etcdserverpb.Auth", "Authenticate"),
+        "auth/user/add" => ("etcdserverpb.Auth", "UserAdd"),
+        "auth/user/get" => ("etcdserverpb.Auth", "UserGet"),
+        "auth/user/list" => ("etcdserverpb.Auth", "UserList"),
+        "auth/user/delete" => ("etcdserverpb.Auth", "UserDelete"),
+        "auth/user/changepw" => ("etcdserverpb.Auth", "UserChangePassword"),
+        "auth/user/grant" => ("etcdserverpb.Auth", "UserGrantRole"),
+        "auth/user/revoke" => ("etcdserverpb.Auth", "UserRevokeRole"),
+        "auth/role/add" => ("etcdserverpb.Auth", "RoleAdd"),
+        "auth/role/get" => ("etcdserverpb.Auth", "RoleGet"),
+        "auth/role/list" => ("etcdserverpb.Auth", "RoleList"),
+        "auth/role/delete" => ("etcdserverpb.Auth", "RoleDelete"),
+        "auth/role/grant" => ("etcdserverpb.Auth", "RoleGrantPermission"),
+        "auth/role/revoke" => ("etcdserverpb.Auth", "RoleRevokePermission"),
+        "lock/lock" => ("v3lockpb.Lock", "Lock"),
+        "lock/unlock" => ("v3lockpb.Lock", "Unlock"),
+        "election/campaign" => ("v3electionpb.Election", "Campaign"),
+        "election/proclaim" => ("v3electionpb.Election", "Proclaim"),
+        "election/leader" => ("v3electionpb.Election", "Leader"),
+        "election/observe" => ("v3electionpb.Election", "Observe"),
+        "election/resign" => ("v3electionpb.Election", "Resign"),
+        _ => return None,
+    };
+    DESCRIPTORS.get_service_by_name(service)?.methods().find(|it| it.name() == method)
+}
+
+pub(super) async fn serve(
+    front: &ClientFront,
+    method: MethodDescriptor,
+    request: Request<Body>,
+) -> Response {
+    if request.method() != Method::POST {
+        return (
+            StatusCode::METHOD_NOT_ALLOWED,
+            Json(error_json(&Status::unimplemented("use POST"))),
+        )
+            .into_response();
+    }
+    match call(front, method, request).await {
+        Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
+        Err(status) => (http_status(status.code()), Json(error_json(&status))).into_response(),
+    }
+}
+
+async fn call(
+    front: &ClientFront,
+    method: MethodDescriptor,
+    request: Request<Body>,
+) -> Result<Body, Status> {
+    let (head, body) = request.into_parts();
+    // Base64 and names take more room than the message.
+    let mut requests = JsonRequests {
+        chunks: body.into_data_stream(),
+        buffer: Vec::new(),
+        size_max: 2 * front.message_size_max(),
+        message: method.input(),
+    };
+    // An empty body is an empty message.
+    let first = requests.next().await?.unwrap_or(Bytes::from_static(&[0; 5]));
+    let rest =
+        stream::try_unfold(requests, async |mut it| it.next().await.map(|next| Some((next?, it))));
+    let frames = stream::iter([Ok(first)]).chain(rest).take(if method.is_client_streaming() {
+        usize::MAX
+    } else {
+        1
+    });
+    let mut call =
+        Request::post(format!("/{}/{}", method.parent_service().full_name(), method.name()));
+    for (name, value) in &head.headers {
+        let metadata = name
+            .as_str()
+            .strip_prefix("grpc-metadata-")
+            .or((name == AUTHORIZATION).then_some(name.as_str()));
+        if let Some(name) = metadata {
+            call = call.header(name, value);
+        }
+    }
+    let response = front.call(call.body(Body::from_stream(frames)).map_err(invalid)?).await;
+    if let Some(refusal) = Status::from_header_map(response.headers()) {
+        return Err(refusal);
+    }
+    let mut messages = Streaming::new_response(
+        JsonResponses(method.output()),
+        response.into_body(),
+        StatusCode::OK,
+        None,
+        Some(usize::MAX),
+    );
+    if !method.is_server_streaming() {
+        return Ok(messages.message().await?.unwrap_or_default().into());
+    }
+    Ok(Body::from_stream(messages.map(|message| {
+        Ok::<_, Infallible>(match message {
+            Ok(result) => [b"{\"result\":", &result[..], b"}\n"].concat(),
+            Err(status) => format!("{}\n", json!({ "error": error_json(&status) })).into_bytes(),
+        })
+    })))
+}
+
+/// Reader of JSON objects, which returns them as gRPC frames.
+struct JsonRequests {
+    chunks: BodyDataStream,
+    buffer: Vec<u8>,
+    size_max: usize,
+    message: MessageDescriptor,
+}
+
+impl JsonRequests {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let mut may_be_complete = true;
+        loop {
+            if may_be_complete && let Some(frame) = self.take_object()? {
+                return Ok(Some(frame));
+            }
+            let Some(chunk) = self.chunks.next().await.transpose().map_err(invalid)? else {
+                return if self.buffer.trim_ascii().is_empty() {
+                    Ok(None)
+                } else {
+                    Err(invalid("the body is no complete JSON object"))
+                };
+            };
+            if self.buffer.len() + chunk.len() > self.size_max {
+                return Err(super::status(kiva_etcd::EtcdError::TOO_LARGE));
+            }
+            may_be_complete = chunk.contains(&b'}');
+            self.buffer.extend(chunk);
+        }
+    }
+
+    fn take_object(&mut self) -> Result<Option<Bytes>, Status> {
+        let mut objects = Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
+        let end = match objects.next() {
+            Some(Ok(_)) => objects.byte_offset(),
+            Some(Err(error)) if !error.is_eof() => return Err(invalid(error)),
+            _ => return Ok(None),
+        };
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let message = DynamicMessage::deserialize_with_options(
+            self.message.clone(),
+            &mut Deserializer::from_slice(&self.buffer[..end]),
+            &options,
+        )
+        .map_err(invalid)?;
+        self.buffer.drain(..end);
+        Ok(Some(framed(&message, message.encoded_len())))
+    }
+}
+
+/// Decoder of messages to JSON text.
+struct JsonResponses(MessageDescriptor);
+
+impl Decoder for JsonResponses {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn decode(&mut self, encoded: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        let message = DynamicMessage::decode(self.0.clone(), encoded)
+            .map_err(|it| Status::internal(it.to_string()))?;
+        let (mut text, options) =
+            (Serializer::new(Vec::new()), SerializeOptions::new().use_proto_field_name(true));
+        message
+            .serialize_with_options(&mut text, &options)
+            .map_err(|it| Status::internal(it.to_string()))?;
+        Ok(Some(text.into_inner()))
+    }
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Returns an error with the fields of all versions of etcd.
+fn error_json(status: &Status) -> Value {
+    json!({ "code": status.code() as i32, "message": status.message(), "error": status.message() })
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
