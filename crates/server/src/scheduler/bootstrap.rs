@@ -186,7 +186,10 @@ async fn join_cluster(
         let mut found = None;
         for address in addresses {
             match enrol(member_config, known, address).await {
-                Ok(answer) => found = Some(answer),
+                Ok(answer) => {
+                    found = Some(answer);
+                    break;
+                }
                 Err(error) => last = format!("{address}: {error}"),
             }
         }
@@ -196,7 +199,10 @@ async fn join_cluster(
         if clock.now() > give_up {
             return Err(SchedulerStartError::JoinRefused { reason: last });
         }
-        if let Some(reason) = probe.permanent_failure(addresses, &last, clock.now()).await {
+        // Members of `kiva etcd` meet on their peer ports, which no probe recognises.
+        if member_config.client_address != member_config.peer_address
+            && let Some(reason) = probe.permanent_failure(addresses, &last, clock.now()).await
+        {
             return Err(SchedulerStartError::JoinRefused { reason });
         }
         sleep(SCHEDULER_RETRY_PAUSE).await;
