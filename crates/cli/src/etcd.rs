@@ -183,6 +183,9 @@ fn api_settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<EtcdConfig, C
         },
         bcrypt_cost: flags.number("bcrypt-cost")?.unwrap_or(default.bcrypt_cost),
         cache_bytes: flags.number("cache-bytes")?.unwrap_or(default.cache_bytes),
+        log_entries_max: flags
+            .number("snapshot-catchup-entries")?
+            .unwrap_or(default.log_entries_max),
         standalone_urls: match &flags.addresses("advertise-client-urls")?[..] {
             [] => bound.iter().map(|address| format!("http://{address}")).collect(),
             advertised => advertised.iter().map(|address| format!("http://{address}")).collect(),

@@ -28,8 +28,8 @@ pub struct Rights<'a> {
 }
 
 impl<'a> Rights<'a> {
-    /// Looks a caller up. Fails for an anonymous one while authentication is enabled, and for a token
-    /// from before a change of the password.
+    /// Looks a caller up. Fails for an anonymous one while authentication is enabled, and for a
+    /// token from before a change of the password.
     pub fn of(auth: &'a AuthState, caller: &Caller) -> EtcdResult<Self> {
         if !auth.is_enabled || caller.is_internal {
             return Ok(Self { auth, user: None });

@@ -32,6 +32,8 @@ pub(crate) struct Draft {
     pub(crate) state: GroupState,
     /// Writes of other records than keys.
     pub(crate) records: WriteBatch,
+    /// Most bytes that a deleted range may move to the history.
+    pub(crate) room: usize,
     changes: Vec<KeyChange>,
     overlay: BTreeMap<Bytes, usize>,
     /// Bytes of the versions in `changes`.
@@ -77,6 +79,7 @@ impl Draft {
             state: view.state.clone(),
             view,
             records: WriteBatch::new(),
+            room: usize::MAX,
             changes: Vec::new(),
             overlay: BTreeMap::new(),
             size: 0,
@@ -96,7 +99,8 @@ impl Draft {
 
     /// Executes a valid operation, completely or not at all. Its changes take one revision.
     ///
-    /// NB: a range at a given revision sees the snapshot only, so it has to be the first of a batch.
+    /// NB: a range at a given revision sees the snapshot only, so it has to be the first of a
+    /// batch.
     pub(crate) fn execute(
         &mut self,
         operation: &Operation,
@@ -179,7 +183,8 @@ impl Draft {
             .try_for_each(|it| self.choose_path(it, path))
     }
 
-    /// Returns true if all keys of the range satisfy a compare. A missing key has zeros, and no value.
+    /// Returns true if all keys of the range satisfy a compare. A missing key has zeros, and no
+    /// value.
     fn holds(&self, compare: &Compare) -> EtcdResult<bool> {
         let mut result = None;
         self.scan(&compare.key, &compare.range_end, &mut |version| {
@@ -218,13 +223,10 @@ impl Draft {
 
     fn range(&self, range: &RangeRequest) -> EtcdResult<RangeResponse> {
         match range.revision {
-            ..=0 => collect(range, self.revision(), None, |visit| {
+            ..=0 => collect(range, self.revision(), |visit| {
                 self.scan(&range.key, &range.range_end, visit)
             }),
-            _ => Ok(RangeResponse {
-                header: header(self.revision()),
-                ..self.view.range(range, None)?
-            }),
+            _ => Ok(RangeResponse { header: header(self.revision()), ..self.view.range(range)? }),
         }
     }
 
@@ -264,6 +266,7 @@ impl Draft {
             }
             let before = size;
             size += size_of(&previous) as usize;
+            refuse_if(size - self.size > self.room, EtcdError::NO_SPACE)?;
             changes.push(self.deletion(previous, before));
             Ok(true)
         })?;
@@ -349,5 +352,33 @@ fn satisfies(version: &KeyValue, compare: &Compare) -> bool {
         CompareResult::Greater => order.is_gt(),
         CompareResult::Less => order.is_lt(),
         CompareResult::NotEqual => order.is_ne(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kiva_engine::Engine;
+    use kiva_engine::memory::MemoryEngine;
+
+    use super::*;
+
+    #[test]
+    fn a_range_is_deleted_only_if_the_history_has_room_for_it() {
+        let view = MvccView::open(MemoryEngine::new().snapshot()).unwrap();
+        let mut draft = Draft { room: 1_500, ..Draft::new(view, EtcdFlaws::NONE) };
+        for key in ["a", "b"] {
+            let put =
+                PutRequest { key: key.into(), value: vec![0; 1_000].into(), ..Default::default() };
+            draft.execute(&Operation::RequestPut(put), &|_| false).unwrap();
+        }
+        let mut delete_until = |end: &'static str| {
+            let delete =
+                DeleteRangeRequest { key: "a".into(), range_end: end.into(), prev_kv: false };
+            draft
+                .execute(&Operation::RequestDeleteRange(delete), &|_| false)
+                .map(|_| draft.revision())
+        };
+        assert_eq!(delete_until("c"), Err(EtcdError::NO_SPACE));
+        assert_eq!([delete_until("b"), delete_until("c")], [Ok(4), Ok(5)]);
     }
 }

@@ -24,6 +24,10 @@ pub enum EtcdFlaw {
     PartialRevisionKept,
     /// A transaction misses earlier writes of its batch.
     CompareMissesBatch,
+    /// A restarted member serves serializable reads before it has replayed its log.
+    ServedBeforeCatchUp,
+    /// The leader ignores the renewal of a lease.
+    RenewalIgnored,
 }
 
 /// Set of seeded bugs: none or one.
@@ -32,7 +36,7 @@ pub type EtcdFlaws = kiva_base::flaw::SeededFlaws<EtcdFlaw>;
 #[cfg(feature = "seeded-bugs")]
 impl EtcdFlaw {
     /// All bugs.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::ProgressOvertakesEvents,
         Self::DeleteAtCompactionSwept,
         Self::CompactedWatchContinues,
@@ -43,5 +47,7 @@ impl EtcdFlaw {
         Self::UnknownWriteRetried,
         Self::PartialRevisionKept,
         Self::CompareMissesBatch,
+        Self::ServedBeforeCatchUp,
+        Self::RenewalIgnored,
     ];
 }

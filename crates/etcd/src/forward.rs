@@ -1,6 +1,7 @@
 //! Commands of a follower's clients: sent to the leader in batches.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::{Either, select};
 use kiva_base::StoreId;
@@ -49,10 +50,12 @@ impl EtcdMember {
     /// Forwards one batch after the other.
     pub(crate) async fn run_forwarding(&self, port: &dyn LeaderPort) {
         loop {
-            let batch = self.remote.next_batch().await.into_iter();
+            let batch = self.remote.next_batch(self).await.into_iter();
             let (commands, senders): (Vec<_>, Vec<_>) =
                 batch.map(|it| (it.command, it.reply)).unzip();
-            match self.forward(port, commands).await {
+            let replies = self.forward(port, commands).await;
+            self.remote.expect_again(senders.len());
+            match replies {
                 Ok(replies) => senders
                     .into_iter()
                     .zip(replies)
@@ -82,7 +85,8 @@ impl EtcdMember {
         };
         // Serializable reads and new watches on this member have to see the client's own writes.
         let sequence = replies.iter().map(|reply| reply.sequence).max().unwrap_or(0);
-        self.with_timeout(self.hub.applied(sequence)).await.map(|()| replies)
+        self.acknowledged.fetch_max(sequence, Ordering::AcqRel);
+        Ok(replies)
     }
 }
 

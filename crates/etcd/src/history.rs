@@ -6,7 +6,9 @@ use prost::Message;
 
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
-use crate::limits::SWEEP_SIZE;
+use crate::flaw::{EtcdFlaw, EtcdFlaws};
+use crate::keys::successor;
+use crate::limits::{BATCH_SIZE, SWEEP_SIZE};
 use crate::pb::{ChangeLog, Event, EventType, KeyValue, LoggedChange};
 use crate::records::{HISTORY, META, change_logs, history_key};
 use crate::view::MvccView;
@@ -73,26 +75,38 @@ pub(crate) fn tombstone(key: Bytes, mod_revision: i64) -> KeyValue {
 }
 
 impl Draft {
-    /// Deletes a part of the history below `end`. The engine frees the space in the background.
-    pub(crate) fn sweep(&mut self, end: i64) -> EtcdResult<()> {
+    /// Deletes a part of the compacted history. The engine frees the space in the background.
+    ///
+    /// Versions that the compacted revision has replaced go too. Its events stay, because a watch
+    /// may start there.
+    pub(crate) fn sweep(&mut self, flaws: EtcdFlaws) -> EtcdResult<()> {
         // Under load the share grows with the batch, so that the sweep outruns the writers.
-        let size_max =
-            self.records.size() + SWEEP_SIZE + self.size().min(crate::limits::BATCH_SIZE) / 4;
-        let mut logs =
-            self.view.snapshot.iter(META, &change_logs(self.state.swept, end), Order::Forward);
+        let size_max = self.records.size() + SWEEP_SIZE + self.size().min(BATCH_SIZE) / 4;
+        let (compacted, all) = (self.state.compacted, change_logs(self.state.swept, i64::MAX));
+        let start = all.start().clone().max(successor(&self.state.sweep_cursor));
+        let rest = KeyRange::new(start, all.end().clone()).unwrap_or(KeyRange::EMPTY);
+        let mut logs = self.view.snapshot.iter(META, &rest, Order::Forward);
         while self.records.size() < size_max {
-            let Some((key, log)) = logs.next()? else {
-                self.state.swept = self.view.state.compacted;
+            let next = logs.next()?.map(|(key, log)| ChangeLog::decode(log).map(|it| (key, it)));
+            let is_due = |log: &ChangeLog| log.changes.iter().any(|it| it.revision <= compacted);
+            let Some((key, mut log)) = next.transpose()?.filter(|(_, log)| is_due(log)) else {
+                (self.state.swept, self.state.sweep_cursor) = (compacted, Bytes::new());
                 break;
             };
-            self.records.delete(META, &key);
-            for change in ChangeLog::decode(log)?.changes {
-                self.state.swept = change.revision;
-                self.state.size -= change.previous_size;
-                if change.previous_size > 0 {
+            for change in &mut log.changes {
+                if change.revision <= compacted && change.previous_size > 0 {
+                    self.state.size -= std::mem::take(&mut change.previous_size);
                     self.records.delete(HISTORY, &history_key(&change.key, change.revision));
                 }
             }
+            let last = log.changes.last().map_or(0, |it| it.revision);
+            if last < compacted + i64::from(flaws.has(EtcdFlaw::DeleteAtCompactionSwept)) {
+                self.records.delete(META, &key);
+                self.state.swept = last;
+            } else {
+                self.records.put(META, &key, &log.encode_to_vec());
+            }
+            self.state.sweep_cursor = key;
         }
         Ok(())
     }

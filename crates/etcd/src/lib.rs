@@ -37,7 +37,7 @@ pub mod watch;
 pub use error::{EtcdError, EtcdResult};
 pub use forward::{ForwardError, LeaderPort};
 pub use member::{EtcdMember, Options, REGION};
-pub use range::CountCache;
+pub use range::EncodedList;
 pub use view::MvccView;
 
 /// Messages of the API and of the members.

@@ -24,6 +24,19 @@ pub const QUEUE_SIZE_MAX: usize = 256 * 1024 * 1024;
 pub const ITEM_OVERHEAD: usize = 256;
 /// Batches that a follower has in flight to the leader: one is replicated while the next waits.
 pub const FORWARDS_MAX: usize = 2;
+/// Longest wait for the callers of the last batch, so that they share the next one as well.
+pub const GATHER_DELAY: Duration = Duration::from_millis(1);
+/// Commands from which a batch waits for no more: beyond them it would only leave cores idle.
+pub const GATHERED_MAX: usize = 24;
+/// Time without a write after which followers get the last commit in a message of its own.
+pub const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
+/// Size of the parts of an encoded list, which stay in the processor's cache until they are sent.
+pub const CHUNK_SIZE: usize = 64 * 1024;
+/// Bytes up to which a list is read on the thread of its connection: some dozen keys.
+pub const SHORT_LIST_SIZE: usize = 16 * 1024;
+/// Bytes per second that are written while the engine is close to a write stall. Compactions then
+/// have a minute to catch up.
+pub const DELAYED_WRITE_RATE: u64 = 8 * 1024 * 1024;
 /// Memory of the ring of recent events. Watches that are further behind read the engine.
 pub const RING_SIZE: usize = 16 * 1024 * 1024;
 /// Bytes of events that a watch stream takes at a time, unless one revision has more.

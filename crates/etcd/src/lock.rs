@@ -86,7 +86,8 @@ impl EtcdMember {
         self.range(caller, RangeRequest { limit: 1, ..candidates(name) }).await
     }
 
-    /// Waits for the value after `known`: the next one of the same candidate, or that of its successor.
+    /// Waits for the value after `known`: the next one of the same candidate, or that of its
+    /// successor.
     pub async fn next_proclamation(
         self: &Arc<Self>,
         caller: &Caller,

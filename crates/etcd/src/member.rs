@@ -1,12 +1,14 @@
 //! One member of the group: the entrance for all requests.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::future::{Either, join_all, join3, select};
 use kiva_base::{Clock, ClusterId, RegionId, StoreId};
+use kiva_raftstore::limits::ENTRY_SIZE_MAX;
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{Replica, RequestContext, Router};
@@ -19,7 +21,7 @@ use crate::forward::LeaderPort;
 use crate::limits::{self, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
 use crate::pb::*;
 use crate::queue::CommandQueue;
-use crate::range::CountCache;
+use crate::range::{CountCache, EncodedList};
 use crate::validate::{any, refuse_if, validate};
 use crate::view::MvccView;
 use crate::watch::WatchHub;
@@ -40,6 +42,8 @@ pub struct Options {
     pub progress_interval: Duration,
     /// Time after which an unused token expires.
     pub token_ttl: Duration,
+    /// Number of concurrent callers from which a batch waits a moment for all of them.
+    pub gather_from: usize,
     /// Size of log entries, at most [`limits::ENTRY_SIZE`].
     pub entry_size: usize,
     /// Memory of the ring of recent events.
@@ -60,6 +64,7 @@ impl Default for Options {
             quota_bytes: None,
             progress_interval: Duration::from_secs(600),
             token_ttl: Duration::from_secs(300),
+            gather_from: 8,
             entry_size: limits::ENTRY_SIZE,
             ring_size: limits::RING_SIZE,
             watch_step_size: limits::WATCH_STEP_SIZE,
@@ -84,6 +89,12 @@ pub struct EtcdMember {
     /// Users and roles, with the batch that has written them.
     auth: RwLock<(u64, Arc<AuthState>)>,
     counts: Arc<CountCache>,
+    /// True after the first linearizable read since the start.
+    has_caught_up: AtomicBool,
+    /// Last batch whose replies this member has passed on from the leader.
+    pub(crate) acknowledged: AtomicU64,
+    /// Free space of the disk, as last reported.
+    free_bytes: AtomicU64,
 }
 
 impl EtcdMember {
@@ -106,6 +117,9 @@ impl EtcdMember {
             tokens: TokenUse::default(),
             auth: RwLock::new((view.state.auth_sequence, Arc::new(view.auth()?))),
             counts: Arc::default(),
+            has_caught_up: AtomicBool::new(false),
+            acknowledged: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -119,7 +133,8 @@ impl EtcdMember {
         let ticks = async {
             loop {
                 self.local.tick();
-                // A snapshot is not reported. Anything else that the engine has now is by the next tick.
+                // A snapshot is not reported. All other data that the engine has now has been
+                // reported by the next tick.
                 let stored = self.local_view().map(|view| view.state);
                 self.clock.sleep(TICK).await;
                 stored.iter().for_each(|state| self.hub.skip_to(state));
@@ -133,6 +148,18 @@ impl EtcdMember {
     pub fn close(&self) {
         self.local.close();
         self.remote.close();
+    }
+
+    /// Reports the free space of the disk.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.free_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the most bytes that one request may delete. They are written again, to the log and
+    /// to the history, and a disk that runs full stops the member.
+    pub(crate) fn room_for_deletes(&self) -> usize {
+        let room = usize::try_from(self.free_bytes.load(Ordering::Relaxed) / 4);
+        room.unwrap_or(usize::MAX).max(ENTRY_SIZE_MAX)
     }
 
     /// Returns the id of this member.
@@ -176,6 +203,23 @@ impl EtcdMember {
         MvccView::open(self.router.engine().snapshot())
     }
 
+    /// Returns the data applied here, which is never older than an earlier response of this member.
+    ///
+    /// That needs a leader only just after a forwarded write, and for the first call: a new member
+    /// is empty, and after a crash the engine is behind what it has served.
+    pub async fn serializable_view(&self) -> EtcdResult<MvccView> {
+        if self.has_caught_up.load(Ordering::Acquire)
+            || self.options.flaws.has(EtcdFlaw::ServedBeforeCatchUp)
+        {
+            let (floor, view) = (self.acknowledged.load(Ordering::Acquire), self.local_view()?);
+            // The peer is checked after the read: the data of a removed member is deleted.
+            if view.state.sequence >= floor && self.peer().is_some() {
+                return Ok(view);
+            }
+        }
+        self.linearizable_view().await
+    }
+
     /// Returns a view with every write that was acknowledged before the call.
     pub async fn linearizable_view(&self) -> EtcdResult<MvccView> {
         if self.options.flaws.has(EtcdFlaw::LocalLinearizableRead) {
@@ -186,6 +230,9 @@ impl EtcdMember {
                 if let Ok(replica) = self.replica(true)
                     && let Ok(view) = replica.read_view().await
                 {
+                    if !self.has_caught_up.load(Ordering::Relaxed) {
+                        self.has_caught_up.store(true, Ordering::Release);
+                    }
                     return MvccView::open(view.snapshot);
                 }
                 refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
@@ -214,6 +261,20 @@ impl EtcdMember {
                 Ok(RangeResponse { header: self.header(revision), ..it })
             }
             _ => Err(EtcdError::NOT_CAPABLE),
+        }
+    }
+
+    /// Like [`Self::range`], with a response that is encoded part by part.
+    pub async fn range_encoded(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+    ) -> EtcdResult<EncodedList> {
+        let view = self.view_for(caller, &Operation::RequestRange(request.clone())).await?;
+        let (header, counts) = (self.header(view.state.revision), self.counts.clone());
+        match view.is_short(&request)? {
+            true => view.range_encoded(&request, &counts, header),
+            false => self.blocking(move || view.range_encoded(&request, &counts, header)).await,
         }
     }
 
@@ -330,37 +391,35 @@ impl EtcdMember {
         }
     }
 
+    /// Checks a read, and returns its view.
+    async fn view_for(&self, caller: &Caller, operation: &Operation) -> EtcdResult<MvccView> {
+        validate(operation, self.options.txn_ops_max)?;
+        let has_range = |serializable| {
+            let is_so = |range: &RangeRequest| range.serializable == serializable;
+            any(operation, &mut |it| matches!(it, Operation::RequestRange(it) if is_so(it)))
+        };
+        let view = match has_range(true) && !has_range(false) {
+            true => self.serializable_view().await?,
+            false => self.linearizable_view().await?,
+        };
+        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
+        Rights::of(&*self.auth(&view)?, caller)?.check_operation(operation)?;
+        Ok(view)
+    }
+
     async fn read(
         &self,
         caller: &Caller,
         operation: Operation,
     ) -> EtcdResult<(i64, OperationResult)> {
-        validate(&operation, self.options.txn_ops_max)?;
-        let has_range = |serializable| {
-            any(
-                &operation,
-                &mut |it| matches!(it, Operation::RequestRange(it) if it.serializable == serializable),
-            )
-        };
-        let view = match has_range(true) && !has_range(false) {
-            true => self.local_view()?,
-            false => self.linearizable_view().await?,
-        };
-        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
-        Rights::of(&*self.auth(&view)?, caller)?.check_operation(&operation)?;
+        let view = self.view_for(caller, &operation).await?;
         let revision = view.state.revision;
         let result = match operation {
             Operation::RequestRange(get) if get.range_end.is_empty() => {
-                OperationResult::ResponseRange(view.range(&get, None)?)
+                OperationResult::ResponseRange(view.range(&get)?)
             }
-            Operation::RequestRange(list) => {
-                let counts = self.counts.clone();
-                OperationResult::ResponseRange(
-                    self.blocking(move || view.range(&list, Some(&counts))).await?,
-                )
-            }
-            txn => {
-                self.blocking(move || Draft::new(view, EtcdFlaws::NONE).execute(&txn, &|_| false))
+            other => {
+                self.blocking(move || Draft::new(view, EtcdFlaws::NONE).execute(&other, &|_| false))
                     .await?
             }
         };

@@ -2,14 +2,19 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
 use futures_channel::oneshot;
+use futures_util::future::select;
 use prost::Message;
 
 use crate::error::{EtcdError, EtcdResult};
-use crate::limits::{BATCH_COMMANDS_MAX, BATCH_SIZE, ITEM_OVERHEAD, QUEUE_SIZE_MAX};
+use crate::limits::{
+    BATCH_COMMANDS_MAX, BATCH_SIZE, GATHER_DELAY, GATHERED_MAX, ITEM_OVERHEAD, QUEUE_SIZE_MAX,
+};
+use crate::member::EtcdMember;
 use crate::pb::{Command, Reply};
 
 /// Receiver of a reply. [`EtcdError::NOT_LEADER`] means that the command may be sent again.
@@ -22,9 +27,13 @@ pub(crate) struct QueuedCommand {
     size: usize,
 }
 
-/// Bounded queue. Its consumers belong to one task.
+/// Bounded queue.
 #[derive(Default)]
-pub(crate) struct CommandQueue(Mutex<QueueState>);
+pub(crate) struct CommandQueue {
+    state: Mutex<QueueState>,
+    /// Held by the consumer that waits for the next batch.
+    turn: futures_util::lock::Mutex<()>,
+}
 
 #[derive(Default)]
 struct QueueState {
@@ -32,7 +41,16 @@ struct QueueState {
     size: usize,
     has_tick: bool,
     is_closed: bool,
-    consumer: Option<Waker>,
+    /// Commands that the next batch is likely to get.
+    expected: usize,
+    /// Waiting consumer, with the number of commands that it waits for.
+    consumer: Option<(usize, Waker)>,
+}
+
+impl QueueState {
+    fn is_due(&self, count: usize) -> bool {
+        self.has_tick || self.commands.len() >= count || self.size >= BATCH_SIZE
+    }
 }
 
 impl CommandQueue {
@@ -58,25 +76,47 @@ impl CommandQueue {
         self.update(|state| state.has_tick = true);
     }
 
-    /// Waits for commands or a tick, and takes a batch. Commands of callers that have left are dropped.
-    pub(crate) async fn next_batch(&self) -> VecDeque<QueuedCommand> {
-        poll_fn(|context| {
+    /// Notes that so many commands were answered, whose callers may send their next ones.
+    pub(crate) fn expect_again(&self, count: usize) {
+        let mut state = self.state();
+        state.expected = (state.commands.len() + count).min(GATHERED_MAX);
+    }
+
+    /// Waits for commands or a tick, and takes a batch. Commands of callers that have left are
+    /// dropped.
+    ///
+    /// With many callers it waits a moment for all of them (PostgreSQL's commit delay): a batch
+    /// costs as much as ten commands.
+    pub(crate) async fn next_batch(&self, member: &EtcdMember) -> VecDeque<QueuedCommand> {
+        let _only_waiter = self.turn.lock().await;
+        self.wait_for(1).await;
+        let expected = std::mem::take(&mut self.state().expected);
+        if expected >= member.options.gather_from {
+            let delay = async { member.clock.sleep(GATHER_DELAY).await };
+            select(pin!(self.wait_for(expected)), pin!(delay)).await;
+        }
+        let mut state = self.state();
+        let (mut batch, before) = (VecDeque::new(), state.size);
+        state.has_tick = false;
+        while batch.len() < BATCH_COMMANDS_MAX
+            && before - state.size < BATCH_SIZE
+            && let Some(next) = state.commands.pop_front()
+        {
+            state.size -= next.size;
+            batch.extend(Some(next).filter(|it| !it.reply.is_canceled()));
+        }
+        batch
+    }
+
+    fn wait_for(&self, count: usize) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
             let mut state = self.state();
-            if !std::mem::take(&mut state.has_tick) && state.commands.is_empty() {
-                state.consumer = Some(context.waker().clone());
-                return Poll::Pending;
+            if state.is_due(count) {
+                return Poll::Ready(());
             }
-            let (mut batch, before) = (VecDeque::new(), state.size);
-            while batch.len() < BATCH_COMMANDS_MAX
-                && before - state.size < BATCH_SIZE
-                && let Some(next) = state.commands.pop_front()
-            {
-                state.size -= next.size;
-                batch.extend(Some(next).filter(|it| !it.reply.is_canceled()));
-            }
-            Poll::Ready(batch)
+            state.consumer = Some((count, context.waker().clone()));
+            Poll::Pending
         })
-        .await
     }
 
     /// Refuses waiting and future commands.
@@ -94,13 +134,14 @@ impl CommandQueue {
     fn update(&self, change: impl FnOnce(&mut QueueState)) {
         let mut state = self.state();
         change(&mut state);
-        let consumer = state.consumer.take();
+        let is_due = state.consumer.as_ref().is_some_and(|(count, _)| state.is_due(*count));
+        let consumer = state.consumer.take_if(|_| is_due);
         drop(state);
-        consumer.into_iter().for_each(Waker::wake);
+        consumer.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -13,17 +13,20 @@
 mod commands;
 
 use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use kiva_base::RaftTerm;
-use kiva_engine::WriteBatch;
+use kiva_engine::{Health, WriteBatch};
 use kiva_raftstore::proposal::ProposalError;
 
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
 use crate::lease::LeaseTable;
-use crate::limits::BATCH_SIZE;
-use crate::member::EtcdMember;
+use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE, DELAYED_WRITE_RATE};
+use crate::member::{EtcdMember, REGION};
 use crate::pb::{AuthState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
 use crate::records::META;
@@ -41,23 +44,42 @@ struct Sequencer<'a> {
 
 /// Executes the commands of a member's queue while it leads, and refuses them otherwise.
 pub(crate) async fn run(member: &EtcdMember) {
-    let mut leading = None;
+    let (mut leading, mut is_unannounced) = (None, false);
     loop {
-        let mut commands = member.local.next_batch().await;
+        let next = member.local.next_batch(member);
+        let mut commands = match is_unannounced {
+            true => match select(pin!(next), member.clock.sleep(ANNOUNCE_DELAY)).await {
+                Either::Left((commands, _)) => commands,
+                Either::Right(((), next)) => {
+                    member.router.announce_commit(REGION);
+                    is_unannounced = false;
+                    next.await
+                }
+            },
+            false => next.await,
+        };
+        let count = commands.len();
         let executed = async {
             let mut sequencer = match leading.take() {
                 Some(sequencer) => sequencer,
                 None => Sequencer::take_over(member).await?,
             };
             loop {
-                sequencer.execute_batch(&mut commands).await?;
+                let has_written = sequencer.execute_batch(&mut commands).await?;
+                // A write takes the commit of the one before to the followers.
+                if std::mem::replace(&mut is_unannounced, has_written) && !has_written {
+                    member.router.announce_commit(REGION);
+                }
                 if commands.is_empty() {
                     return Ok(sequencer);
                 }
             }
         };
         match executed.await {
-            Ok(sequencer) => leading = Some(sequencer),
+            Ok(sequencer) => {
+                leading = Some(sequencer);
+                member.local.expect_again(count);
+            }
             Err(error) => {
                 let error = if error == EtcdError::CORRUPT { error } else { EtcdError::NOT_LEADER };
                 fail_all(commands.into_iter().map(|it| it.reply), &error);
@@ -93,9 +115,11 @@ impl<'a> Sequencer<'a> {
         Ok(sequencer)
     }
 
-    /// Executes and answers the first commands, with due background work.
-    async fn execute_batch(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<()> {
+    /// Executes and answers the first commands, with due background work. Returns true if they
+    /// have written anything.
+    async fn execute_batch(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<bool> {
         let mut draft = Draft::new(self.view().await?, self.member.options.flaws);
+        draft.room = self.member.room_for_deletes();
         let mut replies = Vec::with_capacity(commands.len());
         while draft.size() < BATCH_SIZE
             && let Some(next) = commands
@@ -104,13 +128,14 @@ impl<'a> Sequencer<'a> {
             let outcome = self.decide(&mut draft, next.command);
             replies.push((next.reply, draft.state.revision, outcome));
         }
+        let before = draft.state.sequence;
         match self.commit(draft).await {
             Ok(sequence) => {
                 for (sender, revision, outcome) in replies {
                     let _ =
                         sender.send(outcome.map(|outcome| Reply { revision, sequence, outcome }));
                 }
-                Ok(())
+                Ok(sequence > before)
             }
             Err(error) => {
                 fail_all(replies.into_iter().map(|(sender, ..)| sender), &error);
@@ -127,7 +152,12 @@ impl<'a> Sequencer<'a> {
             return Ok(sequence);
         }
         for entry in draft.into_entries(self.member.options.entry_size) {
-            self.propose(entry?).await?;
+            let entry = entry?;
+            let delay = write_delay(self.member.router.engine().health(), entry.size());
+            if !delay.is_zero() {
+                self.member.clock.sleep(delay).await;
+            }
+            self.propose(entry).await?;
         }
         Ok(sequence + 1)
     }
@@ -140,13 +170,10 @@ impl<'a> Sequencer<'a> {
         {
             self.revoke(draft, lease)?;
         }
-        let compacted = draft.view.state.compacted;
-        if draft.state.swept < compacted {
-            // A watch may start at the compacted revision, so its events stay.
-            draft.sweep(
-                compacted
-                    + i64::from(self.member.options.flaws.has(EtcdFlaw::DeleteAtCompactionSwept)),
-            )?;
+        // A compaction of this batch may include changes that the snapshot lacks.
+        let compacted = draft.state.compacted;
+        if draft.state.swept < compacted && compacted == draft.view.state.compacted {
+            draft.sweep(self.member.options.flaws)?;
         }
         if draft.state.swept < draft.state.compacted || self.leases.first_expired(now).is_some() {
             self.member.local.tick();
@@ -170,5 +197,14 @@ impl<'a> Sequencer<'a> {
                 EtcdError::NOT_LEADER
             }
         })
+    }
+}
+
+/// Returns the backpressure on an entry: while compactions are behind, large writes are spread out,
+/// so that they do not end in a write stall of seconds.
+fn write_delay(health: Health, size: usize) -> Duration {
+    match health {
+        Health::Slowdown => Duration::from_millis(1_000 * size as u64 / DELAYED_WRITE_RATE),
+        Health::Good | Health::Poisoned => Duration::ZERO,
     }
 }

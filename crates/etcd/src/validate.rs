@@ -18,6 +18,15 @@ pub(crate) fn refuse_if(condition: bool, error: EtcdError) -> EtcdResult<()> {
 /// Checks an operation. A transaction may have `ops_max` compares and operations per branch, and
 /// the nested ones the remainder.
 pub(crate) fn validate(operation: &Operation, ops_max: usize) -> EtcdResult<()> {
+    check_fields(operation, ops_max)?;
+    let mut has_duplicate = |it: &Operation| {
+        let Operation::RequestTxn(txn) = it else { return false };
+        writes_twice(&txn.success) || writes_twice(&txn.failure)
+    };
+    refuse_if(any(operation, &mut has_duplicate), EtcdError::DUPLICATE_KEY)
+}
+
+fn check_fields(operation: &Operation, ops_max: usize) -> EtcdResult<()> {
     match operation {
         Operation::RequestRange(range) => {
             check_keys(&range.key, &range.range_end)?;
@@ -39,13 +48,9 @@ pub(crate) fn validate(operation: &Operation, ops_max: usize) -> EtcdResult<()> 
             let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
             let ops_max = ops_max.checked_sub(longest).ok_or(EtcdError::TOO_MANY_OPS)?;
             txn.compare.iter().try_for_each(|it| check_keys(&it.key, &it.range_end))?;
-            for nested in txn.success.iter().chain(&txn.failure) {
-                validate(nested.request.as_ref().ok_or(EtcdError::KEY_NOT_FOUND)?, ops_max)?;
-            }
-            refuse_if(
-                writes_twice(&txn.success) || writes_twice(&txn.failure),
-                EtcdError::DUPLICATE_KEY,
-            )
+            txn.success.iter().chain(&txn.failure).try_for_each(|nested| {
+                check_fields(nested.request.as_ref().ok_or(EtcdError::KEY_NOT_FOUND)?, ops_max)
+            })
         }
     }
 }

@@ -51,7 +51,7 @@ impl MvccView {
     }
 
     /// Returns true if no stored change is above `revision`.
-    fn is_latest(&self, revision: i64) -> bool {
+    pub(crate) fn is_latest(&self, revision: i64) -> bool {
         revision >= self.state.revision && !self.state.is_partial
     }
 

@@ -98,6 +98,9 @@ impl WatchStream {
     }
 
     /// Starts a watch, or queues its refusal.
+    ///
+    /// NB: [`EtcdMember::serializable_view`] has to precede it, or a watch from now on would get
+    /// writes that were acknowledged before.
     pub fn create(
         &mut self,
         caller: EtcdResult<Caller>,
@@ -112,7 +115,7 @@ impl WatchStream {
             .into_iter()
             .filter(|it| request.filters.contains(it))
             .collect();
-        let view = self.member.local_view()?;
+        let view = self.view()?;
         let created = WatchResponse {
             header: self.header(view.state.revision),
             created: true,
@@ -151,7 +154,7 @@ impl WatchStream {
     /// Ends a watch. An unknown id is ignored.
     pub fn cancel(&mut self, watch_id: i64) -> EtcdResult<()> {
         if self.remove(watch_id) {
-            let header = self.header(self.member.local_view()?.state.revision);
+            let header = self.header(self.view()?.state.revision);
             self.send(WatchResponse { header, watch_id, canceled: true, ..Default::default() });
         }
         Ok(())
@@ -189,6 +192,12 @@ impl WatchStream {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    /// Returns the data applied here; fails once that of a removed member is deleted.
+    fn view(&self) -> EtcdResult<MvccView> {
+        let view = self.member.local_view()?;
+        refuse_if(view.state.revision < self.seen, EtcdError::STOPPED).map(|()| view)
     }
 
     /// Returns the id of a new watch, or the reason for its refusal.
@@ -268,7 +277,7 @@ impl WatchStream {
 
     /// Takes one step through the history for the unsynced watches.
     fn catch_up(&mut self) -> EtcdResult<()> {
-        let view = self.member.local_view()?;
+        let view = self.view()?;
         self.cancel_compacted(view.state.compacted);
         let Some(from) = self.unsynced.iter().map(|id| self.watches[id].next).min() else {
             return Ok(());

@@ -39,6 +39,8 @@ pub enum StoreMsg {
     Propose(RegionId, WriteProposal),
     /// Confirms that this peer, or the leader it follows, still leads.
     ReadIndex(RegionId, ReadIndexRequest),
+    /// Sends the commit index to the followers now, instead of with the next message.
+    AnnounceCommit(RegionId),
     /// Changes the group.
     Admin(RegionId, AdminRequest),
     /// Splits the region.

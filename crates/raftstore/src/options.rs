@@ -21,9 +21,6 @@ pub struct Options {
     pub election_ticks: u32,
     /// Duration of a leader lease in ticks. Default 8, two less than the shortest election timeout.
     pub lease_ticks: u32,
-    /// Tells followers of a commit at once, instead of with the next message. For followers with
-    /// clients that wait for applied entries. Default: off.
-    pub eager_commit: bool,
     /// Ticks between checks of the log length. Default 60: three seconds, so that the index of a
     /// busy log still fits into a cache.
     pub log_gc_ticks: u64,
@@ -77,7 +74,6 @@ impl Options {
             heartbeat_ticks: 2,
             election_ticks: 10,
             lease_ticks: 8,
-            eager_commit: false,
             log_gc_ticks: 60,
             log_entries_max: 128_000,
             report_ticks: 1_200,

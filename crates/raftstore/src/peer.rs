@@ -275,7 +275,6 @@ impl PeerFsm {
         let config = Config {
             heartbeat_ticks: options.heartbeat_ticks,
             election_ticks: options.election_ticks,
-            eager_commit: options.eager_commit,
             entry_bytes_max: ENTRY_SIZE_MAX + ENTRY_OVERHEAD,
             reads: ReadMode::Lease { ticks: options.lease_ticks },
             is_first_start: !is_restart,

@@ -242,6 +242,12 @@ impl Router {
         answer.await.ok()
     }
 
+    /// Makes a leader send its commit index now. Otherwise followers apply the last entry with the
+    /// next write or heartbeat.
+    pub fn announce_commit(&self, region: RegionId) {
+        self.shared.mailbox(region).send(StoreMsg::AnnounceCommit(region));
+    }
+
     /// Executes a command of the scheduler.
     pub fn on_placement_command(&self, step: crate::placement::PlacementCommand) {
         self.shared.mailbox(step.region()).send(StoreMsg::Placement(step));

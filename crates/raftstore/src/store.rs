@@ -268,6 +268,9 @@ impl StoreLoop {
                     let _ = read.waiter.send(Err(region_not_found(region)));
                 }
             },
+            StoreMsg::AnnounceCommit(region) => {
+                self.peer_for_update(region).into_iter().for_each(PeerFsm::announce_commit);
+            }
             StoreMsg::Admin(region, admin) => match self.peer_for_update(region) {
                 Some(peer) => peer.admin(admin),
                 None => {

@@ -82,6 +82,7 @@ pub(crate) struct GroupPhase {
 pub(crate) struct EtcdGroup {
     pub(crate) member: Arc<EtcdMember>,
     pub(crate) place: EtcdPlace,
+    engine: Arc<TreeEngine>,
     /// Services for the other members.
     pub(crate) peers: PortService,
 }
@@ -187,15 +188,17 @@ impl EtcdHost {
             is_founder = place.is_founder() => is_founder?,
             () = stop.requested() => return Ok(()),
         };
-        let (member, replicas) = place.open(&self.config, is_founder)?;
+        let engine = place.open_engine(&self.config, is_founder)?;
+        let (member, replicas) = place.open(&self.config, engine.clone())?;
         let (end_streams, streams) = shutdown();
         let peers = peer_service(
             member.clone(),
             replicas.network.service(replicas.snapshots.clone(), streams),
         );
         let port = GrpcLeaderPort::new(place.clone());
-        let group =
-            self.group.get_or_init(|| Arc::new(EtcdGroup { member: member.clone(), place, peers }));
+        let group = self
+            .group
+            .get_or_init(|| Arc::new(EtcdGroup { member: member.clone(), place, engine, peers }));
         self.phase.send_modify(|_| {});
         let (runner, mut failure) = (replicas.threads.inline_runner(), replicas.failure.clone());
         let tasks = [
@@ -256,16 +259,15 @@ impl EtcdPlace {
     fn open(
         &self,
         config: &EtcdConfig,
-        is_founder: bool,
+        engine: Arc<dyn Engine>,
     ) -> Result<(Arc<EtcdMember>, RunningReplicas), SchedulerStartError> {
         let StoreIdent { cluster, store, .. } = self.ident;
-        let (engine, clock): (_, Arc<dyn Clock>) =
-            (self.open_engine(config, is_founder)?, Arc::new(SystemClock));
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let settings = load_cluster_meta(&*self.scheduler.engine().snapshot())?
             .map(|meta| meta.settings)
             .unwrap_or_default();
         let options = Options {
-            eager_commit: true,
+            log_entries_max: config.log_entries_max,
             // A digest would read all data. `HashKV` compares the members on request.
             consistency_check_ticks: NEVER_TICKS,
             ..single_region(Duration::from_millis(settings.tick_ms.into()))
@@ -301,7 +303,7 @@ impl EtcdPlace {
         &self,
         config: &EtcdConfig,
         is_founder: bool,
-    ) -> Result<Arc<dyn Engine>, SchedulerStartError> {
+    ) -> Result<Arc<TreeEngine>, SchedulerStartError> {
         let path = self.path.join(ENGINE_FOLDER);
         fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
         let options = tree::Options {

@@ -314,6 +314,10 @@ pub const ETCD_REQUEST_SLACK: usize = 512 * 1024;
 pub const ETCD_MEMTABLE_BYTES: u64 = 32 * 1024 * 1024;
 /// Size of a segment of etcd's Raft log.
 pub const ETCD_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
+/// Decrease of etcd's data in bytes below which no space is reclaimed ahead of time.
+pub const ETCD_RECLAIM_BYTES_MIN: i64 = 16 * 1024 * 1024;
+/// Most bytes of etcd's data that are rewritten to reclaim space: a matter of seconds.
+pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
 /// Time without a leader after which requests that require one end: several elections.
 pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);
 

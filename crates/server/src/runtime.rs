@@ -311,9 +311,10 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Starts a long read on a thread of the blocking pool. As many run at a time as there are cores.
+/// Starts a long read on a thread of the blocking pool. A few per core run at a time, so that
+/// short ones overtake long ones.
 pub(crate) fn spawn_read(read: Box<dyn FnOnce() + Send>) {
-    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(4 * cores()));
     spawn(async {
         let _permit = THREADS.acquire().await;
         blocking(read).await;

@@ -48,10 +48,12 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("auth-token-ttl", "SECONDS", "300", "Life of an unused token"),
     ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
     ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),
+    ("snapshot-catchup-entries", "N", "", "Log entries kept for a slow member [default: 128000]"),
     ("log-level", "LEVEL", "info", "One of debug, info, warn, error"),
 ];
 
-/// Flags that tune parts of etcd that Kiva does not have. So do most that begin with `experimental-`.
+/// Flags that tune parts of etcd that Kiva does not have. So do most that begin with
+/// `experimental-`.
 const IGNORED: &str = "\
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
     bootstrap-defrag-threshold-megabytes cipher-suites compact-hash-check-time \
@@ -62,7 +64,7 @@ const IGNORED: &str = "\
     log-outputs log-rotation-config-json logger max-concurrent-streams max-learners \
     max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
-    raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries \
+    raft-read-timeout raft-write-timeout self-signed-cert-validity \
     snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check tls-max-version \
     tls-min-version unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration \
     warning-unary-request-duration enable-grpc-gateway";

@@ -6,6 +6,7 @@ use super::Sequencer;
 use crate::auth::{self, Rights};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
+use crate::flaw::EtcdFlaw;
 use crate::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use crate::pb::alarm_request::AlarmAction;
 use crate::pb::permission::Type;
@@ -54,6 +55,7 @@ impl Sequencer<'_> {
                 refuse_if(revision <= draft.state.compacted, EtcdError::COMPACTED)?;
                 refuse_if(revision > draft.state.revision, EtcdError::FUTURE_REVISION)?;
                 draft.state.compacted = revision;
+                draft.state.sweep_cursor.clear();
             }
             Op::Auth(change) => {
                 self.auth = auth::changed(&self.auth, change)?;
@@ -85,7 +87,10 @@ impl Sequencer<'_> {
         match op {
             Op::Kv(RequestOp { request: Some(operation) }) => {
                 rights.check_operation(operation)?;
-                let mut is_foreign = |it: &Operation| matches!(it, Operation::RequestPut(put) if put.lease != 0 && on_lease(put.lease, Type::Write).is_err());
+                let mut is_foreign = |it: &Operation| {
+                    let Operation::RequestPut(put) = it else { return false };
+                    put.lease != 0 && on_lease(put.lease, Type::Write).is_err()
+                };
                 refuse_if(any(operation, &mut is_foreign), EtcdError::DENIED)
             }
             Op::LeaseRevoke(lease) | Op::LeaseKeepAlive(lease) => on_lease(*lease, Type::Write),
@@ -152,7 +157,9 @@ impl Sequencer<'_> {
         let now = self.member.clock.now();
         match self.leases.get(lease) {
             Some((ttl, deadline)) if now < deadline => {
-                self.leases.start(lease, ttl, now);
+                if !self.member.options.flaws.has(EtcdFlaw::RenewalIgnored) {
+                    self.leases.start(lease, ttl, now);
+                }
                 return Ok(lease_outcome(lease, ttl));
             }
             Some(_) => self.revoke(draft, lease)?,

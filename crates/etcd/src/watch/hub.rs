@@ -5,9 +5,8 @@
 //! instead of a queue, and one that is not read costs no memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::Waker;
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, RaftTerm, Region, Timestamp};
@@ -93,19 +92,6 @@ impl WatchHub {
         Self { state: Mutex::new(state), ring_size_max, flaws }
     }
 
-    /// Waits until a batch is applied on this member.
-    pub(crate) async fn applied(&self, sequence: u64) {
-        poll_fn(|context| {
-            let mut state = self.state();
-            if state.sequence >= sequence {
-                return Poll::Ready(());
-            }
-            state.wake_after_batch(context.waker());
-            Poll::Pending
-        })
-        .await;
-    }
-
     /// Advances to a stored state, if the batches up to it were not reported.
     pub(crate) fn skip_to(&self, stored: &GroupState) {
         let state = self.state();
@@ -187,8 +173,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Adds the events up to a state, with the size of their buffer. Without them all streams turn to
-    /// the engine.
+    /// Adds the events up to a state, with the size of their buffer. Without them all streams turn
+    /// to the engine.
     fn advance(
         &self,
         mut guard: MutexGuard<'_, HubState>,

@@ -319,6 +319,11 @@ impl PeerFsm {
         let _ = self.node.propose(LogCommand::compact_log(EntryId::new(term, upto)));
     }
 
+    /// Sends the commit index to the followers that lack it.
+    pub(crate) fn announce_commit(&mut self) {
+        self.node.announce_commit();
+    }
+
     /// Confirms that this peer, or its leader, still leads, and answers the read's waiter.
     pub(crate) fn read_index(&mut self, read: ReadIndexRequest) {
         if self.is_follower() && !read.replica_read {

@@ -30,6 +30,9 @@ pub struct EtcdConfig {
     pub bcrypt_cost: u32,
     /// Size of the block cache in bytes. Default 268435456.
     pub cache_bytes: u64,
+    /// Entries that the Raft log keeps for a slow member; beyond them it gets a snapshot. Default
+    /// 128000.
+    pub log_entries_max: u64,
     /// Advertised URLs of a member that serves etcd's API alone; empty on a scheduler.
     #[serde(skip)]
     pub standalone_urls: Vec<String>,
@@ -51,6 +54,7 @@ impl Default for EtcdConfig {
             token_ttl_ms: member.token_ttl.as_millis() as u64,
             bcrypt_cost: 10,
             cache_bytes: 256 << 20,
+            log_entries_max: 128_000,
             standalone_urls: Vec::new(),
             restore_from: None,
         }
@@ -66,6 +70,9 @@ impl EtcdConfig {
             ETCD_REQUEST_SIZE_MAX as u32,
         )?;
         check_range("scheduler.etcd.bcrypt-cost", Some(self.bcrypt_cost), 4, 31)?;
+        if self.log_entries_max == 0 {
+            return Err(invalid("scheduler.etcd.log-entries-max", "must be at least 1"));
+        }
         if self.retention_ms > 0 && self.retention_revisions > 0 {
             return Err(invalid(
                 "scheduler.etcd.retention-ms",

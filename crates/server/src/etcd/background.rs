@@ -1,10 +1,13 @@
-//! Background work of a member: its URLs, the group's peers, the lack of a leader, compaction.
+//! Background work of a member: its URLs, the group's peers, the lack of a leader, compaction,
+//! disk space.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures_util::future::join4;
+use futures_util::future::join5;
 use kiva_base::PeerRole;
+use kiva_engine::limits::FREE_BYTES_AMPLE;
+use kiva_engine::{Engine, EngineError};
 use kiva_etcd::REGION;
 use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::limits::{RETRY_INTERVAL, TICK};
@@ -14,7 +17,8 @@ use kiva_scheduler::state::load_members;
 use tokio::time::sleep;
 
 use super::{EtcdGroup, EtcdHost};
-use crate::limits::ETCD_LEADERLESS_MAX;
+use crate::limits::{ETCD_FULL_COMPACTION_BYTES_MAX, ETCD_LEADERLESS_MAX, ETCD_RECLAIM_BYTES_MIN};
+use crate::runtime::blocking;
 
 /// Interval of compactions that keep a number of revisions, as in etcd.
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
@@ -28,7 +32,8 @@ pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
             sleep(if update_peers(group).await.is_some() { RETRY_INTERVAL } else { TICK }).await;
         }
     };
-    join4(publish(host, group), peers, track_leader(host, group), compact(host, group)).await;
+    let (publish, leader) = (publish(host, group), track_leader(host, group));
+    join5(publish, peers, leader, compact(host, group), reclaim_space(group)).await;
 }
 
 async fn publish(host: &EtcdHost, group: &EtcdGroup) {
@@ -39,7 +44,10 @@ async fn publish(host: &EtcdHost, group: &EtcdGroup) {
         client_ur_ls: host.config.standalone_urls.clone(),
         ..Default::default()
     };
-    while group.member.execute(&INTERNAL, Op::Publish(me.clone())).await.is_err() {
+    // The read lets the member serve serializable ones later, also without a leader.
+    while group.member.execute(&INTERNAL, Op::Publish(me.clone())).await.is_err()
+        || group.member.linearizable_view().await.is_err()
+    {
         sleep(TICK).await;
     }
     let votes = || {
@@ -56,6 +64,26 @@ async fn publish(host: &EtcdHost, group: &EtcdGroup) {
 }
 
 impl EtcdGroup {
+    /// Frees the disk space of deleted data now, instead of in the course of later writes.
+    pub(crate) async fn reclaim_space(&self) -> Result<(), EngineError> {
+        let size = self.member.local_view().map_or(i64::MAX, |view| view.state.size);
+        // A full compaction holds up all others, and must not run out of space.
+        let is_small = size <= ETCD_FULL_COMPACTION_BYTES_MAX
+            && self.free_bytes() > 2 * size.unsigned_abs() + FREE_BYTES_AMPLE;
+        let engine = self.engine.clone();
+        blocking(move || {
+            while engine.reclaim_space()? > 0 {}
+            if is_small { engine.compact() } else { Ok(()) }
+        })
+        .await
+    }
+
+    /// Returns the free space of the member's disk.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.place.path);
+        disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
     /// Returns true for a member that was added as a learner, until it is promoted.
     pub(crate) fn stays_learner(&self, id: u64) -> bool {
         let members = self.member.local_view().and_then(|view| view.members());
@@ -115,6 +143,26 @@ async fn compact(host: &EtcdHost, group: &EtcdGroup) {
         {
             // Refused if nothing was written since the last one.
             let _ = member.execute(&INTERNAL, Op::Compact(old - kept)).await;
+        }
+    }
+}
+
+/// Reports the free space, and reclaims some whenever the data has shrunk by a third: the engine
+/// compacts only as it is written to.
+async fn reclaim_space(group: &EtcdGroup) {
+    let mut peak = 0;
+    loop {
+        sleep(10 * TICK).await;
+        group.member.set_free_bytes(group.free_bytes());
+        let Ok(state) = group.member.local_view().map(|view| view.state) else { continue };
+        peak = state.size.max(peak);
+        if peak - state.size >= ETCD_RECLAIM_BYTES_MIN.max(peak / 3)
+            && state.swept == state.compacted
+        {
+            peak = state.size;
+            if let Err(error) = group.reclaim_space().await {
+                tracing::warn!(%error, "failed to reclaim the disk space of compacted history");
+            }
         }
     }
 }

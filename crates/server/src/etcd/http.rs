@@ -19,7 +19,11 @@ const READINESS: &[&str] =
     &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
 
 pub(crate) fn routes(host: EtcdHandle) -> Router {
-    let version = json!({ "etcdserver": ETCD_VERSION, "etcdcluster": STORAGE_VERSION, "storage": STORAGE_VERSION });
+    let version = json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": STORAGE_VERSION,
+        "storage": STORAGE_VERSION,
+    });
     let mut routes = Router::new()
         .route("/health", get(health))
         .route("/metrics", get(metrics))

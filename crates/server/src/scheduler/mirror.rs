@@ -4,10 +4,9 @@ use std::future::pending;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
-use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::keys::{branch, equals};
 use kiva_etcd::pb::compare::TargetUnion;
-use kiva_etcd::pb::{DeleteRangeRequest, Operation, PutRequest, TxnRequest};
+use kiva_etcd::pb::{Caller, DeleteRangeRequest, Operation, PutRequest, TxnRequest};
 use kiva_etcd::{EtcdError, EtcdMember};
 use kiva_scheduler::Scheduler;
 use tokio::sync::watch;
@@ -70,5 +69,7 @@ async fn write(member: &EtcdMember, key: Bytes, value: Option<Bytes>) {
             ..Default::default()
         },
     };
-    while member.txn(&INTERNAL, txn.clone()).await.as_ref().is_err_and(EtcdError::is_unknown) {}
+    // Anonymous like the writer of the pair, who must not get past etcd's authentication.
+    let caller = Caller::default();
+    while member.txn(&caller, txn.clone()).await.as_ref().is_err_and(EtcdError::is_unknown) {}
 }

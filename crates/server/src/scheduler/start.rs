@@ -81,7 +81,8 @@ impl<'a> MemberStart<'a> {
             dialer,
             name: config.name.clone(),
             client_address: match config.etcd.is_standalone() {
-                // The scheduler only keeps the list of members then, out of reach of etcd's clients.
+                // The scheduler only keeps the list of members then, out of reach of etcd's
+                // clients.
                 true => peer_address.clone(),
                 false => advertised(&config.advertise_addr, address),
             },

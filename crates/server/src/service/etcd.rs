@@ -77,22 +77,31 @@ impl EtcdService {
         Ok((self.member.header(reply.revision), reply.outcome))
     }
 
-    /// Returns the local data if the sender is a user, or if authentication is disabled.
+    /// Returns the local data if the sender is a user, or if authentication is disabled. Without a
+    /// leader it does not wait to catch up.
     async fn as_user(&self, metadata: &MetadataMap) -> Result<MvccView, Status> {
-        self.authorize(metadata, |_| Ok(())).await.map_err(status)
+        let view = match self.member.leader() {
+            Some(_) => self.member.serializable_view().await,
+            None => self.member.local_view(),
+        };
+        self.authorize(metadata, view, |_| Ok(())).await.map_err(status)
     }
 
     /// Returns the local data if the sender may do everything.
     async fn as_root(&self, metadata: &MetadataMap) -> Result<MvccView, Status> {
-        self.authorize(metadata, |rights| rights.check_root_or(|_| false)).await.map_err(status)
+        let view = self.member.serializable_view().await;
+        self.authorize(metadata, view, |rights| rights.check_root_or(|_| false))
+            .await
+            .map_err(status)
     }
 
     async fn authorize(
         &self,
         metadata: &MetadataMap,
+        view: EtcdResult<MvccView>,
         check: fn(Rights<'_>) -> EtcdResult<()>,
     ) -> EtcdResult<MvccView> {
-        let (caller, view) = (self.caller(metadata).await?, self.member.local_view()?);
+        let (caller, view) = (self.caller(metadata).await?, view?);
         check(Rights::of(&*self.member.auth(&view)?, &caller)?)?;
         Ok(view)
     }

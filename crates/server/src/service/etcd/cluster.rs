@@ -88,8 +88,8 @@ impl cluster_server::Cluster for EtcdService {
         let view = self.as_root(request.metadata()).await?;
         let member = self.listed_member(request.get_ref().id).await?;
         let peer_address = self.free_address(&request.get_ref().peer_ur_ls, member.id).await?;
-        // The address also stands in for the name of an announced member, and for the client address
-        // of a scheduler that serves no clients.
+        // The address also stands in for the name of an announced member, and for the client
+        // address of a scheduler that serves no clients.
         let moved =
             |text: String| if text == member.peer_address { peer_address.clone() } else { text };
         let (name, client_address) = (moved(member.name), moved(member.client_address));

@@ -10,8 +10,9 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Request, Response};
 use futures_util::future::BoxFuture;
-use kiva_etcd::EtcdError;
+use futures_util::stream;
 use kiva_etcd::limits::REQUEST_TIMEOUT;
+use kiva_etcd::{EncodedList, EtcdError};
 use kiva_proto::etcdserverpb::auth_server::AuthServer;
 use kiva_proto::etcdserverpb::cluster_server::ClusterServer;
 use kiva_proto::etcdserverpb::kv_server::KvServer;
@@ -21,19 +22,21 @@ use kiva_proto::etcdserverpb::watch_server::WatchServer;
 use kiva_proto::v3electionpb::election_server::ElectionServer;
 use kiva_proto::v3lockpb::lock_server::LockServer;
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
 use super::{EtcdService, REQUIRES_LEADER, gateway, status};
 use crate::etcd::{EtcdHandle, http};
+use crate::grpc_message;
 use crate::limits::ETCD_REQUEST_SLACK;
 use crate::runtime::{FrontService, is_grpc, spawn};
 use crate::service::is_client_streaming;
 use crate::transport::GROUP_HEADER;
 use crate::wake_batch::WakeBatch;
 
-/// Beginnings of the paths that a scheduler's port leaves to etcd's API. `/health` is not among them:
-/// the scheduler has its own.
+/// Beginnings of the paths that a scheduler's port leaves to etcd's API. `/health` is not among
+/// them: the scheduler has its own.
 const PATHS: [&str; 6] = ["/etcdserverpb.", "/v3", "/version", "/livez", "/readyz", "/metrics"];
 
 /// Client port on one runtime.
@@ -76,11 +79,13 @@ impl ClientFront {
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
         let is_stream = !is_kv && is_client_streaming(request.uri().path()).unwrap_or_default();
         let (request, _reservation) = self.host.budget.track(request, is_stream);
-        let Ok(response) = match is_kv {
+        let Ok(mut response) = match is_kv {
             true => routes.kv.clone().call(request.map(tonic::body::Body::new)).await,
             false => routes.others.clone().call(request).await,
         };
-        response
+        let Some(list) = response.extensions_mut().remove::<EncodedList>() else { return response };
+        let parts = stream::iter([grpc_message::header(list.size())].into_iter().chain(list));
+        grpc_message::response(parts, async { Status::ok("") }).map(tonic::body::Body::new)
     }
 
     async fn routes(&self) -> &EtcdRoutes {

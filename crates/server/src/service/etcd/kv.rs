@@ -7,7 +7,7 @@ use kiva_etcd::pb::compare::TargetUnion;
 use kiva_etcd::pb::*;
 use kiva_proto::pdpb::GetGcStateRequest;
 use kiva_proto::pdpb::pd_client::PdClient;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use super::{EtcdService, Served, respond, status};
 
@@ -24,7 +24,14 @@ impl kv_server::Kv for EtcdService {
         {
             Box::pin(self.raise_safe_point()).await?;
         }
-        respond(self.member.range(&caller, request).await)
+        if request.range_end.is_empty() {
+            return respond(self.member.range(&caller, request).await);
+        }
+        // The front sends this list instead of the empty message.
+        let list = Box::pin(self.member.range_encoded(&caller, request)).await.map_err(status)?;
+        let mut response = Response::new(RangeResponse::default());
+        response.extensions_mut().insert(list);
+        Ok(response)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Served<PutResponse> {

@@ -41,8 +41,7 @@ impl maintenance_server::Maintenance for EtcdService {
         };
         let no_leader = leader.is_none().then(|| EtcdError::NO_LEADER.to_string());
         let size = EMPTY_SIZE + view.state.size;
-        let free = rustix::fs::statvfs(&self.group.place.path)
-            .map_or(0, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        let free = self.group.free_bytes();
         respond(Ok(StatusResponse {
             header: self.header(&view),
             version: ETCD_VERSION.into(),
@@ -64,16 +63,11 @@ impl maintenance_server::Maintenance for EtcdService {
         }))
     }
 
-    /// Flushes the memtable, so that the engine sees recent deletes. It frees space by itself.
+    /// Frees space early. Requests are served meanwhile. As in etcd, the response has no header.
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Served<DefragmentResponse> {
-        let header = self.header(&self.as_root(request.metadata()).await?);
-        let engine = self.member.router().engine().clone();
-        respond(
-            blocking(move || engine.flush())
-                .await
-                .map(|()| DefragmentResponse { header })
-                .map_err(EtcdError::other),
-        )
+        self.as_root(request.metadata()).await?;
+        let reclaimed = self.group.reclaim_space().await.map_err(EtcdError::other);
+        respond(reclaimed.map(|()| DefragmentResponse::default()))
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Served<HashResponse> {
@@ -120,8 +114,9 @@ impl maintenance_server::Maintenance for EtcdService {
         )
     }
 
+    /// Transfers the leadership. As in etcd, the response has no header.
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Served<MoveLeaderResponse> {
-        let view = self.as_root(request.metadata()).await?;
+        self.as_root(request.metadata()).await?;
         let me = self
             .member
             .peer()
@@ -144,7 +139,7 @@ impl maintenance_server::Maintenance for EtcdService {
             }
         };
         timeout(REQUEST_TIMEOUT, moved).await.map_err(|_| status(EtcdError::TIMEOUT))?;
-        respond(Ok(MoveLeaderResponse { header: self.header(&view) }))
+        respond(Ok(MoveLeaderResponse::default()))
     }
 
     /// Refuses every version: no etcd can start on these files.

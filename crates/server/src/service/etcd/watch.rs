@@ -32,14 +32,17 @@ impl watch_server::Watch for EtcdService {
     }
 }
 
+/// Request for a watch, with its sender.
+type NewWatch = (EtcdResult<Caller>, WatchCreateRequest);
+
 /// One call. It is polled only while the client reads, which is its flow control.
 struct WatchCall {
     service: EtcdService,
     metadata: MetadataMap,
     /// `None` after the last request; the watches go on.
     requests: Option<Streaming<WatchRequest>>,
-    /// Request that waits for the check of the token.
-    creating: Option<BoxFuture<'static, (EtcdResult<Caller>, WatchCreateRequest)>>,
+    /// Request that waits for the check of the token, and for the member to catch up.
+    creating: Option<BoxFuture<'static, EtcdResult<NewWatch>>>,
     watches: WatchStream,
 }
 
@@ -56,7 +59,7 @@ impl WatchCall {
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         if let Some(creating) = &mut self.creating {
-            let (caller, request) = ready!(creating.poll_unpin(context));
+            let (caller, request) = ready!(creating.poll_unpin(context)).map_err(status)?;
             self.creating = None;
             return Poll::Ready(self.watches.create(caller, request).map_err(status));
         }
@@ -64,8 +67,10 @@ impl WatchCall {
         match ready!(requests.poll_next_unpin(context)?).map(|request| request.request_union) {
             Some(Some(RequestUnion::CreateRequest(request))) => {
                 let (service, metadata) = (self.service.clone(), self.metadata.clone());
-                self.creating =
-                    Some(async move { (service.caller(&metadata).await, request) }.boxed());
+                self.creating = Some(Box::pin(async move {
+                    service.member.serializable_view().await?;
+                    Ok((service.caller(&metadata).await, request))
+                }));
             }
             Some(Some(RequestUnion::CancelRequest(request))) => {
                 self.watches.cancel(request.watch_id).map_err(status)?
