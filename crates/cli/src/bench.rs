@@ -28,6 +28,7 @@ mod workload;
 
 pub(crate) use grpc::echo;
 
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -59,13 +60,18 @@ const ACCOUNTS_MAX: u64 = 100_000;
                  verified
   snapshot-scan  does the same with transactional keys, each time in a new snapshot
   tso            gets a timestamp, and verifies that timestamps increase and are unique
+  update         writes a random key if its revision is the known one, as Kubernetes does; at the
+                 end all written keys are read and verified
+  list           reads all --keys in one request; all keys and one of the values are verified
+  watch          receives the events of a raw-put with the same seed that runs beside it; they
+                 count as pairs, and their order and values are verified
 
 Keys have 16 bytes and depend on the seed. A value identifies its key and write, so that stale
 values are detected. If the verification fails, the exit status is 1. Errors of single operations
 are counted; they are no failure unless all operations fail.
 
---target etcd (raw-put, raw-get) and --target echo (raw-get; its server is `kiva echo`) run the same
-load on other servers, for comparison.
+--target etcd uses etcd's API, on etcd or on Kiva. It runs raw-put and raw-get, and is the only
+target of update, list and watch. --target echo runs raw-get on `kiva echo`, for comparison.
 
 Examples:
   kiva bench --workload raw-put --clients 64 --seconds 10
@@ -88,6 +94,9 @@ pub(crate) struct BenchArgs {
     /// Number of concurrent operations
     #[arg(long, value_name = "N", default_value_t = 64)]
     clients: usize,
+    /// Operations per second of all clients together [default: as many as possible]
+    #[arg(long, value_name = "N")]
+    rate: Option<NonZeroU32>,
     /// Transport of commands: single calls or a batch stream [default: batch for Kiva, unary for
     /// others]
     #[arg(long, value_enum)]
@@ -142,7 +151,7 @@ pub(crate) struct BenchArgs {
 pub(crate) enum TargetName {
     /// Cluster of --schedulers
     Kiva,
-    /// etcd 3, key-value API
+    /// API of etcd 3
     Etcd,
     /// Server without storage, for the cost of a bare gRPC call
     Echo,
@@ -165,6 +174,12 @@ pub(crate) enum WorkloadName {
     SnapshotScan,
     /// Get a timestamp
     Tso,
+    /// Write a key of etcd if it is unchanged
+    Update,
+    /// Read all keys of etcd
+    List,
+    /// Receive events of etcd
+    Watch,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -205,6 +220,8 @@ pub(crate) struct BenchPlan {
     connection: ConnectionArgs,
     workload: WorkloadName,
     clients: usize,
+    /// Time between two operations of a client; `None` for a closed loop.
+    interval: Option<Duration>,
     wire: Wire,
     connections: usize,
     threads: usize,
@@ -251,6 +268,7 @@ impl BenchPlan {
             connection: args.connection,
             workload: args.workload,
             clients: args.clients,
+            interval: args.rate.map(|rate| Duration::from_secs(args.clients as u64) / rate.get()),
             wire: match args.wire {
                 Some(WireArg::Unary) => Wire::Unary,
                 Some(WireArg::Batch) => Wire::Batch,
@@ -283,9 +301,10 @@ impl BenchPlan {
     /// Validates the parameters before anything starts.
     fn check(&self) -> Result<(), CliError> {
         let served = match self.target {
-            TargetName::Kiva => true,
+            TargetName::Kiva => !self.workload.needs_etcd(),
             TargetName::Etcd => {
                 matches!(self.workload, WorkloadName::RawPut | WorkloadName::RawGet)
+                    || self.workload.needs_etcd()
             }
             TargetName::Echo => self.workload == WorkloadName::RawGet,
         };
@@ -368,14 +387,19 @@ impl BenchPlan {
 impl WorkloadName {
     /// True if each client writes keys of its own.
     fn has_private_keys(self) -> bool {
-        matches!(self, Self::RawPut | Self::TxnCommit)
+        matches!(self, Self::RawPut | Self::TxnCommit | Self::Update)
+    }
+
+    /// True if only etcd's API has its operations.
+    fn needs_etcd(self) -> bool {
+        matches!(self, Self::Update | Self::List | Self::Watch)
     }
 
     /// True if the keys must exist before the run.
     fn needs_keys(self) -> bool {
         match self {
-            Self::RawGet | Self::Bank | Self::Scan | Self::SnapshotScan => true,
-            Self::RawPut | Self::TxnCommit | Self::Tso => false,
+            Self::RawGet | Self::Bank | Self::Scan | Self::SnapshotScan | Self::List => true,
+            Self::RawPut | Self::TxnCommit | Self::Tso | Self::Update | Self::Watch => false,
         }
     }
 
@@ -383,6 +407,7 @@ impl WorkloadName {
     fn family(self) -> KeyFamily {
         match self {
             Self::RawPut | Self::RawGet | Self::Scan | Self::Tso => KeyFamily::Raw,
+            Self::Update | Self::List | Self::Watch => KeyFamily::Raw,
             Self::TxnCommit | Self::SnapshotScan => KeyFamily::Txn,
             Self::Bank => KeyFamily::Account,
         }
@@ -398,6 +423,9 @@ impl WorkloadName {
             Self::Scan => "scan",
             Self::SnapshotScan => "snapshot-scan",
             Self::Tso => "tso",
+            Self::Update => "update",
+            Self::List => "list",
+            Self::Watch => "watch",
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod echo;
 pub(crate) mod etcd;
+mod unary;
 
 use std::time::Duration;
 

@@ -201,7 +201,16 @@ impl LoadClient {
     async fn run(self) -> (ClientReport, Option<CliError>) {
         let mut workload = ClientWorkload::new(&self.plan, self.client, &self.shared);
         let mut first_error = None;
+        // With a rate, the clients are spread over its interval.
+        let mut pace = self.plan.interval.map(|interval| {
+            let offset = interval.mul_f64(self.client as f64 / self.plan.clients as f64);
+            let interval = interval.max(Duration::from_nanos(1));
+            tokio::time::interval_at((runtime::now() + offset).into(), interval)
+        });
         while !self.stop.load(Ordering::Relaxed) {
+            if let Some(pace) = &mut pace {
+                pace.tick().await;
+            }
             let started = runtime::now();
             let outcome = match workload.run_operation(&self.target, &self.shared).await {
                 Ok(done) => {

@@ -61,6 +61,14 @@ pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<Bench
 const NOT_SERVED: &str = "the target does not support this workload";
 
 impl BenchTarget {
+    /// Returns the connection to etcd's API.
+    pub(crate) fn etcd(&self) -> Result<&etcd::Etcd, CliError> {
+        match self {
+            Self::Etcd(etcd) => Ok(etcd),
+            _ => Err(CliError::usage(NOT_SERVED)),
+        }
+    }
+
     /// Returns the value of a raw key.
     pub(crate) async fn get(&self, key: Bytes) -> Result<Option<Bytes>, CliError> {
         match self {

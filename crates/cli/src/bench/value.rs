@@ -56,6 +56,11 @@ pub(crate) fn key(family: KeyFamily, seed: u64, index: u64) -> Bytes {
     Bytes::copy_from_slice(&key_bytes(&prefix(family, seed), index))
 }
 
+/// Returns the position of a key.
+pub(crate) fn index_of(key: &[u8]) -> Option<u64> {
+    str::from_utf8(key.last_chunk::<9>()?).ok()?.parse().ok()
+}
+
 /// True if `found` are the consecutive keys from `first` on. Compares without allocating a key,
 /// because a scan returns thousands.
 pub(crate) fn are_keys<'k>(

@@ -55,13 +55,14 @@ pub(crate) fn run(plan: &BenchPlan, measured: &Measurement) -> Result<Verificati
         first: measured.first_wrong.clone(),
     };
     match plan.workload {
-        WorkloadName::RawPut | WorkloadName::TxnCommit => {
+        WorkloadName::RawPut | WorkloadName::TxnCommit | WorkloadName::Update => {
             verified.add(read_back(plan, plan.workload.family(), &measured.writes)?);
         }
         WorkloadName::Bank => verified.add(verify_total(plan)?),
         WorkloadName::Tso => verified.add(verify_timestamps(&measured.timestamps)),
         // Answers were verified during the run.
         WorkloadName::RawGet | WorkloadName::Scan | WorkloadName::SnapshotScan => {}
+        WorkloadName::List | WorkloadName::Watch => {}
     }
     Ok(verified)
 }

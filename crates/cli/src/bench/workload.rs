@@ -1,5 +1,7 @@
 //! Operations of one client, with verification of the answers.
 
+mod etcd;
+
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,6 +31,7 @@ pub(super) struct ClientWorkload<'a> {
     /// Number of successful operations.
     operations: u64,
     findings: ClientReport,
+    etcd: etcd::EtcdClientState,
 }
 
 /// Details of a successful operation.
@@ -81,6 +84,7 @@ impl<'a> ClientWorkload<'a> {
             sequence: shared.first_sequence,
             operations: 0,
             findings: ClientReport::default(),
+            etcd: etcd::EtcdClientState::default(),
         }
     }
 
@@ -105,6 +109,9 @@ impl<'a> ClientWorkload<'a> {
                 done.pairs = self.scan(target).await?;
             }
             WorkloadName::Tso => self.request_timestamp(target, shared).await?,
+            WorkloadName::Update => done.conflicts = self.update(target.etcd()?).await?,
+            WorkloadName::List => done.pairs = self.list(target.etcd()?).await?,
+            WorkloadName::Watch => done.pairs = self.receive_events(target.etcd()?).await?,
         }
         self.operations += 1;
         Ok(done)

@@ -1,20 +1,43 @@
-//! Client of etcd 3: linearizable reads and writes of single keys.
+//! Client of etcd 3: linearizable reads, writes and watches.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_proto::etcdserverpb::kv_client::KvClient;
-use kiva_proto::etcdserverpb::{PutRequest, RangeRequest};
+use futures_util::{StreamExt, stream};
+use kiva_base::KeyRange;
+use kiva_proto::codec::MessageFields;
+use kiva_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use kiva_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
+use kiva_proto::etcdserverpb::response_op::Response::ResponseRange;
+use kiva_proto::etcdserverpb::watch_client::WatchClient;
+use kiva_proto::etcdserverpb::watch_request::RequestUnion;
+use kiva_proto::etcdserverpb::*;
+pub(crate) use kiva_proto::mvccpb::KeyValue;
+use tonic::Streaming;
 use tonic::transport::Channel;
 
+use super::unary::UnaryConnection;
 use super::{read_failed, write_failed};
 use crate::exit::CliError;
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// Number of the field `RangeResponse.kvs`.
+const KVS: usize = 2;
+/// Number of the field `KeyValue.key`.
+const KEY: usize = 1;
+/// Number of the field `KeyValue.value`.
+const VALUE: usize = 5;
 
 /// Connection to etcd, shared by its clones.
 #[derive(Clone)]
 pub(crate) struct Etcd {
-    kv: KvClient<Channel>,
+    kv: UnaryConnection,
+    watch: WatchClient<Channel>,
 }
+
+/// Watch with a stream of its own.
+pub(crate) struct EtcdWatch(Streaming<WatchResponse>);
 
 /// Opens `count` connections, distributed over the endpoints.
 pub(crate) async fn connect(
@@ -23,25 +46,108 @@ pub(crate) async fn connect(
     timeout: Duration,
 ) -> Result<Vec<Etcd>, CliError> {
     let channels = super::connect(endpoints, count, timeout).await?;
-    let clients = channels.into_iter().map(|channel| Etcd { kv: KvClient::new(channel) });
-    Ok(clients.collect())
+    let mut clients = Vec::new();
+    for (address, channel) in endpoints.iter().cycle().zip(channels) {
+        let kv = UnaryConnection::open(address, timeout).await.map_err(|it| read_failed(&it))?;
+        let watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        clients.push(Etcd { kv, watch });
+    }
+    Ok(clients)
 }
 
 impl Etcd {
     /// Returns the value of a key.
     pub(crate) async fn get(&self, key: Bytes) -> Result<Option<Bytes>, CliError> {
         let request = RangeRequest { key, ..RangeRequest::default() };
-        match self.kv.clone().range(request).await {
-            Ok(answer) => Ok(answer.into_inner().kvs.into_iter().next().map(|kv| kv.value)),
+        match self.kv.call::<RangeResponse>(RANGE, request).await {
+            Ok(answer) => Ok(answer.kvs.into_iter().next().map(|kv| kv.value)),
             Err(status) => Err(read_failed(&status)),
         }
     }
 
     /// Writes a key.
     pub(crate) async fn put(&self, key: Bytes, value: Bytes) -> Result<(), CliError> {
-        match self.kv.clone().put(PutRequest { key, value, ..PutRequest::default() }).await {
+        let request = PutRequest { key, value, ..PutRequest::default() };
+        match self.kv.call::<PutResponse>("/etcdserverpb.KV/Put", request).await {
             Ok(_) => Ok(()),
             Err(status) => Err(write_failed(&status)),
+        }
+    }
+
+    /// Writes a key if it has the revision `known`. Returns whether it had, and its revision now.
+    pub(crate) async fn put_if_unchanged(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        known: i64,
+    ) -> Result<(bool, i64), CliError> {
+        let compare = Compare {
+            key: key.clone(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(known)),
+            ..Compare::default()
+        };
+        let put = RequestPut(PutRequest { key: key.clone(), value, ..PutRequest::default() });
+        let get = RequestRange(RangeRequest { key, ..RangeRequest::default() });
+        let [success, failure] = [put, get].map(|it| vec![RequestOp { request: Some(it) }]);
+        let txn = TxnRequest { compare: vec![compare], success, failure };
+        let answer = self.kv.call::<TxnResponse>("/etcdserverpb.KV/Txn", txn).await;
+        let mut answer = answer.map_err(|it| write_failed(&it))?;
+        let revision = match answer.responses.pop().and_then(|it| it.response) {
+            Some(ResponseRange(found)) => found.kvs.first().map_or(0, |it| it.mod_revision),
+            _ => answer.header.unwrap_or_default().revision,
+        };
+        Ok((answer.succeeded, revision))
+    }
+
+    /// Visits key and value of all pairs of a range, as they arrive.
+    pub(crate) async fn list(
+        &self,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8], &[u8]),
+    ) -> Result<(), CliError> {
+        let (key, range_end) = (range.start().clone(), range.end().clone());
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let mut rest = Vec::new();
+        let on_part = |part: Bytes| {
+            rest.extend_from_slice(&part);
+            let mut end = rest.as_ptr().addr();
+            // An incomplete field ends the iteration.
+            for (number, pair) in MessageFields::of(&rest).flatten() {
+                let field = |wanted| MessageFields::of(pair).flatten().find(|it| it.0 == wanted);
+                if let (KVS, Some((_, key)), Some((_, value))) = (number, field(KEY), field(VALUE))
+                {
+                    visit(key, value);
+                }
+                end = pair.as_ptr_range().end.addr();
+            }
+            rest.drain(..end - rest.as_ptr().addr());
+        };
+        self.kv.call_in_parts(RANGE, request, on_part).await.map_err(|it| read_failed(&it))
+    }
+
+    /// Starts a watch at the next revision.
+    pub(crate) async fn watch(&self, range: &KeyRange) -> Result<EtcdWatch, CliError> {
+        let (key, range_end) = (range.start().clone(), range.end().clone());
+        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([request]).chain(stream::pending());
+        let responses = self.watch.clone().watch(requests).await.map_err(|it| read_failed(&it))?;
+        Ok(EtcdWatch(responses.into_inner()))
+    }
+}
+
+impl EtcdWatch {
+    /// Waits for events, and returns their pairs.
+    pub(crate) async fn next_events(&mut self) -> Result<impl Iterator<Item = KeyValue>, CliError> {
+        loop {
+            match self.0.message().await.map_err(|it| read_failed(&it))? {
+                Some(response) if !response.events.is_empty() => {
+                    return Ok(response.events.into_iter().filter_map(|event| event.kv));
+                }
+                Some(response) if !response.canceled => {}
+                _ => return Err(CliError::refused("the server has cancelled the watch")),
+            }
         }
     }
 }

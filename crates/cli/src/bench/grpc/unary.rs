@@ -1,0 +1,89 @@
+//! Unary calls on HTTP/2 without tonic's channel, which costs as much as a fast server's answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::{Builder, SendRequest};
+use kiva_proto::frame::MethodMessage;
+use tokio::net::TcpStream;
+use tonic::codegen::http::header::{CONTENT_TYPE, TE};
+use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
+use tonic::codegen::http::{HeaderValue, Request, Uri};
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Code, Status};
+
+use crate::bench::runtime;
+
+/// Size of the header of a message.
+const HEADER_SIZE: usize = 5;
+/// Flow-control window of a stream and of the connection: the largest that grpc-go grows to.
+const WINDOW: u32 = 16 * 1024 * 1024;
+
+/// Connection, shared by its clones. It is not opened again after a failure.
+#[derive(Clone)]
+pub(super) struct UnaryConnection {
+    requests: SendRequest<Bytes>,
+    authority: Authority,
+    timeout: Duration,
+}
+
+fn lost(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+impl UnaryConnection {
+    pub(super) async fn open(address: &str, timeout: Duration) -> Result<Self, Status> {
+        let address = address.trim_start_matches("http://").trim_end_matches('/');
+        let socket = TcpStream::connect(address).await.map_err(lost)?;
+        socket.set_nodelay(true).map_err(lost)?;
+        let mut builder = Builder::new();
+        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+        let (requests, connection) = builder.handshake(socket).await.map_err(lost)?;
+        runtime::spawn(connection);
+        Ok(Self { requests, authority: address.parse().map_err(lost)?, timeout })
+    }
+
+    /// Calls a method.
+    pub(super) async fn call<R: MethodMessage>(
+        &self,
+        path: &'static str,
+        request: impl MethodMessage,
+    ) -> Result<R, Status> {
+        let mut response = Vec::new();
+        self.call_in_parts(path, request, |part| response.extend_from_slice(&part)).await?;
+        R::decode_slice(response.into())
+    }
+
+    /// Calls a method, and passes on the encoded response as it arrives.
+    pub(super) async fn call_in_parts(
+        &self,
+        path: &'static str,
+        message: impl MethodMessage,
+        mut on_part: impl FnMut(Bytes),
+    ) -> Result<(), Status> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
+        let uri = uri.path_and_query(PathAndQuery::from_static(path)).build().map_err(lost)?;
+        let request = Request::post(uri).header(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        let request =
+            request.header(TE, HeaderValue::from_static("trailers")).body(()).map_err(lost)?;
+        let call = async {
+            let mut requests = self.requests.clone().ready().await.map_err(lost)?;
+            let (response, mut body) = requests.send_request(request, false).map_err(lost)?;
+            body.send_data(message.into_frame(None)?, true).map_err(lost)?;
+            let (head, mut body) = response.await.map_err(lost)?.into_parts();
+            let mut header_left = HEADER_SIZE;
+            while let Some(mut part) = body.data().await.transpose().map_err(lost)? {
+                body.flow_control().release_capacity(part.len()).map_err(lost)?;
+                header_left -= part.split_to(header_left.min(part.len())).len();
+                on_part(part);
+            }
+            let last = body.trailers().await.map_err(lost)?.unwrap_or(head.headers);
+            if last.get(Status::GRPC_STATUS).is_some_and(|code| code == "0") {
+                return Ok(());
+            }
+            Err(Status::from_header_map(&last)
+                .unwrap_or(Status::new(Code::Unknown, "no gRPC server")))
+        };
+        tokio::time::timeout(self.timeout, call).await.map_err(lost)?
+    }
+}
