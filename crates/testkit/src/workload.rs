@@ -10,6 +10,7 @@
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
+//! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
 //! | [`append`] | write lists and read them back | each list is complete and in order |
 //!
 //! # A run
@@ -26,6 +27,8 @@ pub mod append;
 pub mod bank;
 #[cfg(feature = "rpc")]
 mod commit;
+#[cfg(feature = "cluster")]
+pub mod etcd;
 #[cfg(feature = "rpc")]
 pub mod lists;
 #[cfg(feature = "rpc")]
@@ -96,6 +99,16 @@ pub trait KvClient: Send + Sync {
         _: manual_large_txn::LargeTxnRequest,
     ) -> BoxFuture<'_, Result<manual_large_txn::LargeTxnResult, OpError>> {
         Box::pin(std::future::ready(Err(OpError::Refused)))
+    }
+
+    /// Sends a request to a member of etcd's group; `member` counts modulo their number.
+    #[cfg(feature = "cluster")]
+    fn call_etcd(
+        &self,
+        _member: u64,
+        _: etcd::EtcdCall,
+    ) -> BoxFuture<'_, kiva_etcd::EtcdResult<etcd::EtcdReply>> {
+        Box::pin(std::future::ready(Err(kiva_etcd::EtcdError::NOT_CAPABLE)))
     }
 
     /// Sends a request to the scheduler. Refused by clusters without one.

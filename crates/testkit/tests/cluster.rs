@@ -159,3 +159,12 @@ fn a_seed_gives_the_same_run_in_another_process() {
     let (one, other): (Vec<String>, Vec<String>) = (run_sim(), run_sim());
     assert_eq!((one.len(), &one), (2, &other));
 }
+
+/// Checks linearizability, leases and watches of etcd's API.
+#[test]
+fn the_guarantees_of_etcd_hold() {
+    let runs = pass(0..seeds() / 5, WorkloadKind::Etcd);
+    for name in ["revisions", "unknown", "events", "compacted"] {
+        assert!(sum_of_verdicts(&runs, name) > runs.len() as u64, "too few {name}");
+    }
+}

@@ -137,3 +137,15 @@ fn every_seeded_bug_of_placement_is_found() {
         failure(seed, WorkloadKind::Placement, Duration::from_secs(6), change)
     });
 }
+
+/// Seeded bugs of etcd's API.
+#[test]
+fn every_seeded_bug_of_etcd_is_found() {
+    use kiva_etcd::flaw::{EtcdFlaw, EtcdFlaws};
+    find_bugs(&EtcdFlaw::ALL, |flaw, seed| {
+        let change = |config: &mut SimConfig| {
+            config.etcd.iter_mut().for_each(|options| options.flaws = EtcdFlaws::one(flaw));
+        };
+        failure(seed, WorkloadKind::Etcd, Duration::from_secs(20), change)
+    });
+}

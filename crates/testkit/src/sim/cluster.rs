@@ -21,6 +21,7 @@ mod client_ports;
 mod config;
 mod crash_injection;
 mod disk_faults;
+mod etcd_member;
 mod final_state;
 mod gc;
 mod invariants;
@@ -186,7 +187,8 @@ impl SimCluster {
                 safe_point: cluster.safe_point.clone(),
                 client: cluster.client_ports(GC_WORKER, 1_000 + id.get()).connect(),
             };
-            let mut machine = Machine::new(id, sim.time.clock(), gc, rng, spawner);
+            let mut machine =
+                Machine::new(id, sim.time.clock(), gc, rng, spawner, cluster.calls.clone());
             machine.bootstrap(&regions, &cluster.config);
             machine.start(&cluster.config, sim.time.now(), &mut cluster.invariants);
             cluster.machines.push(machine);
@@ -603,12 +605,18 @@ impl SimCluster {
             return;
         };
         let (executor, scheduler) = (process.executor.clone(), process.scheduler.clone());
+        let etcd = process.etcd.clone();
         if is_command {
             self.running_commands.insert(call, (host, client));
         }
         let replies = Arc::clone(&self.replies);
         let task = sim.executor.start(host, "request", async move {
-            let reply = serve(&executor, &scheduler, request).await;
+            let reply = match (request, etcd) {
+                (StoreRequest { body: RequestBody::Etcd(call), .. }, Some(etcd)) => {
+                    StoreReply::Etcd(Box::new(etcd.serve(*call).await))
+                }
+                (request, _) => serve(&executor, &scheduler, request).await,
+            };
             let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
             replies.push_back((host, client, call, reply));
         });
@@ -670,6 +678,7 @@ impl SystemUnderTest for SimCluster {
             calls: self.calls.clone(),
             clock: clock.clone(),
             state: Mutex::default(),
+            stores: self.config.stores,
         };
         let tso = self.tso.clone();
         match self.config.uses_transactions {

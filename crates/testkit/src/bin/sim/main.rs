@@ -121,6 +121,10 @@ fn simulate_seed(
             Some(SeededBug::Store(flaw)) => {
                 config.options.flaws = kiva_raftstore::flaw::StoreFlaws::one(flaw);
             }
+            Some(SeededBug::Etcd(flaw)) => {
+                let flaws = kiva_etcd::flaw::EtcdFlaws::one(flaw);
+                config.etcd.iter_mut().for_each(|options| options.flaws = flaws);
+            }
             Some(SeededBug::Transactions(flaw)) => kiva_txn::flaw::plant(Some(flaw)),
         }
         #[cfg(not(feature = "seeded-bugs"))]

@@ -16,6 +16,7 @@ usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--
   --workload  WORKLOADS, or all of these in turn;
               bank, large-bank, lists: transactions;
               schedule (or scheduler): scheduler members;
+              etcd: etcd's API;
               place (or placement): placement policies
   --seconds   duration of the faults, in simulated time
   --lines     number of trace lines to print after a failure
@@ -46,6 +47,7 @@ pub(crate) struct Options {
 pub(crate) enum SeededBug {
     Store(kiva_raftstore::flaw::StoreFlaw),
     Transactions(kiva_txn::flaw::TxnFlaw),
+    Etcd(kiva_etcd::flaw::EtcdFlaw),
 }
 
 #[cfg(feature = "seeded-bugs")]
@@ -54,7 +56,8 @@ impl SeededBug {
         let store_bugs = kiva_raftstore::flaw::StoreFlaw::ALL.into_iter().map(Self::Store);
         let all =
             store_bugs.chain(kiva_txn::flaw::TxnFlaw::ALL.into_iter().map(Self::Transactions));
-        all.into_iter().find(|flaw| match flaw {
+        all.chain(kiva_etcd::flaw::EtcdFlaw::ALL.map(Self::Etcd)).find(|flaw| match flaw {
+            Self::Etcd(flaw) => format!("{flaw:?}") == name,
             Self::Store(flaw) => format!("{flaw:?}") == name,
             Self::Transactions(flaw) => format!("{flaw:?}") == name,
         })

@@ -11,14 +11,17 @@ use kiva_base::{Clock, Key, Peer, Region, RegionError};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
 use kiva_engine::Order;
+use kiva_etcd::EtcdResult;
 use kiva_kv::{CommandContext, Error, Executor};
 
+use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler_member::MemberScheduler;
 use super::{client_ports, large_txn};
 use crate::check::Value;
 use crate::sim::calls::{RpcCalls, with_timeout};
 use crate::sim::{Host, LocalClock};
+use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{self, SchedulerReply};
 use crate::workload::{CasResult, KvClient, OpError, manual_large_txn};
 
@@ -92,6 +95,8 @@ pub(super) struct SimClient {
     pub(super) clock: LocalClock,
     pub(super) state: Mutex<State>,
     pub(super) txn_client: Client,
+    /// Number of stores.
+    pub(super) stores: u64,
 }
 
 /// Region cache and request counter of a client.
@@ -262,6 +267,13 @@ impl KvClient for SimClient {
         Box::pin(self.send_large_txn(request))
     }
 
+    fn call_etcd(&self, member: u64, call: EtcdCall) -> BoxFuture<'_, EtcdResult<EtcdReply>> {
+        let clock = Arc::new(self.clock.clone());
+        let connection = EtcdConnection { host: self.host, calls: self.calls.clone(), clock };
+        let member = Host::store(1 + member % self.stores);
+        Box::pin(async move { connection.call(member, call).await })
+    }
+
     fn call_scheduler(
         &self,
         request: scheduler::SchedulerCall,
@@ -316,7 +328,7 @@ pub(super) async fn serve(
         RequestBody::Txn(request) => request.run(executor, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_) => unreachable!("handled above"),
-        RequestBody::IsRunning(_) => unreachable!("handled by the cluster"),
+        RequestBody::IsRunning(_) | RequestBody::Etcd(_) => unreachable!("handled by the cluster"),
         RequestBody::Scheduler(request) => return member.serve(request).await,
     };
     result.unwrap_or_else(|error| match error {

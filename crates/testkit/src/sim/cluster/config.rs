@@ -31,6 +31,8 @@ pub struct SimConfig {
     pub uses_transactions: bool,
     /// The stores host the scheduler's members, and clients send requests to the scheduler.
     pub hosts_scheduler: bool,
+    /// The stores host the members of etcd's group, with these settings.
+    pub etcd: Option<kiva_etcd::Options>,
     /// Seeded bugs of the scheduler's members.
     pub scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws,
     /// Runs the real scheduler, with these seeded bugs, instead of the stub.
@@ -82,6 +84,7 @@ impl SimConfig {
             applies_separately: rng.happens(Probability::percent(50)),
             uses_transactions: false,
             hosts_scheduler: false,
+            etcd: None,
             scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws::NONE,
             real_scheduler: None,
             splits: false,
@@ -125,6 +128,22 @@ impl SimConfig {
         // A member saves one record after the other, each under its write lock, so its writes are
         // never reordered.
         self.request_delays = Probability::NEVER;
+    }
+
+    /// Makes the stores host etcd's group. Its sizes are often tiny, so that revisions span
+    /// entries, watches fall out of the ring, and responses have fragments.
+    pub fn host_etcd(&mut self, rng: &SimRng) {
+        let (mut rng, default) = (rng.stream("etcd"), kiva_etcd::Options::default());
+        self.options.hibernate_ticks = 1 << 40;
+        self.etcd = Some(kiva_etcd::Options {
+            request_size_max: 2_000,
+            gather_from: [2, default.gather_from][rng.index(2)],
+            progress_interval: Duration::from_millis(150),
+            entry_size: [1, 300, default.entry_size, default.entry_size][rng.index(4)],
+            ring_size: [1, 4_000, default.ring_size][rng.index(3)],
+            watch_step_size: [1, 1_000, default.watch_step_size][rng.index(3)],
+            ..default
+        });
     }
 
     /// Enables garbage collection with a short version lifetime, so that reads of collected

@@ -46,10 +46,11 @@ impl SimCluster {
                     && applied.windows(2).all(|pair| pair[0] == pair[1])
             })
         };
-        // Background tasks that never end: the scheduler member of each store, the worker that
-        // advances the safe point, and on each store one that removes old versions and one that
-        // resolves abandoned locks.
-        let members = if self.config.hosts_scheduler { self.machines.len() } else { 0 };
+        // Background tasks that never end: the member of the scheduler or of etcd on each store,
+        // the worker that advances the safe point, and on each store one that removes old versions
+        // and one that resolves abandoned locks.
+        let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
+        let members = if has_members { self.machines.len() } else { 0 };
         let collectors =
             if self.config.version_lifetime.is_some() { 2 * self.machines.len() + 1 } else { 0 };
         self.scheduler.records().all(is_applied_everywhere)

@@ -16,10 +16,13 @@ use kiva_raftstore::snapshot::SnapshotDir;
 
 use super::SimConfig;
 use super::crash_injection::PlannedCrash;
+use super::etcd_member::EtcdConnection;
 use super::gc::{GcContext, remove_old_versions, resolve_abandoned_locks};
 use super::invariants::InvariantChecker;
+use super::message::{StoreReply, StoreRequest};
 use super::process::{ProcessOptions, StoreProcess};
 use super::scheduler_member;
+use crate::sim::calls::RpcCalls;
 use crate::sim::{DiskFault, Host, LocalClock, Probability, SimRng, SimSpawner, StopMode};
 
 /// Duration of a sync.
@@ -53,6 +56,8 @@ pub(super) struct Machine {
     rng: SimRng,
     /// Spawner of the store's background tasks.
     spawner: SimSpawner,
+    /// RPCs to other stores.
+    calls: RpcCalls<StoreRequest, StoreReply>,
     extra_sync_time: Duration,
     is_log_stalled: bool,
     /// True while the engine stalls writes: committed entries wait.
@@ -75,6 +80,7 @@ impl Machine {
         gc: GcContext,
         rng: SimRng,
         spawner: SimSpawner,
+        calls: RpcCalls<StoreRequest, StoreReply>,
     ) -> Self {
         let (engine, compaction_filter) = empty_engine(&clock);
         Self {
@@ -92,6 +98,7 @@ impl Machine {
             gc,
             rng,
             spawner,
+            calls,
             extra_sync_time: Duration::ZERO,
             is_log_stalled: false,
             is_write_stalled: false,
@@ -154,6 +161,10 @@ impl Machine {
                         config,
                     );
                 }
+                if let Some(etcd) = &process.etcd {
+                    let (calls, clock) = (self.calls.clone(), Arc::new(self.clock.clone()));
+                    etcd.start(&self.spawner, EtcdConnection { host: self.host, calls, clock });
+                }
                 if config.version_lifetime.is_some() {
                     let (executor, clock) = (process.executor.clone(), self.clock.clone());
                     let rng = SimRng::from_seed(self.rng.next_u64());
@@ -190,6 +201,7 @@ impl Machine {
             snapshot_dir,
             clock: Arc::new(self.clock.clone()),
             lost_below: self.lost_below,
+            etcd: config.etcd.clone(),
             applies_separately: config.applies_separately,
             request_delays: config.request_delays,
             rng: SimRng::from_seed(self.rng.next_u64()),

@@ -11,6 +11,7 @@ use kiva_raftstore::meta::RegionRecord;
 use super::single_key_txn::{self, TxnReply};
 use crate::check::Value;
 use crate::sim::calls::CallId;
+use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
 use crate::workload::{CasResult, manual_large_txn};
 
@@ -56,7 +57,7 @@ pub(super) struct StoreRequest {
     pub(super) body: RequestBody,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum RequestBody {
     Get(Key),
     Put(Key, Value),
@@ -79,6 +80,8 @@ pub(super) enum RequestBody {
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
     /// Request to the scheduler.
     Scheduler(SchedulerCall),
+    /// Request to a member of etcd's group.
+    Etcd(Box<EtcdCall>),
     /// Keep-alive: asks whether a command is still running.
     IsRunning(CallId),
 }
@@ -92,6 +95,7 @@ impl RequestBody {
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
             Self::LargeTxn(key, _) => key.as_bytes(),
             Self::Txn(_) | Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
+            Self::Etcd(_) => &[],
         }
     }
 
@@ -129,6 +133,7 @@ pub(super) enum StoreReply {
     LargeTxn(manual_large_txn::LargeTxnResult),
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
+    Etcd(Box<kiva_etcd::EtcdResult<EtcdReply>>),
     /// Rejected, with the presumed leader.
     NotLeader(Option<Peer>),
     /// Rejected because of a stale epoch, with the current regions.

@@ -41,6 +41,7 @@ use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, meta, wire};
 
 use super::crash_injection::log_uniform_delay;
+use super::etcd_member::SimEtcdMember;
 use super::invariants::InvariantChecker;
 use super::message::{PacketContent, SnapshotPacket};
 use super::scheduler_member::MemberScheduler;
@@ -63,6 +64,8 @@ pub(super) struct StoreProcess {
     pub(super) executor: Executor,
     /// Scheduler, while the member on this store leads.
     pub(super) scheduler: MemberScheduler,
+    /// Member of etcd's group, if the stores host it.
+    pub(super) etcd: Option<SimEtcdMember>,
     pub(super) inbox: Inbox,
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
@@ -148,6 +151,7 @@ pub(super) struct ProcessOptions {
     pub(super) snapshot_dir: SnapshotDir,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) lost_below: u64,
+    pub(super) etcd: Option<kiva_etcd::Options>,
     pub(super) applies_separately: bool,
     pub(super) request_delays: Probability,
     pub(super) rng: SimRng,
@@ -162,9 +166,14 @@ impl StoreProcess {
         let port: Arc<dyn Engine> = Arc::new(engine.clone());
         let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, lost_below)?;
         let (seed, router) = (options.seed, assembly.router.clone());
+        let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
+        let etcd = process_options.etcd.map(open_member);
         let options = kiva_kv::Options::new(seed);
         let executor = Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options);
-        let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
+        let observer: Arc<dyn RegionObserver> = match &etcd {
+            Some(etcd) => etcd.member.observer(),
+            None => Arc::new(executor.concurrency_manager().clone()),
+        };
         assembly.set_observer(&observer);
         let OpenedStore { router, inbox, loops: mut cores, log } = assembly;
         let core = cores.pop().expect("a store has one loop here");
@@ -175,6 +184,7 @@ impl StoreProcess {
             router,
             executor,
             scheduler: MemberScheduler::default(),
+            etcd,
             inbox,
             log,
             snapshot_dir,

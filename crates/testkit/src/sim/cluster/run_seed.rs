@@ -44,6 +44,8 @@ pub enum WorkloadKind {
     Placement,
     /// Requests to the scheduler; its members run on the stores.
     Scheduler,
+    /// Keys, leases and watches of etcd's API; its members run on the stores.
+    Etcd,
 }
 
 impl WorkloadKind {
@@ -70,6 +72,7 @@ impl WorkloadKind {
         Self::ALL
             .into_iter()
             .chain([Self::Bank, Self::LargeBank, Self::Lists, Self::Placement, Self::Scheduler])
+            .chain([Self::Etcd])
             .find(|kind| kind.name() == name)
     }
 
@@ -88,6 +91,7 @@ impl WorkloadKind {
             Self::Lists => "lists",
             Self::Placement => "place",
             Self::Scheduler => "schedule",
+            Self::Etcd => "etcd",
         }
     }
 
@@ -107,6 +111,7 @@ impl WorkloadKind {
             }
             Self::Lists => Box::new(Lists::default()),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
+            Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
             Self::LeaderTransfers => {
                 let mix = workload::register::OperationMix {
                     get: 80,
@@ -172,6 +177,11 @@ impl WorkloadKind {
                 profile.down_max = usize::MAX;
                 profile.drift_max = 50_000;
             }
+            Self::Etcd => {
+                profile.placement_changes = Some(FaultTiming::ms(100..2_000, 0..1));
+                // A damaged log costs a member its disk, and the server replaces members.
+                profile.disk_fault_kinds.retain(|fault| *fault != DiskFault::BitFlip);
+            }
             Self::CompareAndSwaps => {
                 profile.placement_changes = Some(FaultTiming::ms(50..500, 0..1))
             }
@@ -219,6 +229,10 @@ pub fn simulate(
         }
         if kind == WorkloadKind::Scheduler {
             config.host_scheduler();
+        }
+        if kind == WorkloadKind::Etcd {
+            config.spares_majority = true;
+            config.host_etcd(&sim.rng);
         }
         if kind == WorkloadKind::Placement {
             config.enable_splits(&sim.rng);
