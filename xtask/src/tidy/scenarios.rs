@@ -65,8 +65,9 @@ pub(crate) fn coverage(repo: &Repo) -> Coverage {
     coverage
 }
 
-/// Parts that have a word instead of a number: optimisations of consensus, and traces from data.
-const NAMED_PARTS: [&str; 2] = ["OPT", "DD"];
+/// Parts that have a word instead of a number: optimisations of consensus, traces from data, and
+/// etcd's API.
+const NAMED_PARTS: [&str; 3] = ["OPT", "DD", "ETCD"];
 
 /// A part (`1`, `4B`, `OPT`) and words, joined by dashes.
 fn is_id(word: &str) -> bool {

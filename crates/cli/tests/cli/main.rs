@@ -7,6 +7,7 @@
 //! | `cluster` | schedulers and stores as separate processes |
 //! | `connecting` | wrong addresses |
 //! | `ctl` | commands, output and exit statuses |
+//! | `etcd` | etcd's API |
 //! | `files` | import and export |
 //! | `inspect` | consistency check, inspection of stopped stores |
 //! | `bench` | JSON output and verification |
@@ -19,6 +20,7 @@ mod cluster;
 mod connecting;
 mod crash;
 mod ctl;
+mod etcd;
 mod files;
 mod help;
 mod inspect;

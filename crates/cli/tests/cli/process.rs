@@ -100,9 +100,13 @@ impl Server {
 
     /// Sends a signal and waits for the exit.
     pub(crate) fn signal(self, signal: Signal) -> StoppedServer {
-        let pid = Pid::from_child(&self.child);
-        kill_process(pid, signal).expect("a running process");
+        self.send(signal);
         self.wait()
+    }
+
+    /// Sends a signal.
+    pub(crate) fn send(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("a running process");
     }
 
     /// Waits for the exit.

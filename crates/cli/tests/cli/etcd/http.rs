@@ -1,0 +1,86 @@
+//! JSON gateway and health checks, and the API on a playground.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use super::members::Members;
+use crate::process::{Server, kiva};
+
+/// Sends a request, and returns the status with the reader of the body.
+fn send(address: &str, line: &str, body: &str) -> (u16, BufReader<TcpStream>) {
+    let mut socket = TcpStream::connect(address).unwrap();
+    write!(socket, "{line} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut reader = BufReader::new(socket);
+    let head: Vec<_> =
+        (&mut reader).lines().map(Result::unwrap).take_while(|it| !it.is_empty()).collect();
+    (head[0][9..12].parse().unwrap(), reader)
+}
+
+fn call(address: &str, line: &str, body: &str) -> (u16, Value) {
+    let ((status, mut reader), mut text) = (send(address, line, body), String::new());
+    reader.read_to_string(&mut text).unwrap();
+    (status, serde_json::from_str(&text).unwrap_or(text.into()))
+}
+
+#[test]
+fn a_playground_has_the_json_gateway() {
+    let server = Server::playground(&["--stores", "1"]);
+    let post = |path: &str, body| call(&server.address, &format!("POST {path}"), body);
+    let (_, watch) =
+        send(&server.address, "POST /v3/watch", r#"{"create_request": {"key": "YQ=="}}"#);
+    let mut results = watch.lines().map(|it| serde_json::from_str::<Value>(&it.unwrap()).unwrap());
+    assert_eq!(results.next().unwrap()["result"]["created"], true);
+
+    assert_eq!(post("/v3/lease/grant", r#"{"TTL": 60, "ID": "7"}"#).1["TTL"], "60");
+    let (_, put) = post("/v3/kv/put", r#"{"key": "YQ==", "value": "Yg==", "lease": 7, "new": 1}"#);
+    let revision = &put["header"]["revision"];
+    let version = json!({
+        "key": "YQ==", "value": "Yg==", "lease": "7", "version": "1",
+        "create_revision": revision, "mod_revision": revision,
+    });
+    let range = r#"{"key": "YQ==", "rangeEnd": "Yg==", "sort_order": "DESCEND"}"#;
+    assert_eq!(post("/v3beta/kv/range", range).1["kvs"], json!([version]));
+    assert_eq!(results.next().unwrap()["result"]["events"], json!([{ "kv": version }]));
+
+    for (body, text) in
+        [("", "key is not provided"), ("{", "no complete JSON"), (r#"{"key": 1}"#, "invalid")]
+    {
+        let (status, error) = post("/v3/kv/put", body);
+        assert_eq!((status, &error["code"]), (400, &json!(3)));
+        assert!(error["message"].as_str().unwrap().contains(text), "{error}");
+    }
+    assert_eq!(call(&server.address, "GET /v3/kv/range", "").0, 405);
+    assert_eq!(call(&server.address, "GET /version", "").1["etcdcluster"], "3.6.0");
+}
+
+#[test]
+fn health_follows_the_alarms() {
+    let members = Members::start(1, "");
+    let ask = |line, body| call(&members.address(0), line, body);
+    assert_eq!(ask("GET /health", ""), (200, json!({ "health": "true", "reason": "" })));
+    assert_eq!(ask("GET /readyz", ""), (200, json!("ok\n")));
+    ask("POST /v3/maintenance/alarm", r#"{"action": "ACTIVATE", "alarm": "CORRUPT"}"#);
+    assert_eq!(
+        ask("GET /health", ""),
+        (503, json!({ "health": "false", "reason": "ALARM CORRUPT" }))
+    );
+    let probes = ["GET /health?exclude=CORRUPT", "GET /readyz", "GET /livez"];
+    assert_eq!(probes.map(|line| ask(line, "").0), [200, 503, 200]);
+}
+
+#[test]
+fn the_benchmarks_of_etcd_verify_their_data() {
+    let members = Members::start(1, "");
+    for workload in ["update", "update", "list"] {
+        let line = format!(
+            "bench --json --target etcd --endpoints {} --workload {workload} --clients 2 --keys 50 \
+             --rate 100 --warmup 0 --seconds 1",
+            members.address(0)
+        );
+        let output = kiva(&Vec::from_iter(line.split(' '))).done();
+        let report: Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
+        assert!(report["verification"]["checked"].as_u64() > Some(0), "{report}");
+    }
+}
