@@ -7,6 +7,8 @@
 //! medians. All of them keep their data below one directory: a memory file system takes the disk
 //! out of the comparison.
 
+mod etcd;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,8 +36,12 @@ const ROWS: [(&str, &str, u32); 14] = [
     ("txn-commit", "unary", 256),
 ];
 
+/// Measurement that prints a table, in a new folder.
+type Table = fn(&Path, &Plan, &Path) -> Result<()>;
+
 /// Options of the chore.
 pub(crate) struct Plan {
+    table: Table,
     /// A binary that was built before; built here when there is none.
     binary: Option<PathBuf>,
     /// Another version of Kiva to compare with.
@@ -51,6 +57,7 @@ impl Plan {
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
         let data_dir = std::env::temp_dir();
         let mut plan = Self {
+            table: kv_table,
             binary: None,
             baseline: None,
             etcd: None,
@@ -62,6 +69,15 @@ impl Plan {
         for pair in crate::pairs(flags) {
             let (flag, value) = pair?;
             match flag {
+                "--table" => {
+                    plan.table = match value.as_str() {
+                        "kv" => kv_table,
+                        "etcd" => etcd::compare,
+                        "etcd-large" => etcd::large,
+                        "etcd-tso" => etcd::timestamps,
+                        _ => bail!("--table is kv, etcd, etcd-large or etcd-tso"),
+                    }
+                }
                 "--binary" => plan.binary = Some(value.into()),
                 "--baseline" => plan.baseline = Some(value.into()),
                 "--etcd" => plan.etcd = Some(value.into()),
@@ -81,9 +97,13 @@ impl Plan {
 /// Builds the binary, times everything and prints the table.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
-    let measured = |folder: &Path| measure(&binary, plan, folder);
-    print(&servers::in_folder(&plan.data_dir, "figures", measured)?, plan);
+    servers::in_folder(&plan.data_dir, "figures", |folder| (plan.table)(&binary, plan, folder))?;
     Ok(true)
+}
+
+fn kv_table(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+    print(&measure(binary, plan, data_dir)?, plan);
+    Ok(())
 }
 
 /// Figures printed by one run of `kiva bench`.
@@ -105,7 +125,7 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Measured> {
     echo.args(["echo", "--addr", "127.0.0.1:0"]);
     let (_echo, echo) = Server::ready(echo)?;
     let etcd = plan.etcd.as_deref();
-    let etcd = etcd.map(|path| Server::etcd(path, plan.replicas, data_dir)).transpose()?;
+    let etcd = etcd.map(|path| Server::etcd(path, &[], plan.replicas, data_dir)).transpose()?;
 
     let mut measured = Measured::new();
     for round in 0..plan.rounds {
@@ -164,13 +184,7 @@ fn print(measured: &Measured, plan: &Plan) {
         let Some(kiva) = of("kiva") else { continue };
         let ratio = |other: Option<&Vec<Figures>>| match other {
             None => "".to_owned(),
-            Some(other) => {
-                let mut ratios: Vec<_> =
-                    kiva.iter().zip(other).map(|(a, b)| a.per_second / b.per_second).collect();
-                ratios.sort_by(f64::total_cmp);
-                let (first, last) = (ratios[0], ratios[ratios.len() - 1]);
-                format!("{:.2} ({first:.2} to {last:.2})", ratios[ratios.len() / 2])
-            }
+            Some(other) => spread(kiva.iter().zip(other).map(|(a, b)| a.per_second / b.per_second)),
         };
         println!(
             "| `{workload}` | {wire} | {clients} | {:.0} | {} | {} | {} | {} | {} |",
@@ -184,7 +198,15 @@ fn print(measured: &Measured, plan: &Plan) {
     }
 }
 
-fn median(figures: &[Figures], of: impl Fn(&Figures) -> f64) -> f64 {
+/// Formats ratios as their median and range.
+fn spread(ratios: impl Iterator<Item = f64>) -> String {
+    let mut ratios: Vec<_> = ratios.collect();
+    ratios.sort_by(f64::total_cmp);
+    let (first, last) = (ratios[0], ratios[ratios.len() - 1]);
+    format!("{:.2} ({first:.2} to {last:.2})", ratios[ratios.len() / 2])
+}
+
+fn median<T>(figures: &[T], of: impl Fn(&T) -> f64) -> f64 {
     let mut values: Vec<_> = figures.iter().map(of).collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]

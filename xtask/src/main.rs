@@ -48,10 +48,13 @@ cargo xtask licenses
 cargo xtask compat
     builds the binary and runs compat/run with KIVA_BIN pointing at it
 cargo xtask figures [--etcd BINARY] [--data-dir DIR] [--replicas N] [--seconds N] [--rounds N]
-                    [--binary KIVA] [--baseline KIVA]
+                    [--binary KIVA] [--baseline KIVA] [--table NAME]
     times three stores (or --replicas 1 or 5) beside a bare gRPC echo, and
     beside as many members of etcd or of another version of Kiva (--baseline) if
-    their binaries are named; 5 rounds of 5 seconds a row unless told otherwise
+    their binaries are named; 5 rounds of 5 seconds a row unless told otherwise;
+    --table etcd: `kiva etcd` beside the binary of --etcd; etcd-large: puts into
+    10 GiB on each member, for twelve minutes; etcd-tso: timestamps while the
+    scheduler's etcd API is under load
 cargo xtask counts [--binary FILE]
     system calls, syncs, messages, instructions and allocations of a put and of
     a get, and memory that a write finds in no cache, each beside the most it

@@ -8,7 +8,6 @@
 //! milliseconds longer for a sync, which all regions have to share, and with that of this machine.
 //! Where that is fast, the regions share the processor, and clients take a part of it.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -234,17 +233,9 @@ fn come_to_rest(stores: &[Server]) -> Result<()> {
 /// Measures the use of one processor by a process over so many seconds, in percent.
 #[expect(clippy::disallowed_methods, reason = "what is measured takes that long")]
 fn processor(server: &Server, seconds: u32) -> Result<f64> {
-    // In hundredths of a second, on every Linux.
-    let used = || -> Result<u64> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", server.id()))?;
-        let (_, fields) = stat.rsplit_once(')').context("no name")?;
-        let mut times = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
-        let (user, system) = (times.next().context("no times")??, times.next().context("one")??);
-        Ok(user + system)
-    };
-    let before = used()?;
+    let before = server.processor_time()?;
     thread::sleep(Duration::from_secs(seconds.into()));
-    Ok((used()? - before) as f64 / f64::from(seconds))
+    Ok((server.processor_time()? - before).as_secs_f64() * 100.0 / f64::from(seconds))
 }
 
 #[cfg(test)]

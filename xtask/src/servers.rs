@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -40,6 +41,16 @@ impl Server {
         Ok(kib / 1024.0)
     }
 
+    /// Processor time so far.
+    pub(crate) fn processor_time(&self) -> Result<Duration> {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.id()))?;
+        let (_, fields) = stat.rsplit_once(')').context("no name")?;
+        let mut times = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+        let (user, system) = (times.next().context("no times")??, times.next().context("one")??);
+        // In hundredths of a second, on every Linux.
+        Ok(Duration::from_millis(10 * (user + system)))
+    }
+
     /// Starts a command.
     pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
         let child = command.spawn();
@@ -65,10 +76,11 @@ impl Server {
     }
 
     /// Starts a cluster of etcd on free ports, and waits until its members listen. Their addresses
-    /// come with commas in between.
+    /// come with commas in between. `arguments` precede the flags of a member.
     #[expect(clippy::disallowed_methods, reason = "processes that do not say when they are ready")]
     pub(crate) fn etcd(
         binary: &Path,
+        arguments: &[&str],
         members: usize,
         data_dir: &Path,
     ) -> Result<(Vec<Self>, String)> {
@@ -79,9 +91,11 @@ impl Server {
         let cluster = named.map(|(number, (_, peer))| format!("m{number}={}", url(*peer)));
         let cluster = cluster.collect::<Vec<_>>().join(",");
         let mut servers = Vec::new();
+        fs::create_dir_all(data_dir)?;
         for (number, (client, peer)) in ports.iter().enumerate() {
             let server = Self::spawn(
                 Command::new(binary)
+                    .args(arguments)
                     .arg("--data-dir")
                     .arg(data_dir.join(format!("etcd-{number}")))
                     .args(["--log-level", "error", "--name", &format!("m{number}")])
@@ -91,7 +105,7 @@ impl Server {
                     .args(["--initial-advertise-peer-urls", &url(*peer)])
                     .args(["--initial-cluster", &cluster])
                     .stdout(Stdio::null())
-                    .stderr(Stdio::null()),
+                    .stderr(fs::File::create(data_dir.join(format!("etcd-{number}.log")))?),
             )?;
             servers.push(server);
         }
@@ -104,7 +118,9 @@ impl Server {
             }
             thread::sleep(PAUSE);
         }
-        bail!("etcd does not listen")
+        let log = |number| fs::read_to_string(data_dir.join(format!("etcd-{number}.log")));
+        let logs: String = (0..members).filter_map(|number| log(number).ok()).collect();
+        bail!("{} does not listen:\n{logs}", binary.display())
     }
 }
 
@@ -180,14 +196,28 @@ impl Cluster {
 
 /// Runs `kiva bench` and returns its final report. Its errors go to our standard error.
 pub(crate) fn bench(binary: &Path, arguments: &[&str]) -> Result<Value> {
-    let output = Command::new(binary)
-        .args(["bench", "--json"])
-        .args(arguments)
-        .stderr(Stdio::inherit())
-        .output()?;
-    ensure!(output.status.success(), "kiva bench {arguments:?}: {}", output.status);
-    let said = String::from_utf8(output.stdout)?;
-    Ok(serde_json::from_str(said.lines().last().context("no figures")?)?)
+    RunningBench::start(binary, arguments)?.reports()?.pop().context("no figures")
+}
+
+/// Process of `kiva bench`.
+pub(crate) struct RunningBench(Server, String);
+
+impl RunningBench {
+    pub(crate) fn start(binary: &Path, arguments: &[&str]) -> Result<Self> {
+        let mut command = Command::new(binary);
+        command.args(["bench", "--json"]).args(arguments).stdout(Stdio::piped());
+        Ok(Self(Server::spawn(&mut command)?, arguments.join(" ")))
+    }
+
+    /// Waits for its end, and returns the report of each second, then the final one.
+    pub(crate) fn reports(self) -> Result<Vec<Value>> {
+        let Self(mut process, arguments) = self;
+        let said =
+            std::io::read_to_string(process.0.stdout.take().context("its output is piped")?)?;
+        let status = process.0.wait()?;
+        ensure!(status.success(), "kiva bench {arguments}: {status}");
+        Ok(said.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+    }
 }
 
 /// Starts a store, or starts it again.
@@ -232,8 +262,12 @@ pub(crate) fn in_folder<T>(
     outcome
 }
 
+/// Returns a port below those that the system gives to outgoing connections, and never one twice.
 fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+    static NEXT: AtomicU16 = AtomicU16::new(24_000);
+    let ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
+    let mut ports = ports.take_while(|port| *port < 32_768);
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).context("no free port")
 }
 
 impl Drop for Server {
