@@ -46,6 +46,7 @@ mod sorted_items;
 pub mod tree;
 
 use std::io;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -96,6 +97,12 @@ pub trait Engine: Send + Sync {
     /// Distance to a write stall, and whether writes are still accepted. The next write or flush
     /// reports a failure in the background.
     fn health(&self) -> Health;
+
+    /// Bytes per second that writers should not exceed while compactions are behind. Those that
+    /// keep to it rarely meet [`Health::Slowdown`], during which no Raft entry is applied.
+    fn delayed_write_rate(&self) -> Option<NonZeroU64> {
+        None
+    }
 }
 
 /// Read-only view of all families at one sequence number. Keys and values share the engine's

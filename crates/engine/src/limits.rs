@@ -94,6 +94,15 @@ pub const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// wait for a compaction under light load, and far from a write stall.
 pub const L0_RUNS_SLOWDOWN: usize = 12;
 
+/// Delayed write rates in bytes per second, for the last numbers of L0 runs before a slowdown. With
+/// memtables of 32 MiB they give compactions 20 seconds.
+pub const DELAYED_WRITE_RATES: [u64; 3] = [24 << 20, 8 << 20, 2 << 20];
+
+const _: () = assert!(L0_TABLES_TRIGGER + DELAYED_WRITE_RATES.len() < L0_RUNS_SLOWDOWN);
+
+/// Interval at which obsolete memtables and tables are checked for their last reader.
+pub const PURGE_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Sealed memtables at which the engine reports a slowdown: one more, and writes stall.
 pub const SEALED_MEMTABLES_SLOWDOWN: usize = 2;
 

@@ -19,6 +19,7 @@
 //! | `flush` | flushes and compactions |
 //! | `compaction_picker`, `compaction_strategy` | choice of the next compaction |
 //! | `background`, `runtime` | background threads, slowdown and write stalls |
+//! | `purge` | release of obsolete memtables and tables in the background |
 //! | `disk_space` | free space, which limits compactions |
 //! | `drop_tables` | removal of fully deleted tables without a compaction |
 //! | `sparse_compaction` | compaction of mostly deleted tables on a nearly full disk |
@@ -53,6 +54,7 @@ mod ingest;
 mod integrity;
 mod manifest;
 pub mod options;
+mod purge;
 mod runtime;
 mod snapshot;
 mod sparse_compaction;
@@ -60,6 +62,7 @@ mod super_version;
 mod used_families;
 
 use std::fs::File;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
@@ -92,6 +95,7 @@ struct Shared {
     current: super_version::CurrentView,
     used_families: used_families::UsedFamilies,
     background: background::Background,
+    purge: purge::PurgeQueue,
     /// Number of compaction threads.
     compaction_threads: usize,
     memtable_bytes: u64,
@@ -165,6 +169,7 @@ impl TreeEngine {
             current,
             memtables: Mutex::new(memtables),
             background: background::Background::default(),
+            purge: purge::PurgeQueue::default(),
             compaction_threads: options.threads.saturating_sub(1).max(1),
             memtable_bytes: options.memtable_bytes,
             free_bytes: options.free_bytes,
@@ -203,6 +208,7 @@ impl TreeEngine {
             .major_compact(TABLE_BYTES_TARGET, shared.current.seqno())
             .map_err(|error| shared.fail(error::of(&shared.path, "compact tables of", error)))?;
         shared.publish_version();
+        shared.purge.purge();
         Ok(())
     }
 }
@@ -276,8 +282,11 @@ impl Engine for TreeEngine {
     }
 
     fn reclaim_space(&self) -> Result<u64, EngineError> {
-        Ok(drop_tables::drop_deleted(&self.shared)?
-            + sparse_compaction::compact_sparse(&self.shared)?)
+        let dropped = drop_tables::drop_deleted(&self.shared)?;
+        self.shared.purge.purge();
+        let compacted = sparse_compaction::compact_sparse(&self.shared)?;
+        self.shared.purge.purge();
+        Ok(dropped + compacted)
     }
 
     fn pause_compactions(&self) -> Box<dyn Send> {
@@ -303,6 +312,10 @@ impl Engine for TreeEngine {
             Health::Good
         }
     }
+
+    fn delayed_write_rate(&self) -> Option<NonZeroU64> {
+        self.shared.background.delayed_write_rate()
+    }
 }
 
 /// Guard that pauses compactions.
@@ -319,6 +332,7 @@ impl Drop for TreeEngine {
         let shared = &*self.shared;
         shared.closing.store(true, Ordering::Relaxed);
         shared.background.close();
+        shared.purge.close();
         self.threads.join();
         if let Ok(mut memtables) = shared.lock_memtables() {
             shared.seal(&mut memtables);
@@ -450,12 +464,27 @@ mod tests {
     fn with_a_table(directory: &Path) -> TreeEngine {
         let mut engine = TreeEngine::open(directory, Options::default()).expect("opens");
         engine.shared.background.close();
+        engine.shared.purge.close();
         engine.threads.join();
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, b"key", b"value");
         engine.write(&batch).expect("writes");
         engine.flush().expect("flushes");
         engine
+    }
+
+    #[test]
+    fn a_reader_does_not_delete_compacted_tables() {
+        let directory = tempfile::tempdir().expect("makes a directory");
+        let engine = with_a_table(directory.path());
+        let tables = directory.path().join(integrity::TREE_DIR).join("tables");
+        let count = || std::fs::read_dir(&tables).expect("lists").count();
+        let reader = engine.snapshot().iter(Cf::Default, &KeyRange::ALL, crate::Order::Forward);
+        engine.compact().expect("compacts");
+        drop(reader);
+        assert_eq!(count(), 2);
+        engine.shared.purge.purge();
+        assert_eq!(count(), 1);
     }
 
     fn failure(kind: std::io::ErrorKind) -> lsm_tree::Error {

@@ -11,11 +11,12 @@
 //! An ingestion waits earlier. It adds up to three runs and can wait, while a slowdown makes
 //! callers reject writes. So it lets an L0 compaction finish first if one is due.
 
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::limits::{
-    COMPACTION_RETRY_DELAY, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_TABLES_TRIGGER,
+    COMPACTION_RETRY_DELAY, DELAYED_WRITE_RATES, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_TABLES_TRIGGER,
     SEALED_MEMTABLES_SLOWDOWN, SEALED_MEMTABLES_STOP,
 };
 
@@ -266,6 +267,13 @@ impl Background {
             || self.is_l0_oversized.load(Ordering::Relaxed)
     }
 
+    /// Returns the rate for writers: the lower, the closer L0 is to a slowdown.
+    pub(super) fn delayed_write_rate(&self) -> Option<NonZeroU64> {
+        let runs = self.runs.load(Ordering::Relaxed).min(L0_RUNS_SLOWDOWN - 1);
+        let step = (runs + DELAYED_WRITE_RATES.len()).checked_sub(L0_RUNS_SLOWDOWN)?;
+        NonZeroU64::new(DELAYED_WRITE_RATES[step])
+    }
+
     pub(super) fn is_l0_at_slowdown(&self) -> bool {
         self.runs.load(Ordering::Relaxed) >= L0_RUNS_SLOWDOWN
     }
@@ -401,6 +409,17 @@ mod tests {
         assert!(!background.may_compact(&background.lock()));
         background.resume_compactions();
         assert_eq!(background.next(ThreadRole::Compact), Some(BackgroundJob::Compact));
+    }
+
+    #[test]
+    fn the_write_rate_falls_before_a_slowdown() {
+        let background = Background::default();
+        let mebibytes = [0, 8, 9, 10, 11, L0_RUNS_STOP].map(|runs| {
+            background.update(|| StallStats { runs, ..StallStats::default() });
+            assert_eq!(background.is_slowdown_due(), runs == L0_RUNS_STOP);
+            background.delayed_write_rate().map(|rate| rate.get() >> 20)
+        });
+        assert_eq!(mebibytes, [None, None, Some(24), Some(8), Some(2), Some(2)]);
     }
 
     #[test]

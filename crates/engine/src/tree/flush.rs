@@ -135,6 +135,8 @@ impl Shared {
         let is_changed = self.tree.current_version().id() != before;
         if is_changed {
             self.publish_version();
+            // The next compaction may need the space.
+            self.purge.purge();
             self.background.request_compactions(1);
         }
         Ok(is_changed)
@@ -179,7 +181,8 @@ impl Shared {
 
     /// Gives new readers the current tree. Call between batches.
     pub(super) fn install_super_version(&self, memtables: &Memtables) {
-        self.current.install(&self.tree, memtables.newest_first(), self.seqno.get());
+        let seqno = self.seqno.get();
+        self.purge.push(self.current.install(&self.tree, memtables.newest_first(), seqno));
     }
 
     /// Locks the memtables for a caller that also needs the library's lock, which is held during

@@ -28,6 +28,9 @@ impl BackgroundThreads {
                 .inspect_err(|_| shared.background.close())?;
             threads.0.push(thread);
         }
+        let own = Arc::clone(shared);
+        let purge = Builder::new().name("kiva-purge".into()).spawn(move || own.purge.run());
+        threads.0.push(purge.inspect_err(|_| shared.background.close())?);
         Ok(threads)
     }
 

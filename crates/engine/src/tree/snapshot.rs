@@ -59,7 +59,8 @@ impl EngineSnapshot for TreeSnapshot {
             let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
             self.view.range(range)
         });
-        Box::new(TreeIter { rest, order, bounds: (start, end), shared: Arc::clone(&self.shared) })
+        let (_view, shared) = (self.view.clone(), Arc::clone(&self.shared));
+        Box::new(TreeIter { rest, order, bounds: (start, end), _view, shared })
     }
 }
 
@@ -69,6 +70,8 @@ struct TreeIter {
     rest: Option<PairIter>,
     order: Order,
     bounds: (Bytes, Bytes),
+    /// Dropped after `rest`, which therefore is not the last owner of a table.
+    _view: TreeView,
     /// Also keeps the directory locked.
     shared: Arc<Shared>,
 }

@@ -31,6 +31,7 @@ use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use lsm_tree::{AbstractTree, InternalValue, KvPair, Memtable, SeqNo, Tree};
 
 use super::approximate_size;
+use super::purge::Obsolete;
 use crate::Size;
 
 /// Range of stored keys.
@@ -89,15 +90,18 @@ impl CurrentView {
     }
 
     /// Installs the current super version of the tree and makes all operations below `seqno`
-    /// visible. Call under the memtable lock.
-    pub(super) fn install(&self, tree: &Tree, memtables: Vec<Arc<Memtable>>, seqno: SeqNo) {
+    /// visible. Returns the former one. Call under the memtable lock.
+    #[must_use]
+    pub(super) fn install(
+        &self,
+        tree: &Tree,
+        memtables: Vec<Arc<Memtable>>,
+        seqno: SeqNo,
+    ) -> Obsolete {
         let version = SuperVersion::of(tree, memtables);
         let mut view = self.lock();
         view.advance(seqno);
-        let old = std::mem::replace(&mut view.version, version);
-        drop(view);
-        // Frees memory and files that no other reader uses, outside the lock.
-        drop(old);
+        std::mem::replace::<Arc<SuperVersion>>(&mut view.version, version)
     }
 
     fn lock(&self) -> MutexGuard<'_, TreeView> {
