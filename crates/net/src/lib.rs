@@ -14,10 +14,12 @@
 //! The servers of a local network open no sockets, and its clients reach nothing outside of the
 //! process.
 
+mod coalesce;
 mod dialer;
 mod listener;
 mod local;
 
+pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use dialer::Dialer;
 pub use listener::{Acceptor, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};
