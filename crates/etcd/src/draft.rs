@@ -38,7 +38,7 @@ pub(crate) struct Draft {
     overlay: BTreeMap<Bytes, usize>,
     /// Bytes of the versions in `changes`.
     size: usize,
-    flaws: EtcdFlaws,
+    pub(crate) flaws: EtcdFlaws,
 }
 
 /// Change of a key.
@@ -138,6 +138,24 @@ impl Draft {
         Ok(())
     }
 
+    /// Adds the keys of another store that are missing here, at their own revisions where these are
+    /// still free.
+    pub(crate) fn import(&mut self, mut import: Import) -> EtcdResult<()> {
+        if self.state.revision == 1 {
+            // The other store's history is not imported, so no watch may start within it.
+            self.state.compacted = import.revision;
+        }
+        import.kvs.sort_by_key(|version| version.mod_revision);
+        for version in import.kvs {
+            if self.get(&version.key)?.is_none() {
+                let mod_revision = version.mod_revision.max(self.state.revision + 1);
+                self.replay(KeyValue { mod_revision, ..version }, false)?;
+            }
+        }
+        self.state.revision = self.state.revision.max(import.revision);
+        Ok(())
+    }
+
     /// Returns the keys that are attached to a lease.
     pub(crate) fn lease_keys(&self, lease: i64) -> EtcdResult<BTreeSet<Bytes>> {
         let prefix = attachment_key(lease, &[]);
@@ -168,7 +186,7 @@ impl Draft {
 
     /// Returns the revision including the changes of the running transaction.
     fn revision(&self) -> i64 {
-        self.changes.last().map_or(self.state.revision, |change| change.revision)
+        self.changes.last().map_or(0, |change| change.revision).max(self.state.revision)
     }
 
     /// Evaluates all compares, also nested ones, on the state before the transaction.

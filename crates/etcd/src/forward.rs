@@ -50,9 +50,9 @@ impl EtcdMember {
     /// Forwards one batch after the other.
     pub(crate) async fn run_forwarding(&self, port: &dyn LeaderPort) {
         loop {
-            let batch = self.remote.next_batch(self).await.into_iter();
+            let batch = self.remote.next_batch(&*self.clock, self.options.gather_from).await;
             let (commands, senders): (Vec<_>, Vec<_>) =
-                batch.map(|it| (it.command, it.reply)).unzip();
+                batch.into_iter().map(|it| (it.command, it.reply)).unzip();
             let replies = self.forward(port, commands).await;
             self.remote.expect_again(senders.len());
             match replies {

@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
-use crate::flaw::{EtcdFlaw, EtcdFlaws};
+use crate::flaw::EtcdFlaw;
 use crate::keys::successor;
 use crate::limits::{BATCH_SIZE, SWEEP_SIZE};
 use crate::pb::{ChangeLog, Event, EventType, KeyValue, LoggedChange};
@@ -79,7 +79,7 @@ impl Draft {
     ///
     /// Versions that the compacted revision has replaced go too. Its events stay, because a watch
     /// may start there.
-    pub(crate) fn sweep(&mut self, flaws: EtcdFlaws) -> EtcdResult<()> {
+    pub(crate) fn sweep(&mut self) -> EtcdResult<()> {
         // Under load the share grows with the batch, so that the sweep outruns the writers.
         let size_max = self.records.size() + SWEEP_SIZE + self.size().min(BATCH_SIZE) / 4;
         let (compacted, all) = (self.state.compacted, change_logs(self.state.swept, i64::MAX));
@@ -100,7 +100,7 @@ impl Draft {
                 }
             }
             let last = log.changes.last().map_or(0, |it| it.revision);
-            if last < compacted + i64::from(flaws.has(EtcdFlaw::DeleteAtCompactionSwept)) {
+            if last < compacted + i64::from(self.flaws.has(EtcdFlaw::DeleteAtCompactionSwept)) {
                 self.records.delete(META, &key);
                 self.state.swept = last;
             } else {

@@ -42,7 +42,8 @@ pub struct Options {
     pub progress_interval: Duration,
     /// Time after which an unused token expires.
     pub token_ttl: Duration,
-    /// Number of concurrent callers from which a batch waits a moment for all of them.
+    /// Number of concurrent callers from which a batch waits a moment for them, up to
+    /// [`limits::GATHERED_MAX`].
     pub gather_from: usize,
     /// Size of log entries, at most [`limits::ENTRY_SIZE`].
     pub entry_size: usize,

@@ -8,13 +8,13 @@ use std::task::{Poll, Waker};
 
 use futures_channel::oneshot;
 use futures_util::future::select;
+use kiva_base::Clock;
 use prost::Message;
 
 use crate::error::{EtcdError, EtcdResult};
 use crate::limits::{
     BATCH_COMMANDS_MAX, BATCH_SIZE, GATHER_DELAY, GATHERED_MAX, ITEM_OVERHEAD, QUEUE_SIZE_MAX,
 };
-use crate::member::EtcdMember;
 use crate::pb::{Command, Reply};
 
 /// Receiver of a reply. [`EtcdError::NOT_LEADER`] means that the command may be sent again.
@@ -85,14 +85,18 @@ impl CommandQueue {
     /// Waits for commands or a tick, and takes a batch. Commands of callers that have left are
     /// dropped.
     ///
-    /// With many callers it waits a moment for all of them (PostgreSQL's commit delay): a batch
-    /// costs as much as ten commands.
-    pub(crate) async fn next_batch(&self, member: &EtcdMember) -> VecDeque<QueuedCommand> {
+    /// From `gather_from` callers on it waits a moment for them (PostgreSQL's commit delay): a
+    /// batch costs as much as ten commands.
+    pub(crate) async fn next_batch(
+        &self,
+        clock: &dyn Clock,
+        gather_from: usize,
+    ) -> VecDeque<QueuedCommand> {
         let _only_waiter = self.turn.lock().await;
         self.wait_for(1).await;
         let expected = std::mem::take(&mut self.state().expected);
-        if expected >= member.options.gather_from {
-            let delay = async { member.clock.sleep(GATHER_DELAY).await };
+        if expected >= gather_from {
+            let delay = async { clock.sleep(GATHER_DELAY).await };
             select(pin!(self.wait_for(expected)), pin!(delay)).await;
         }
         let mut state = self.state();

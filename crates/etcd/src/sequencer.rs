@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use kiva_base::RaftTerm;
-use kiva_engine::{Health, WriteBatch};
+use kiva_engine::WriteBatch;
 use kiva_raftstore::proposal::ProposalError;
 
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
 use crate::lease::LeaseTable;
-use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE, DELAYED_WRITE_RATE};
+use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE, WRITE_DELAY_MIN};
 use crate::member::{EtcdMember, REGION};
 use crate::pb::{AuthState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
@@ -40,13 +40,15 @@ struct Sequencer<'a> {
     leases: LeaseTable,
     auth: AuthState,
     last_lease: i64,
+    /// Delay that writes have incurred and not yet waited for.
+    owed: Duration,
 }
 
 /// Executes the commands of a member's queue while it leads, and refuses them otherwise.
 pub(crate) async fn run(member: &EtcdMember) {
     let (mut leading, mut is_unannounced) = (None, false);
     loop {
-        let next = member.local.next_batch(member);
+        let next = member.local.next_batch(&*member.clock, member.options.gather_from);
         let mut commands = match is_unannounced {
             true => match select(pin!(next), member.clock.sleep(ANNOUNCE_DELAY)).await {
                 Either::Left((commands, _)) => commands,
@@ -99,6 +101,7 @@ impl<'a> Sequencer<'a> {
             leases: LeaseTable::default(),
             auth: AuthState::default(),
             last_lease,
+            owed: Duration::ZERO,
         };
         // The barrier follows all earlier proposals, also those with an unknown outcome.
         let mut barrier = WriteBatch::new();
@@ -153,9 +156,13 @@ impl<'a> Sequencer<'a> {
         }
         for entry in draft.into_entries(self.member.options.entry_size) {
             let entry = entry?;
-            let delay = write_delay(self.member.router.engine().health(), entry.size());
-            if !delay.is_zero() {
-                self.member.clock.sleep(delay).await;
+            // Backpressure: many short delays instead of a write stall of seconds.
+            if let Some(rate) = self.member.router.engine().delayed_write_rate() {
+                let micros = entry.size() as u64 * 1_000_000 / rate;
+                self.owed += Duration::from_micros(micros);
+                if self.owed >= WRITE_DELAY_MIN {
+                    self.member.clock.sleep(std::mem::take(&mut self.owed)).await;
+                }
             }
             self.propose(entry).await?;
         }
@@ -173,7 +180,7 @@ impl<'a> Sequencer<'a> {
         // A compaction of this batch may include changes that the snapshot lacks.
         let compacted = draft.state.compacted;
         if draft.state.swept < compacted && compacted == draft.view.state.compacted {
-            draft.sweep(self.member.options.flaws)?;
+            draft.sweep()?;
         }
         if draft.state.swept < draft.state.compacted || self.leases.first_expired(now).is_some() {
             self.member.local.tick();
@@ -197,14 +204,5 @@ impl<'a> Sequencer<'a> {
                 EtcdError::NOT_LEADER
             }
         })
-    }
-}
-
-/// Returns the backpressure on an entry: while compactions are behind, large writes are spread out,
-/// so that they do not end in a write stall of seconds.
-fn write_delay(health: Health, size: usize) -> Duration {
-    match health {
-        Health::Slowdown => Duration::from_millis(1_000 * size as u64 / DELAYED_WRITE_RATE),
-        Health::Good | Health::Poisoned => Duration::ZERO,
     }
 }

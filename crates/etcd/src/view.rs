@@ -23,6 +23,11 @@ pub struct MvccView {
     pub state: GroupState,
 }
 
+/// Returns true if any member has this alarm.
+pub(crate) fn has_alarm(state: &GroupState, alarm: AlarmType) -> bool {
+    state.alarms.iter().any(|it| it.alarm() == alarm)
+}
+
 impl MvccView {
     /// Reads the state of a snapshot.
     pub fn open(snapshot: Arc<dyn EngineSnapshot>) -> EtcdResult<Self> {
@@ -37,7 +42,7 @@ impl MvccView {
 
     /// Returns true if any member has this alarm.
     pub fn has_alarm(&self, alarm: AlarmType) -> bool {
-        self.state.alarms.iter().any(|it| it.alarm() == alarm)
+        has_alarm(&self.state, alarm)
     }
 
     /// Returns the revision to read for the one in a request.

@@ -15,7 +15,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Status, body};
 
 /// Size of the header: a compression flag and the size of the message.
-const HEADER_SIZE: usize = 5;
+pub const HEADER_SIZE: usize = 5;
 
 /// Message of a method.
 pub trait MethodMessage: Sized + Send + Sync + 'static {

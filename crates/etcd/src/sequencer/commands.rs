@@ -13,6 +13,7 @@ use crate::pb::permission::Type;
 use crate::pb::*;
 use crate::records::{AUTH_KEY, META, lease_key, member_key};
 use crate::validate::{any, refuse_if, validate};
+use crate::view::has_alarm;
 
 /// Returns true if a command reads data for which a batch has no overlay.
 pub(super) fn must_be_first(command: &Command) -> bool {
@@ -62,6 +63,7 @@ impl Sequencer<'_> {
                 draft.records.put(META, AUTH_KEY, &self.auth.encode_to_vec());
                 draft.state.auth_sequence = draft.state.sequence + 1;
             }
+            Op::Import(import) => draft.import(import)?,
             Op::Publish(new) => {
                 update_member(draft, new.id, |old| Member { is_learner: old.is_learner, ..new })?
             }
@@ -117,10 +119,7 @@ impl Sequencer<'_> {
     /// Refuses more data on a full disk, and under an alarm, which an exceeded quota raises.
     fn check_space(&self, draft: &mut Draft, more: usize) -> EtcdResult<()> {
         let state = &mut draft.state;
-        refuse_if(
-            state.alarms.iter().any(|it| it.alarm() == AlarmType::Nospace),
-            EtcdError::NO_SPACE,
-        )?;
+        refuse_if(has_alarm(state, AlarmType::Nospace), EtcdError::NO_SPACE)?;
         if self.member.options.quota_bytes.is_some_and(|quota| state.size + more as i64 > quota) {
             state.alarms.push(AlarmMember {
                 member_id: self.member.id().get(),
