@@ -4,10 +4,7 @@ use kiva_base::{StoreId, Timestamp};
 use kiva_engine::EngineError;
 
 use crate::config::{InvalidSetting, Task};
-use crate::limits::{
-    IDS_MAX, META_ENTRIES_MAX, META_KEY_MAX, META_SIZE_MAX, META_VALUE_MAX, SERVICE_NAME_MAX,
-    TIMESTAMPS_MAX,
-};
+use crate::limits::{IDS_MAX, SERVICE_NAME_MAX, TIMESTAMPS_MAX};
 use crate::operator::InvalidOperator;
 use crate::regions::StaleHeartbeat;
 use crate::settings::SettingsMismatch;
@@ -219,28 +216,6 @@ pub enum RequestError {
         name: String,
         /// Requirement that it violates.
         reason: String,
-    },
-    /// The entry is too large or has an empty key.
-    #[error(
-        "an entry with a key of {key} and a value of {value} bytes: a key must have 1 to \
-         {META_KEY_MAX}, a value at most {META_VALUE_MAX}"
-    )]
-    MetaEntrySize {
-        /// Size of the key in bytes.
-        key: usize,
-        /// Size of the value in bytes.
-        value: usize,
-    },
-    /// The metadata storage is full.
-    #[error(
-        "metadata storage is full with {count} entries of {size} bytes: the limits are \
-         {META_ENTRIES_MAX} entries and {META_SIZE_MAX} bytes"
-    )]
-    MetaStorageFull {
-        /// Number of entries.
-        count: usize,
-        /// Size of all entries in bytes.
-        size: usize,
     },
     /// The regions of a split must be adjacent and in key order.
     #[error("the regions of a split must be adjacent and in key order")]

@@ -2,7 +2,7 @@
 //!
 //! The scheduler allocates timestamps ([`tso`]) and ids ([`id`]), knows every store ([`store`]) and
 //! region ([`regions`]), decides how far old versions may be collected ([`gc`]), and stores
-//! cluster-wide settings ([`settings`]) and the metadata that clients share ([`meta_storage`]).
+//! cluster-wide settings ([`settings`]).
 //!
 //! Placement keeps the desired peers on every region. [`check`] finds faults of a single region,
 //! given the current stores ([`cluster`]), and [`balance`] evens out the stores; an [`operator`]
@@ -70,9 +70,7 @@ pub use keyspace::{Keyspace, KeyspaceState};
 pub use members::{JoinRequest, Member};
 pub use operator::Instruction;
 pub use regions::RegionHeartbeat;
-pub use scheduler::{
-    MetaPage, Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription,
-};
+pub use scheduler::{Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription};
 pub use settings::{ApiVersion, ClusterSettings, RequestedSettings};
 pub use storage::LeadershipLost;
 pub use store::{Store, StoreSettings, StoreState, StoreStats, StoreView};

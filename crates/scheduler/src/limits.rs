@@ -49,26 +49,6 @@ pub const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum length of a service name in bytes. It is part of a record key.
 pub const SERVICE_NAME_MAX: usize = 1_024;
 
-/// Maximum length of a metadata key in bytes. It is part of a record key.
-pub const META_KEY_MAX: usize = 1_024;
-
-/// Maximum size of a metadata value in bytes. Its clients are made for etcd, which accepts requests
-/// of 1.5 MiB.
-pub const META_VALUE_MAX: usize = 1024 * 1024;
-
-/// Maximum number of metadata entries. A database has a few dozen.
-pub const META_ENTRIES_MAX: usize = 4_096;
-
-/// Maximum size of all metadata keys and values in bytes, so that a reply with all of them stays
-/// below the 4 MiB that clients accept.
-pub const META_SIZE_MAX: usize = 3 * 1024 * 1024;
-
-/// Number of metadata changes kept for watchers, which lag by milliseconds.
-pub const META_CHANGES_KEPT: usize = 1_024;
-
-/// Maximum size of these changes in bytes, including previous values.
-pub const META_CHANGES_SIZE_MAX: usize = 4 * 1024 * 1024;
-
 /// Time without heartbeats after which a store gets no new peers: two heartbeats are missing.
 pub const STORE_DISCONNECTED: Duration = Duration::from_secs(20);
 
@@ -214,5 +194,3 @@ const _: () = assert!(TRANSFER_TIMEOUT.as_millis() > 2 * RESEND_FAST.as_millis()
 const _: () = assert!(IDS_LOW < IDS_BATCH);
 const _: () = assert!(MAINTENANCE_INTERVAL.as_millis() * 3 <= TIMESTAMP_WINDOW.as_millis());
 const _: () = assert!(TIMESTAMPS_MAX as u64 == Timestamp::PER_MS);
-// The last change is always available.
-const _: () = assert!(2 * (META_KEY_MAX + META_VALUE_MAX) + META_KEY_MAX <= META_CHANGES_SIZE_MAX);

@@ -2,19 +2,18 @@
 //! changes.
 //!
 //! The other methods are in submodules: `placement` for heartbeats, operators and store logs,
-//! `config` for settings and rules, `members` for the scheduler's own members, `meta_storage` for
-//! shared metadata, `gc` for safe points.
+//! `config` for settings and rules, `members` for the scheduler's own members, `gc` for safe
+//! points.
 
-mod change_notifier;
 mod config;
 mod gc;
 mod members;
-mod meta_storage;
 mod placement;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use bytes::Bytes;
 use futures_util::lock::{Mutex as WaitingMutex, MutexGuard as WaitingGuard};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::WaitFor;
@@ -35,9 +34,7 @@ use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
 use crate::store::{Store, StoreState, StoreView};
 use crate::tso::TimestampOracle;
 
-use change_notifier::ChangeNotifier;
 pub use gc::SafePointAdvance;
-pub use meta_storage::MetaPage;
 pub use placement::{RegionOrder, StoreDescription};
 
 /// Options of a scheduler without other members.
@@ -84,8 +81,6 @@ struct Shared {
     coordinator: Mutex<Coordinator>,
     /// Held during deadlock detection.
     deadlocks: Mutex<DeadlockDetector>,
-    /// Notified after each change of the metadata storage.
-    meta_changed: ChangeNotifier,
     /// Time at which the scheduler was opened.
     started: Moment,
     flaws: SchedulerFlaws,
@@ -157,12 +152,18 @@ impl Scheduler {
                 state: RwLock::new(state),
                 coordinator: Mutex::new(Coordinator::default()),
                 deadlocks: Mutex::default(),
-                meta_changed: ChangeNotifier::default(),
                 started: clock.now(),
                 flaws,
                 clock,
             }),
         }
+    }
+
+    /// Removes the records of [`MetaStorage`](crate::meta_storage::MetaStorage), which has these
+    /// keys. Saves.
+    pub async fn remove_meta_storage(&self, keys: Vec<Bytes>) -> Result<(), Error> {
+        let mut writer = self.writer().await?;
+        self.save(&mut writer, StateCommand::RemoveMetaStorage(keys)).await
     }
 
     /// Returns true if the scheduler may still save and allocate.
@@ -532,14 +533,7 @@ impl Scheduler {
             StateCommand::ReserveIds { end } => self.shared.ids().on_saved(end),
             _ => {}
         }
-        let has_changed_metadata = matches!(
-            command,
-            StateCommand::PutMetaEntry(_) | StateCommand::RemoveMetaEntries { .. }
-        );
         self.shared.state_mut().apply(command);
-        if has_changed_metadata {
-            self.shared.meta_changed.notify();
-        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::keyspace::{Keyspace, Keyspaces};
 use crate::limits::{HOT_PERCENT, OPERATOR_HISTORY_MAX};
 use crate::log_loss::StoreLog;
 use crate::members::{Member, MemberProgress, Members};
-use crate::meta_storage::{MetaEntry, MetaStorage};
+use crate::meta_storage::MetaStorage;
 use crate::operator_history::{OperatorHistory, OperatorOutcome};
 use crate::regions::{RegionHeartbeat, RegionMap};
 use crate::rules::{Rule, Rules};
@@ -81,15 +81,8 @@ pub enum StateCommand {
     PutKeyspace(Keyspace),
     /// Adds finished operators to the history.
     PutOperatorOutcomes(Vec<OperatorOutcome>),
-    /// Writes a metadata entry.
-    PutMetaEntry(MetaEntry),
-    /// Removes metadata entries.
-    RemoveMetaEntries {
-        /// Revision of the change.
-        revision: u64,
-        /// Keys to remove.
-        keys: Vec<Bytes>,
-    },
+    /// Removes the records of [`MetaStorage`], which has these keys.
+    RemoveMetaStorage(Vec<Bytes>),
     /// Advances the GC safe point.
     AdvanceSafePoint(Timestamp),
     /// Sets the timestamp for external readers.
@@ -126,7 +119,6 @@ pub struct State {
     rules: Arc<Rules>,
     operator_history: OperatorHistory,
     keyspaces: Keyspaces,
-    meta_storage: MetaStorage,
     stores: BTreeMap<StoreId, StoreView>,
     /// Locations derived from the store labels and the configuration.
     locations: Locations,
@@ -153,7 +145,6 @@ impl State {
             rules: Arc::default(),
             operator_history: OperatorHistory::default(),
             keyspaces: Keyspaces::default(),
-            meta_storage: MetaStorage::default(),
             stores: BTreeMap::new(),
             locations: Locations::default(),
             logs: BTreeMap::new(),
@@ -308,11 +299,6 @@ impl State {
         &self.keyspaces
     }
 
-    /// Returns the metadata storage of clients.
-    pub fn meta_storage(&self) -> &MetaStorage {
-        &self.meta_storage
-    }
-
     /// Returns the default number of peers per region.
     pub fn replicas(&self) -> u32 {
         self.config.replicas.unwrap_or(self.cluster_meta.settings.replicas)
@@ -403,10 +389,7 @@ impl State {
             StateCommand::PutOperatorOutcomes(ended) => {
                 ended.into_iter().for_each(|outcome| self.operator_history.put(outcome));
             }
-            StateCommand::PutMetaEntry(entry) => self.meta_storage.put(entry),
-            StateCommand::RemoveMetaEntries { revision, keys } => {
-                self.meta_storage.remove(revision, keys)
-            }
+            StateCommand::RemoveMetaStorage(_) => {}
             StateCommand::AdvanceSafePoint(safe_point) => self.safe_points.advance_to(safe_point),
             StateCommand::SetExternalTimestamp(ts) => self.external_ts = ts,
             StateCommand::PutGcBarrier(barrier) => self.safe_points.put_barrier(barrier),
@@ -498,12 +481,8 @@ impl StateCommand {
                     put(&key_with_id(OUTCOME, place), &wire::encode_outcome(outcome));
                 }
             }
-            Self::PutMetaEntry(entry) => {
-                put(REVISION, &entry.modified.to_be_bytes());
-                put(&[META_ENTRY, &entry.key[..]].concat(), &wire::encode_meta_entry(entry));
-            }
-            Self::RemoveMetaEntries { revision, keys } => {
-                put(REVISION, &revision.to_be_bytes());
+            Self::RemoveMetaStorage(keys) => {
+                batch.delete(FAMILY, REVISION);
                 for key in keys {
                     batch.delete(FAMILY, &[META_ENTRY, &key[..]].concat());
                 }
@@ -587,6 +566,21 @@ pub fn load_members(snapshot: &dyn EngineSnapshot) -> Result<Members, SchedulerO
     Ok(members)
 }
 
+/// Loads the pairs of `MetaStorage`; `None` if they were moved, or never written here.
+pub fn load_meta_storage(
+    snapshot: &dyn EngineSnapshot,
+) -> Result<Option<MetaStorage>, SchedulerOpenError> {
+    let (revision, mut entries) = (load_number(snapshot, REVISION)?, Vec::new());
+    if revision == 0 {
+        return Ok(None);
+    }
+    for_each_record(snapshot, META_ENTRY, |key, body| {
+        entries.push(wire::decode_meta_entry(key, body).ok_or("it is too short")?);
+        Ok(())
+    })?;
+    Ok(Some(MetaStorage { revision, entries }))
+}
+
 /// Loads the complete state from a snapshot; `None` if there is no cluster.
 pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpenError> {
     let Some(meta) = load_cluster_meta(snapshot)? else {
@@ -641,12 +635,8 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
             .map_err(|reason| damaged(CONFIG, reason))?;
         state.put_config(config);
     }
-    let mut entries = Vec::new();
-    for_each_record(snapshot, META_ENTRY, |key, body| {
-        entries.push(wire::decode_meta_entry(key, body).ok_or("it is too short")?);
-        Ok(())
-    })?;
-    state.meta_storage = MetaStorage::load(load_number(snapshot, REVISION)?, entries);
+    // Only checked for damage.
+    load_meta_storage(snapshot)?;
     let mut on_disk = Vec::new();
     for_each_record(snapshot, REGION, |_, body| {
         let report = wire::decode_region(body).map_err(to_text)?;

@@ -382,12 +382,6 @@ pub fn decode_log(body: &[u8]) -> Result<StoreLog, RecordError> {
     Ok(StoreLog { position: log.position, lost_below: log.lost_below })
 }
 
-/// Encodes the record of a metadata entry, without the key, which is part of the record key.
-pub fn encode_meta_entry(entry: &MetaEntry) -> Vec<u8> {
-    let numbers = [entry.created, entry.modified, entry.version].map(u64::to_be_bytes);
-    [numbers.as_flattened(), &entry.value].concat()
-}
-
 /// Decodes the record of a metadata entry; `None` if it is too short.
 pub fn decode_meta_entry(key: &[u8], body: &[u8]) -> Option<MetaEntry> {
     let (created, rest) = body.split_first_chunk()?;

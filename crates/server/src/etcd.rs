@@ -28,9 +28,11 @@ use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident, save_initial_regi
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::router::Router;
+use kiva_raftstore::runtime::InlineRunner;
 use kiva_scheduler::leadership::LeaderLoop;
+use kiva_scheduler::meta_storage::MetaStorage;
 use kiva_scheduler::replica::LeaderReplica;
-use kiva_scheduler::state::load_cluster_meta;
+use kiva_scheduler::state::{load_cluster_meta, load_meta_storage};
 use kiva_scheduler::storage::RecordStorage;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -83,6 +85,7 @@ pub(crate) struct EtcdGroup {
     pub(crate) member: Arc<EtcdMember>,
     pub(crate) place: EtcdPlace,
     engine: Arc<TreeEngine>,
+    runner: InlineRunner,
     /// Services for the other members.
     pub(crate) peers: PortService,
 }
@@ -173,6 +176,21 @@ impl EtcdHost {
         self.group.get().expect("the sender of the phase lives as long as this")
     }
 
+    /// Runs the replica's loop on the calling thread for the messages that arrive there.
+    pub(crate) async fn run_inline(self: Arc<Self>) {
+        let runner = &self.opened().await.runner;
+        poll_fn(|context| runner.poll(context)).await;
+    }
+
+    /// Waits until the replica is open, and the scheduler's records have no pairs left for it.
+    pub(crate) async fn with_all_pairs(&self) -> &Arc<EtcdGroup> {
+        let group = self.opened().await;
+        while group.place.unmoved_pairs().is_some() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        group
+    }
+
     /// Waits until the group has removed this member, for which it may need its vote or its data.
     pub(crate) async fn leave_group(&self) {
         let Some(group) = self.group.get() else { return };
@@ -196,11 +214,17 @@ impl EtcdHost {
             replicas.network.service(replicas.snapshots.clone(), streams),
         );
         let port = GrpcLeaderPort::new(place.clone());
-        let group = self
-            .group
-            .get_or_init(|| Arc::new(EtcdGroup { member: member.clone(), place, engine, peers }));
-        self.phase.send_modify(|_| {});
         let (runner, mut failure) = (replicas.threads.inline_runner(), replicas.failure.clone());
+        let group = self.group.get_or_init(|| {
+            Arc::new(EtcdGroup {
+                member: member.clone(),
+                place,
+                engine,
+                runner: runner.clone(),
+                peers,
+            })
+        });
+        self.phase.send_modify(|_| {});
         let tasks = [
             spawn_guarded(poll_fn(move |context| runner.poll(context))),
             spawn_guarded(async move { member.run(&port).await }),
@@ -234,6 +258,12 @@ impl RunningEtcd {
 }
 
 impl EtcdPlace {
+    /// Returns the pairs of `MetaStorage` that the scheduler's records still have.
+    pub(crate) fn unmoved_pairs(&self) -> Option<MetaStorage> {
+        // Damaged records stop the scheduler, which reads them, too.
+        load_meta_storage(&*self.scheduler.engine().snapshot()).ok().flatten()
+    }
+
     /// Waits until the founder of the group is recorded.
     async fn is_founder(&self) -> Result<bool, SchedulerStartError> {
         let ((family, key), me) = (FOUNDER, self.ident.store.get().to_be_bytes());
@@ -309,7 +339,6 @@ impl EtcdPlace {
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
             memtable_bytes: ETCD_MEMTABLE_BYTES,
-            threads: 2,
             ..Default::default()
         };
         let engine = TreeEngine::open(&path, options)?;

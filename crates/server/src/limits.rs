@@ -104,10 +104,6 @@ pub const REGIONS_QUERIED_MAX: usize = 16 * 1024;
 /// lookups of the same client.
 pub const REGION_QUERY_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Size in bytes after which a response with changes is sent to a watcher. One change with its
-/// previous value may come on top, and clients accept 4 MiB.
-pub const WATCH_FRAME_SIZE: usize = 1024 * 1024;
-
 /// Requests that a stream still answers after a shutdown was requested.
 pub const DRAINED_REQUESTS_MAX: usize = 256;
 

@@ -27,6 +27,7 @@
 )]
 
 mod background;
+mod front;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -47,11 +48,11 @@ use axum::routing::future::RouteFuture;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::{FutureExt, TryFutureExt};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use kiva_kv::Executor;
-use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener};
+use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener, coalesce_writes};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -60,6 +61,8 @@ use tower::Service;
 use tracing::{debug, warn};
 
 pub use background::BackgroundRuntime;
+pub(crate) use front::FrontRuntimes;
+use front::{Affinity, FrontRuntime};
 
 use crate::decompression;
 use crate::limits::{
@@ -116,6 +119,8 @@ pub struct PortService {
     /// Accounts for the memory of large requests and responses.
     executor: Option<Executor>,
     front: Option<Arc<dyn FrontService>>,
+    /// Runtimes that take over the connections of `front`.
+    front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
 }
 
 /// Service that takes its requests before the routes of a port see them.
@@ -134,7 +139,7 @@ impl PortService {
     /// `UNIMPLEMENTED`.
     pub fn new(grpc: Routes, http: Router) -> Self {
         let grpc = grpc.prepare().into_axum_router();
-        Self { grpc, http: http.with_state(()), executor: None, front: None }
+        Self { http: http.with_state(()), ..Self::from_router(grpc) }
     }
 
     /// Limits the memory of large requests and responses in transit.
@@ -149,7 +154,17 @@ impl PortService {
 
     /// Serves gRPC and HTTP with the same router.
     pub(crate) fn from_router(router: Router) -> Self {
-        Self { grpc: router.clone(), http: router, executor: None, front: None }
+        Self {
+            grpc: router.clone(),
+            http: router,
+            executor: None,
+            front: None,
+            front_runtimes: None,
+        }
+    }
+
+    fn is_claimed<B>(&self, request: &Request<B>) -> bool {
+        self.front.as_ref().is_some_and(|it| it.claims(request.uri().path(), request.headers()))
     }
 }
 
@@ -169,40 +184,50 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
+        self.serve(request)
+    }
+}
+
+impl PortService {
+    fn serve<B>(&self, request: Request<B>) -> <Self as Service<Request<B>>>::Future
+    where
+        B: HttpBody<Data = Bytes> + Send + 'static,
+        B::Error: Into<axum::BoxError>,
+    {
         if let Some(front) = &self.front
-            && front.claims(request.uri().path(), request.headers())
+            && self.is_claimed(&request)
             && !decompression::is_gzip(request.headers())
         {
             return Either::Right(front.clone().serve(request.map(Body::new)));
         }
         if !request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return Either::Left(self.http.call(request));
+            return Either::Left(self.http.clone().call(request));
         }
         if decompression::is_gzip(request.headers()) && request.uri().path() != BATCH_COMMANDS {
             return Either::Right(self.call_compressed(request));
         }
-        let Some(executor) = &self.executor else { return Either::Left(self.grpc.call(request)) };
+        let Some(executor) = &self.executor else {
+            return Either::Left(self.grpc.clone().call(request));
+        };
         let path = request.uri().path();
         if request_memory::may_be_large(path) {
             let refusal = BusyRefusal::default();
             let request = request_memory::count_request(request, refusal.clone(), executor.clone());
-            let served = self.grpc.call(request);
+            let served = self.grpc.clone().call(request);
             Either::Right(served.map_ok(move |served| refusal.or(served)).boxed())
         } else if let Some(class) = response_memory::class(path) {
-            let (answer, executor) = (self.grpc.call(request), executor.clone());
+            let (answer, executor) = (self.grpc.clone().call(request), executor.clone());
             let counted = move |answer| response_memory::count_response(answer, class, executor);
             Either::Right(answer.map_ok(counted).boxed())
         } else {
-            Either::Left(self.grpc.call(request))
+            Either::Left(self.grpc.clone().call(request))
         }
     }
-}
 
-impl PortService {
     /// Serves a compressed request. Its compressed bytes are accounted for here, its decompressed
     /// ones like those of any other request.
     fn call_compressed<B>(
-        &mut self,
+        &self,
         request: Request<B>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>>
     where
@@ -216,7 +241,7 @@ impl PortService {
             }
             _ => request.map(Body::new),
         };
-        let served = self.call(decompression::inflated(request));
+        let served = self.serve(decompression::inflated(request));
         served.map_ok(move |served| refusal.or(served)).boxed()
     }
 }
@@ -374,9 +399,9 @@ struct AcceptedConnection {
 struct ConnectionCount(Arc<AtomicUsize>);
 
 impl ConnectionCount {
-    fn on(worker: &WorkerHandle) -> Self {
-        worker.load.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(&worker.load))
+    fn on(load: &Arc<AtomicUsize>) -> Self {
+        load.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(load))
     }
 }
 
@@ -421,7 +446,7 @@ async fn dispatch(stream: ByteStream, workers: &[WorkerHandle]) -> io::Result<()
         .min_by_key(|worker| worker.load.load(Ordering::Relaxed))
         .expect("a server has at least one runtime");
     let connection =
-        AcceptedConnection { stream: stream.detach()?, load: ConnectionCount::on(worker) };
+        AcceptedConnection { stream: stream.detach()?, load: ConnectionCount::on(&worker.load) };
     // Fails only after the runtime has ended; the connection is closed then.
     let _ = worker.sender.send(connection).await;
     Ok(())
@@ -432,16 +457,18 @@ async fn run_worker(
     port_service: PortService,
     mut shutdown: Shutdown,
 ) {
-    let http = http_builder();
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             () = shutdown.requested() => break,
             connection = receiver.recv() => match connection {
                 Some(connection) => {
-                    let shutdown = shutdown.clone();
-                    let (http, service) = (http.clone(), port_service.clone());
-                    connections.spawn(handle_connection(http, connection, service, shutdown));
+                    let (service, shutdown) = (port_service.clone(), shutdown.clone());
+                    connections.spawn(async move {
+                        let affinity = Affinity::default();
+                        let own = affinity.clone();
+                        affinity.drive(handle_connection(own, connection, service, shutdown)).await;
+                    });
                 }
                 // The listener has ended; only open connections are left.
                 None => break,
@@ -457,8 +484,8 @@ async fn run_worker(
 }
 
 /// HTTP settings of all connections.
-fn http_builder() -> auto::Builder<TokioExecutor> {
-    let mut http = auto::Builder::new(TokioExecutor::new());
+fn http_builder(affinity: Affinity) -> auto::Builder<Affinity> {
+    let mut http = auto::Builder::new(affinity);
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     http.http2()
         .timer(TokioTimer::new())
@@ -476,7 +503,7 @@ fn http_builder() -> auto::Builder<TokioExecutor> {
 /// Serves one connection until it closes, or until its requests are answered after a requested
 /// shutdown.
 async fn handle_connection(
-    http: auto::Builder<TokioExecutor>,
+    affinity: Affinity,
     connection: AcceptedConnection,
     port_service: PortService,
     mut shutdown: Shutdown,
@@ -486,9 +513,12 @@ async fn handle_connection(
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "failed to accept a connection"),
     };
-    let service = TowerToHyperService::new(port_service);
-    let addresses = stream.addresses();
-    let (ended, first_bytes) = with_read_budget(stream, async |socket| {
+    let (addresses, stream) = (stream.addresses(), affinity.socket(stream));
+    let (stream, flusher) = coalesce_writes(stream);
+    let http = http_builder(affinity.clone());
+    let service =
+        service_fn(move |request| affinity.service(&port_service, &request).serve(request));
+    let served = with_read_budget(stream, async |socket| {
         let first_bytes = socket.first_bytes();
         let mut http_connection = pin!(http.serve_connection(TokioIo::new(socket), service));
         let ended = tokio::select! {
@@ -499,8 +529,11 @@ async fn handle_connection(
             }
         };
         (ended, first_bytes)
-    })
-    .await;
+    });
+    let (ended, first_bytes) = match flusher.drive(served).await {
+        Ok(served) => served,
+        Err(error) => return debug!(%error, "connection closed"),
+    };
     if first_bytes.is_tls()
         && let Some((peer, address)) = addresses
     {

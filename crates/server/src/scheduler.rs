@@ -14,7 +14,7 @@ mod bootstrap;
 mod gc;
 pub(crate) mod grpc;
 mod member_port;
-mod mirror;
+mod migration;
 mod start;
 
 use std::net::SocketAddr;

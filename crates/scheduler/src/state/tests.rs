@@ -100,13 +100,6 @@ fn saved_state_is_loaded() {
         took: Duration::from_millis(20),
         ended_ms: 77,
     };
-    let pair = |key: &'static str, revision| MetaEntry {
-        key: key.into(),
-        value: "value".into(),
-        created: revision,
-        modified: revision,
-        version: 1,
-    };
     let (state, loaded) = both([
         StateCommand::CreateCluster(meta()),
         StateCommand::Bootstrap { store: store(1), region: Box::new(region(2, "", "", 1)) },
@@ -130,9 +123,6 @@ fn saved_state_is_loaded() {
         StateCommand::RemoveRule("near".to_owned()),
         StateCommand::PutKeyspace(Keyspaces::default().create("orders", 8).unwrap()),
         StateCommand::PutOperatorOutcomes([0, 1, OPERATOR_HISTORY_MAX].map(outcome).into()),
-        StateCommand::PutMetaEntry(pair("one", 2)),
-        StateCommand::PutMetaEntry(pair("two", 3)),
-        StateCommand::RemoveMetaEntries { revision: 4, keys: vec!["one".into()] },
         StateCommand::AdvanceSafePoint(Timestamp(8)),
         StateCommand::SetExternalTimestamp(Timestamp(7)),
         hold(b"one", 10),
@@ -151,8 +141,6 @@ fn saved_state_is_loaded() {
     assert_eq!(loaded.rules(), state.rules());
     assert_eq!(loaded.keyspaces(), state.keyspaces());
     assert_eq!(loaded.keyspaces().named("orders").unwrap().id, 1);
-    assert_eq!(loaded.meta_storage().revision(), 4);
-    assert!(loaded.meta_storage().range(&KeyRange::ALL).eq([&pair("two", 3)]));
     // The last entry has overwritten the record of the first.
     let numbers = loaded.operator_history().iter().map(|outcome| outcome.number);
     assert_eq!(numbers.collect::<Vec<_>>(), [OPERATOR_HISTORY_MAX, 1]);

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::bootstrap::MemberConfig;
 use super::grpc::{EnrolError, enrol};
 use super::member_port::MemberPort;
-use super::{gc, mirror};
+use super::{gc, migration};
 use crate::etcd::EtcdHandle;
 use crate::leader_proxy::LeaderRoute;
 use crate::limits::SCHEDULER_RETRY_PAUSE;
@@ -71,7 +71,7 @@ impl MemberTask {
             }
         };
         let ends: [BoxFuture<'_, ()>; 6] = [
-            Box::pin(mirror::run(self.port.scheduler(), &self.etcd)),
+            Box::pin(migration::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
             Box::pin(registering),
             Box::pin(collecting),

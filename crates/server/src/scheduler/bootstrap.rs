@@ -40,6 +40,8 @@ pub(super) struct MemberConfig {
     pub(super) name: String,
     pub(super) peer_address: String,
     pub(super) client_address: String,
+    /// True if the member serves etcd's API alone.
+    pub(super) is_standalone: bool,
     pub(super) settings: RequestedSettings,
     pub(super) bootstrap_mode: BootstrapMode,
 }
@@ -200,7 +202,7 @@ async fn join_cluster(
             return Err(SchedulerStartError::JoinRefused { reason: last });
         }
         // Members of `kiva etcd` meet on their peer ports, which no probe recognises.
-        if member_config.client_address != member_config.peer_address
+        if !member_config.is_standalone
             && let Some(reason) = probe.permanent_failure(addresses, &last, clock.now()).await
         {
             return Err(SchedulerStartError::JoinRefused { reason });

@@ -9,6 +9,7 @@ use kiva_scheduler::{Instruction, Scheduler, state};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::etcd::EtcdHandle;
 use crate::http;
 use crate::leader_proxy::{AddressLookup, LeaderRoute};
 use crate::limits::LEADER_WAIT_MAX;
@@ -26,6 +27,7 @@ struct Shared {
     me: StoreId,
     /// Engine with the applied list of members.
     engine: Arc<dyn Engine>,
+    etcd: EtcdHandle,
     route: watch::Sender<LeaderRoute>,
     /// Local scheduler while this member leads.
     scheduler: watch::Sender<Option<Scheduler>>,
@@ -46,11 +48,12 @@ impl MemberPort {
     pub(super) fn new(
         me: StoreId,
         engine: Arc<dyn Engine>,
+        etcd: EtcdHandle,
         route: watch::Sender<LeaderRoute>,
     ) -> Self {
         let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
         route.send_replace(no_leader(me, &engine));
-        Self { shared: Arc::new(Shared { me, engine, route, scheduler, term }) }
+        Self { shared: Arc::new(Shared { me, engine, etcd, route, scheduler, term }) }
     }
 
     /// Local scheduler while this member leads.
@@ -140,7 +143,8 @@ impl LeaderObserver for MemberPort {
         let (leads, route) = match route {
             leadership::SchedulerLeader::Local(scheduler) => {
                 let (trigger, shutdown) = runtime::shutdown();
-                let service = SchedulerService::new(scheduler.clone(), shared.me, shutdown);
+                let etcd = shared.etcd.clone();
+                let service = SchedulerService::new(scheduler.clone(), shared.me, etcd, shutdown);
                 let routes = service.clone().into_routes();
                 let port_service = PortService::new(routes, http::routes(service.clone()));
                 term.service = Some(service);

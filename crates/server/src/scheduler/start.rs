@@ -38,8 +38,8 @@ use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
 };
 use crate::runtime::{
-    BackgroundRuntime, PortService, RunningServer, Shutdown, ShutdownTrigger, cores, random_seed,
-    serve, shutdown,
+    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger, cores,
+    random_seed, serve, shutdown, spawn,
 };
 use crate::service::discovery::DiscoveryService;
 use crate::service::etcd::{ClientFront, PeerFront};
@@ -87,6 +87,7 @@ impl<'a> MemberStart<'a> {
                 false => advertised(&config.advertise_addr, address),
             },
             peer_address,
+            is_standalone: config.etcd.is_standalone(),
             settings: config.settings()?,
             bootstrap_mode: config.bootstrap_mode()?,
         };
@@ -110,7 +111,12 @@ impl<'a> MemberStart<'a> {
         let make =
             move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
         let address = super::local_addr(&listener)?;
-        let serving = serve("members", listener, 1, make, self.stop.clone())
+        let make_front = || {
+            spawn(self.etcd.clone().run_inline());
+            make()
+        };
+        let serving = FrontRuntimes::start("etcd-members", 1, make_front)
+            .and_then(|front| front.serve("members", listener, 1, make, self.stop.clone()))
             .map_err(io_error("serve", address))?;
         Ok(MemberMeeting { serving, route, discovery })
     }
@@ -216,9 +222,15 @@ impl<'a> MemberStart<'a> {
         let address = super::local_addr(&listener)?;
         // Within the process there are few clients.
         let threads = if listener.dialer().is_local() { 1 } else { cores() };
-        let serving = serve("scheduler", listener, threads, make, self.stop.clone())
-            .map_err(io_error("serve", address))?;
-        Ok((serving, MemberPort::new(ident.store, self.engine.clone(), route), proxy))
+        let serving = match self.config.etcd.is_standalone() {
+            true => serve("etcd-clients", listener, threads, make, self.stop.clone()),
+            false => FrontRuntimes::start("etcd-clients", threads, &make).and_then(|front| {
+                front.serve("scheduler", listener, threads, make, self.stop.clone())
+            }),
+        };
+        let serving = serving.map_err(io_error("serve", address))?;
+        let port = MemberPort::new(ident.store, self.engine.clone(), self.etcd.clone(), route);
+        Ok((serving, port, proxy))
     }
 
     /// Starts to take part in elections. Returns a trigger that ends the background work, and the

@@ -43,7 +43,8 @@ struct EtcdService {
     wakeups: WakeBatch,
 }
 
-fn status(error: EtcdError) -> Status {
+/// Converts an error, with its exact text.
+pub(super) fn status(error: EtcdError) -> Status {
     Status::new(error.code.into(), error.text)
 }
 

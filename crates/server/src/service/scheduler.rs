@@ -9,7 +9,6 @@
 //! | module | contents |
 //! |---|---|
 //! | `errors` | conversion of refusals to protobuf |
-//! | `etcd` | the part of etcd's API that clients use |
 //! | `gc` | safe points and GC barriers |
 //! | `global_config` | shared settings of databases such as TiDB |
 //! | `leader_streams` | instructions to region leaders outside of heartbeat responses |
@@ -85,6 +84,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::REPORTED_VERSION;
+use crate::etcd::EtcdHandle;
 use crate::http;
 use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use crate::runtime::Shutdown;
@@ -100,6 +100,8 @@ pub struct SchedulerService {
     /// Id of the leading member, which is this one.
     leader_id: StoreId,
     leader_streams: LeaderStreams,
+    /// Keeps the pairs that clients share.
+    etcd: EtcdHandle,
     shutdown: Shutdown,
 }
 
@@ -109,9 +111,14 @@ pub(super) type HeaderedResult<T> = (Option<ResponseHeader>, Option<T>);
 impl SchedulerService {
     /// Creates the services of `scheduler`, led by the member `leader_id`. Streams end when
     /// `shutdown` is requested.
-    pub fn new(scheduler: Scheduler, leader_id: StoreId, shutdown: Shutdown) -> Self {
+    pub fn new(
+        scheduler: Scheduler,
+        leader_id: StoreId,
+        etcd: EtcdHandle,
+        shutdown: Shutdown,
+    ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
-        Self { scheduler, leader_id, leader_streams, shutdown }
+        Self { scheduler, leader_id, leader_streams, etcd, shutdown }
     }
 
     /// Sends an instruction to a region leader. Dropped if the leader's store has no stream.
@@ -813,7 +820,7 @@ impl Pd for SchedulerService {
         &self,
         request: Request<WatchGlobalConfigRequest>,
     ) -> Result<Response<BoxStream<WatchGlobalConfigResponse>>, Status> {
-        Ok(Response::new(global_config::watch(self, request.into_inner())))
+        Ok(Response::new(global_config::watch(self, request.into_inner()).await?))
     }
 
     async fn update_gc_safe_point(

@@ -5,6 +5,9 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use bytes::Bytes;
+use kiva_engine::tree::TreeEngine;
+use kiva_engine::{Cf, Engine, WriteBatch};
+use kiva_proto::etcdserverpb::CompactionRequest;
 use kiva_proto::etcdserverpb::cluster_client::ClusterClient as EtcdClusterClient;
 use kiva_proto::etcdserverpb::kv_client::KvClient;
 use kiva_proto::etcdserverpb::{MemberListRequest, PutRequest as EtcdPutRequest, RangeRequest};
@@ -178,7 +181,9 @@ async fn pairs_are_shared_and_watched() {
     let [pair] = &found.kvs[..] else { panic!("{found:?}") };
     assert_eq!((&pair.key[..], &pair.value[..], pair.version), (&b"group/b"[..], &b"3"[..], 1));
     assert_eq!(found.header.unwrap().revision, first + 5);
-    // A watch from before the last leader change must read all pairs again.
+    // A watch from before the last compaction must read all pairs again.
+    let mut etcd = KvClient::new(world.channel.clone());
+    etcd.compact(CompactionRequest { revision: first + 5, physical: false }).await.unwrap();
     let mut late = client.watch(prefix(first + 1)).await.unwrap().into_inner();
     let answer = late.message().await.unwrap().unwrap();
     let error = answer.header.unwrap().error.unwrap();
@@ -186,16 +191,58 @@ async fn pairs_are_shared_and_watched() {
     assert_eq!(answer.compact_revision, first + 5);
     assert!(late.message().await.unwrap().is_none(), "and the stream ends");
 
-    let mut etcd = KvClient::new(world.channel.clone());
     let range = RangeRequest { key: "group/b".into(), ..RangeRequest::default() };
-    // The pairs are copied in the background.
-    let found = loop {
-        let found = etcd.range(range.clone()).await.unwrap().into_inner();
-        if found.count > 0 {
-            break found;
-        }
-    };
+    let found = etcd.range(range).await.unwrap().into_inner();
     assert_eq!((found.kvs[0].value.clone(), found.count), ("3".into(), 1));
+    let written = EtcdPutRequest { key: "group/b".into(), value: "4".into(), ..Default::default() };
+    etcd.put(written).await.unwrap();
+    let replaced = client.put(put("group/b", "5")).await.unwrap().into_inner().prev_kv.unwrap();
+    assert_eq!((&replaced.value[..], replaced.mod_revision), (&b"4"[..], first + 6));
+}
+
+/// Adds pairs to the records of a stopped scheduler, as `docs/formats.md` describes them.
+fn write_old_pairs(dir: &Path, revision: u64, pairs: &[(&str, [u64; 3])]) {
+    let record = |numbers: &[u64], value: &[u8]| {
+        let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
+        Vec::from_iter([1].into_iter().chain(numbers).chain(value.iter().copied()))
+    };
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, b"s/revision", &record(&[revision], b""));
+    for (key, numbers) in pairs {
+        batch.put(Cf::Default, format!("s/pair/{key}").as_bytes(), &record(numbers, b"old"));
+    }
+    let engine = TreeEngine::open(config(dir).data_dir.join("data"), Default::default()).unwrap();
+    engine.write(&batch).unwrap();
+}
+
+#[tokio::test]
+async fn pairs_in_the_records_of_the_scheduler_become_keys_of_etcd_once() {
+    let dir = tempfile::tempdir().unwrap();
+    TestScheduler::start(dir.path()).await.stop().await;
+    write_old_pairs(dir.path(), 9, &[("a", [3, 7, 2]), ("b", [5, 5, 1])]);
+    let world = TestScheduler::start(dir.path()).await;
+    let all = RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
+    let found = KvClient::new(world.channel.clone()).range(all).await.unwrap().into_inner();
+    let numbers = found.kvs.iter().map(|it| [it.create_revision, it.mod_revision, it.version]);
+    assert_eq!(Vec::from_iter(numbers), [[3, 7, 2], [5, 5, 1]]);
+    assert_eq!((found.header.unwrap().revision, &found.kvs[0].value[..]), (9, &b"old"[..]));
+
+    let mut client = MetaStorageClient::new(world.channel.clone());
+    let from_the_start = WatchRequest { key: "a".into(), start_revision: 2, ..Default::default() };
+    let mut watch = client.watch(from_the_start).await.unwrap().into_inner();
+    assert_eq!(watch.message().await.unwrap().unwrap().compact_revision, 9);
+    client.delete(DeleteRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+    let put = PutRequest { key: "b".into(), value: "new".into(), ..Default::default() };
+    client.put(put).await.unwrap();
+    world.stop().await;
+
+    // A member that copied its pairs has some of them already.
+    write_old_pairs(dir.path(), 4, &[("b", [2, 2, 1]), ("c", [4, 4, 1])]);
+    let world = TestScheduler::start(dir.path()).await;
+    let all = GetRequest { range_end: "\0".into(), ..Default::default() };
+    let found = MetaStorageClient::new(world.channel.clone()).get(all).await.unwrap().into_inner();
+    let pairs = found.kvs.iter().map(|it| (&it.key[..], &it.value[..], it.mod_revision));
+    assert_eq!(Vec::from_iter(pairs), [(&b"b"[..], &b"new"[..], 11), (b"c", b"old", 12)]);
 }
 
 /// Databases share settings by name, under a path.

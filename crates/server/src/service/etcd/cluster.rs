@@ -164,7 +164,7 @@ impl EtcdService {
         let describe = |listed: kivapb::Member| {
             let mut member =
                 published.iter().find(|it| it.id == listed.id).cloned().unwrap_or_default();
-            if !listed.client_address.is_empty() && listed.client_address != listed.peer_address {
+            if !listed.client_address.is_empty() && !self.host.config.is_standalone() {
                 (member.name, member.client_ur_ls) =
                     (listed.name, vec![url(&listed.client_address)]);
             }

@@ -90,6 +90,10 @@ impl ClientFront {
 
     async fn routes(&self) -> &EtcdRoutes {
         let group = self.host.opened().await.clone();
+        // A group with keys goes on serving while the leader of the scheduler is not upgraded.
+        if group.member.local_view().is_ok_and(|view| view.state.revision == 1) {
+            self.host.with_all_pairs().await;
+        }
         let service = EtcdService {
             host: self.host.clone(),
             member: group.member.clone(),

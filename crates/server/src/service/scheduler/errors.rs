@@ -39,8 +39,6 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::InvalidSetting(_)
         | RequestError::InvalidRule { .. }
         | RequestError::InvalidStoreSettings { .. }
-        | RequestError::MetaEntrySize { .. }
-        | RequestError::MetaStorageFull { .. }
         | RequestError::Malformed(_) => ErrorType::InvalidValue,
         RequestError::TaskNotFound { .. }
         | RequestError::RuleNotFound(_)

@@ -2,18 +2,16 @@
 //! ([`meta_storage`](super::meta_storage)).
 
 use bytes::Bytes;
-use futures_util::stream;
-use kiva_base::KeyRange;
+use futures_util::StreamExt;
+use kiva_etcd::keys::prefix;
+use kiva_etcd::pb::{self as etcd, Caller};
 use kiva_proto::pdpb::*;
-use kiva_scheduler::MetaPage;
-use kiva_scheduler::meta_storage::MetaChange;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use super::errors::header_error;
-use super::stream::not_leader;
-use super::{SchedulerService, meta_storage};
-use crate::limits::WATCH_FRAME_SIZE;
+use super::SchedulerService;
+use super::meta_storage::{or_refusal, revision};
+use crate::service::etcd::status;
 
 /// Default path.
 const PATH: &str = "/global/config/";
@@ -46,28 +44,25 @@ pub(super) async fn store(
     service: &SchedulerService,
     request: StoreGlobalConfigRequest,
 ) -> Result<StoreGlobalConfigResponse, Status> {
-    let path = path_or_default(request.config_path);
+    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
     for change in request.changes {
         let key = key(&path, &change.name);
         let done = match change.kind() {
             EventType::Put => {
                 let old = Bytes::from(change.value);
                 let value = if old.is_empty() { change.payload } else { old };
-                service.scheduler.put_meta_entry(&key, &value).await.map(|_| ())
+                let put = etcd::PutRequest { key, value, ..Default::default() };
+                member.put(&Caller::default(), put).await.map(drop)
             }
             EventType::Delete => {
-                let range = meta_storage::range(key, Bytes::new());
-                service.scheduler.remove_meta_entries(&range).await.map(|_| ())
+                let delete = etcd::DeleteRangeRequest { key, ..Default::default() };
+                member.delete_range(&Caller::default(), delete).await.map(drop)
             }
         };
-        match done {
-            Ok(()) => {}
-            Err(kiva_scheduler::Error::Rejected(refusal)) => {
-                return Ok(StoreGlobalConfigResponse { error: Some(header_error(&refusal)) });
-            }
-            Err(kiva_scheduler::Error::LeadershipLost(lost)) => {
-                return Err(Status::unavailable(lost.to_string()));
-            }
+        if let Err(refusal) = or_refusal(done)? {
+            let error =
+                Error { r#type: ErrorType::InvalidValue as i32, message: refusal.to_string() };
+            return Ok(StoreGlobalConfigResponse { error: Some(error) });
         }
     }
     Ok(StoreGlobalConfigResponse { error: None })
@@ -78,18 +73,13 @@ pub(super) async fn load(
     service: &SchedulerService,
     request: LoadGlobalConfigRequest,
 ) -> Result<LoadGlobalConfigResponse, Status> {
-    let path = path_or_default(request.config_path);
+    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
+    let found = member.range(&Caller::default(), prefix(path.clone())).await.map_err(status)?;
+    let (pairs, revision) = (found.kvs, revision(found.header));
     if request.names.is_empty() {
-        let page = service.page(&KeyRange::prefix(path), usize::MAX).await?;
-        let items =
-            page.entries.into_iter().map(|pair| item(text(&pair.key), pair.value)).collect();
-        return Ok(LoadGlobalConfigResponse {
-            items,
-            revision: meta_storage::revision(page.revision),
-        });
+        let items = pairs.into_iter().map(|pair| item(text(&pair.key), pair.value)).collect();
+        return Ok(LoadGlobalConfigResponse { items, revision });
     }
-    let MetaPage { entries: pairs, revision, .. } =
-        service.page(&KeyRange::prefix(path.clone()), usize::MAX).await?;
     let find = |name: String| {
         let key = key(&path, &name);
         match pairs.binary_search_by(|pair| pair.key.cmp(&key)) {
@@ -101,54 +91,41 @@ pub(super) async fn load(
             }
         }
     };
-    Ok(LoadGlobalConfigResponse {
-        items: request.names.into_iter().map(find).collect(),
-        revision: meta_storage::revision(revision),
-    })
+    Ok(LoadGlobalConfigResponse { items: request.names.into_iter().map(find).collect(), revision })
 }
 
 /// Streams changes of the settings under a path.
-pub(super) fn watch(
+pub(super) async fn watch(
     service: &SchedulerService,
     request: WatchGlobalConfigRequest,
-) -> BoxStream<WatchGlobalConfigResponse> {
-    let range = KeyRange::prefix(path_or_default(request.config_path));
-    let from = u64::try_from(request.revision).ok().filter(|&from| from > 0);
-    let from = from.unwrap_or_else(|| service.scheduler.meta_revision() + 1);
-    Box::pin(stream::try_unfold((service.clone(), range, from), next))
+) -> Result<BoxStream<WatchGlobalConfigResponse>, Status> {
+    let etcd::RangeRequest { key, range_end, .. } = prefix(path_or_default(request.config_path));
+    let start_revision = request.revision.max(0);
+    let watch = etcd::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let header = service.header();
+    Ok(Box::pin(service.watch_pairs(watch).await?.map(move |response| {
+        let response = response?;
+        match (response.canceled, response.compact_revision) {
+            (false, _) => Ok(WatchGlobalConfigResponse {
+                header: header.clone(),
+                revision: revision(response.header),
+                changes: response.events.into_iter().map(event).collect(),
+            }),
+            (true, 0) => Err(Status::failed_precondition(response.cancel_reason)),
+            (true, first) => Err(Status::out_of_range(format!(
+                "changes before revision {first} have been compacted"
+            ))),
+        }
+    })))
 }
 
-type ConfigWatch = (SchedulerService, KeyRange, u64);
-
-async fn next(
-    watch: ConfigWatch,
-) -> Result<Option<(WatchGlobalConfigResponse, ConfigWatch)>, Status> {
-    let (service, range, from) = watch;
-    let mut shutdown = service.shutdown.clone();
-    let changes = tokio::select! {
-        biased;
-        () = shutdown.requested() => return Err(not_leader()),
-        changes = service.scheduler.meta_changes(&range, from, WATCH_FRAME_SIZE) => changes,
-    };
-    let revision = meta_storage::revision(service.scheduler.meta_revision());
-    let (changes, from) = changes.map_err(|lost| {
-        Status::out_of_range(format!(
-            "changes before revision {} have been compacted",
-            lost.first_available
-        ))
-    })?;
-    let response = WatchGlobalConfigResponse {
-        header: service.header(),
-        changes: changes.into_iter().map(event).collect(),
-        revision,
-    };
-    Ok(Some((response, (service, range, from))))
-}
-
-fn event(change: MetaChange) -> GlobalConfigItem {
-    let name = text(&change.key);
-    match change.now {
-        Some(pair) => item(name, pair.value),
-        None => GlobalConfigItem { name, kind: EventType::Delete as i32, ..Default::default() },
+fn event(event: etcd::Event) -> GlobalConfigItem {
+    let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
+    let name = text(&pair.key);
+    match kind {
+        etcd::EventType::Put => item(name, pair.value),
+        etcd::EventType::Delete => {
+            GlobalConfigItem { name, kind: EventType::Delete as i32, ..Default::default() }
+        }
     }
 }

@@ -1,75 +1,82 @@
-//! `meta_storagepb.MetaStorage`: small key-value pairs that clients share and watch.
+//! `meta_storagepb.MetaStorage`: the keys of etcd's API under other messages, as on PD.
 //!
-//! TiKV's clients send no header, so it is checked only if present.
+//! TiKV's clients send no header, so it is checked only if present. They send no token either, and
+//! count as anonymous clients of etcd.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream;
-use kiva_base::KeyRange;
-use kiva_proto::meta_storagepb::event::EventType;
+use futures_util::{Stream, TryStreamExt, stream};
+use kiva_etcd::limits::REQUEST_TIMEOUT;
+use kiva_etcd::pb::{self as etcd, Caller};
+use kiva_etcd::watch::WatchStream;
+use kiva_etcd::{EtcdError, EtcdMember, EtcdResult};
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorage;
 use kiva_proto::meta_storagepb::*;
-use kiva_scheduler::meta_storage::{MetaChange, MetaEntry};
-use kiva_scheduler::{Error as SchedulerError, MetaPage, RequestError};
+use tokio::time::timeout;
 use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::SchedulerService;
-use crate::limits::WATCH_FRAME_SIZE;
-use crate::runtime::Shutdown;
+use super::stream::not_leader;
+use crate::service::etcd::status;
 
-/// Range of a request: a single key, or all keys up to `end`; a single zero byte means unbounded.
-pub(super) fn range(key: Bytes, end: Bytes) -> KeyRange {
-    let end = match &end[..] {
-        [] => [&key[..], &[0]].concat().into(),
-        [0] => Bytes::new(),
-        _ => end,
-    };
-    // An inverted range is empty.
-    KeyRange::new(key.clone(), end).or_else(|| KeyRange::new(key.clone(), key)).unwrap_or_default()
+/// Returns the first key of a request. etcd's API has no empty key.
+fn start(key: Bytes, end: &Bytes) -> Bytes {
+    if key.is_empty() && !end.is_empty() { Bytes::from_static(&[0]) } else { key }
 }
 
-/// Limit of a request; zero and negative numbers mean no limit.
-pub(super) fn limit(limit: i64) -> usize {
-    usize::try_from(limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
+/// Returns the revision of a response.
+pub(super) fn revision(header: Option<etcd::ResponseHeader>) -> i64 {
+    header.unwrap_or_default().revision
 }
 
-/// Revision as a signed number. An overflow would take longer than any cluster lives.
-pub(super) fn revision(revision: u64) -> i64 {
-    i64::try_from(revision).unwrap_or(i64::MAX)
-}
-
-fn pair(pair: MetaEntry) -> KeyValue {
-    KeyValue {
-        key: pair.key,
-        create_revision: revision(pair.created),
-        mod_revision: revision(pair.modified),
-        version: revision(pair.version),
-        value: pair.value,
-        lease: 0,
+/// Separates a refusal, which a response carries, from a failure, after which clients try again.
+pub(super) fn or_refusal<T>(result: EtcdResult<T>) -> Result<EtcdResult<T>, Status> {
+    match result {
+        Err(error) if Code::from(error.code) == Code::Unavailable => Err(status(error)),
+        other => Ok(other),
     }
 }
 
-fn event(change: MetaChange, with_previous: bool) -> Event {
-    let MetaChange { revision: at, key, now, before } = change;
-    let kind = if now.is_some() { EventType::Put } else { EventType::Delete };
-    let removed = KeyValue { key, mod_revision: revision(at), ..KeyValue::default() };
-    Event {
-        r#type: kind as i32,
-        kv: Some(now.map_or(removed, pair)),
-        prev_kv: before.filter(|_| with_previous).map(pair),
-    }
+fn pair(pair: etcd::KeyValue) -> KeyValue {
+    let etcd::KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
+    KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-fn error(kind: ErrorType, message: String) -> Option<Error> {
-    Some(Error { r#type: kind as i32, message })
-}
-
-fn compacted(first: u64) -> Option<Error> {
-    let message = format!("changes before revision {first} have been compacted");
-    error(ErrorType::DataCompacted, message)
+fn event(event: etcd::Event) -> Event {
+    Event { r#type: event.r#type, kv: event.kv.map(pair), prev_kv: event.prev_kv.map(pair) }
 }
 
 impl SchedulerService {
+    /// Returns the member of etcd's group, once it has all pairs.
+    pub(super) async fn pairs(&self) -> Result<&Arc<EtcdMember>, Status> {
+        let group = timeout(REQUEST_TIMEOUT, self.etcd.with_all_pairs()).await;
+        Ok(&group.map_err(|_| status(EtcdError::NO_LEADER))?.member)
+    }
+
+    /// Streams the responses of one watch with events, and the one that cancels it.
+    pub(super) async fn watch_pairs(
+        &self,
+        request: etcd::WatchCreateRequest,
+    ) -> Result<impl Stream<Item = Result<etcd::WatchResponse, Status>> + use<>, Status> {
+        let member = self.pairs().await?;
+        member.linearizable_view().await.map_err(status)?;
+        let mut watch = WatchStream::new(member.clone());
+        watch.create(Ok(Caller::default()), request).map_err(status)?;
+        let responses = stream::try_unfold(Some((watch, self.shutdown.clone())), async |state| {
+            let Some((mut watch, mut shutdown)) = state else { return Ok(None) };
+            let response = tokio::select! {
+                biased;
+                () = shutdown.requested() => return Err(not_leader()),
+                response = watch.next_response() => response.map_err(status)?,
+            };
+            let state = (!response.canceled).then_some((watch, shutdown));
+            Ok(Some((response, state)))
+        });
+        Ok(responses.try_filter(|it| std::future::ready(it.canceled || !it.events.is_empty())))
+    }
+
     fn storage_check(&self, header: Option<RequestHeader>) -> Result<(), Status> {
         match header.map_or(0, |header| header.cluster_id) {
             0 => Ok(()),
@@ -78,71 +85,61 @@ impl SchedulerService {
         }
     }
 
-    fn storage_header(&self, at: u64, error: Option<Error>) -> Option<ResponseHeader> {
+    fn storage_header(&self, served: Option<etcd::ResponseHeader>) -> Option<ResponseHeader> {
         let cluster_id = self.scheduler.cluster_id().get();
-        Some(ResponseHeader { cluster_id, error, revision: revision(at) })
+        Some(ResponseHeader { cluster_id, error: None, revision: revision(served) })
     }
 
-    /// Header with the reason of a refused change.
-    fn storage_refusal(&self, refusal: &RequestError) -> Option<ResponseHeader> {
-        let error = error(ErrorType::Unknown, refusal.to_string());
-        self.storage_header(self.scheduler.meta_revision(), error)
-    }
-
-    /// Reads the current pairs of a range.
-    pub(super) async fn page(&self, range: &KeyRange, limit: usize) -> Result<MetaPage, Status> {
-        let page = self.scheduler.meta_entries(range, limit).await;
-        page.map_err(|lost| Status::unavailable(lost.to_string()))
+    fn storage_refusal(&self, member: &EtcdMember, error: EtcdError) -> Option<ResponseHeader> {
+        let kind = match error == EtcdError::COMPACTED {
+            true => ErrorType::DataCompacted,
+            false => ErrorType::Unknown,
+        };
+        Some(ResponseHeader {
+            cluster_id: self.scheduler.cluster_id().get(),
+            error: Some(Error { r#type: kind.into(), message: error.to_string() }),
+            revision: member.local_view().map_or(0, |view| view.state.revision),
+        })
     }
 }
 
 #[tonic::async_trait]
 impl MetaStorage for SchedulerService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let request = request.into_inner();
-        self.storage_check(request.header)?;
-        let range = range(request.key, request.range_end);
-        let MetaPage { entries, total, revision: now } =
-            self.page(&range, limit(request.limit)).await?;
-        let refusal = match u64::try_from(request.revision).unwrap_or(0) {
-            0 => None,
-            requested if requested == now => None,
-            requested if requested > now => error(
-                ErrorType::Unknown,
-                format!("revision {requested} is in the future, the latest is {now}"),
-            ),
-            _ => compacted(now),
-        };
-        if refusal.is_some() {
-            let header = self.storage_header(now, refusal);
-            return Ok(Response::new(GetResponse { header, ..Default::default() }));
-        }
-        Ok(Response::new(GetResponse {
-            header: self.storage_header(now, None),
-            more: entries.len() < total,
-            count: total as i64,
-            kvs: entries.into_iter().map(pair).collect(),
+        let GetRequest { header, key, range_end, limit, revision } = request.into_inner();
+        self.storage_check(header)?;
+        let (member, key) = (self.pairs().await?, start(key, &range_end));
+        let range = etcd::RangeRequest { key, range_end, limit, revision, ..Default::default() };
+        Ok(Response::new(match or_refusal(member.range(&Caller::default(), range).await)? {
+            Ok(found) => GetResponse {
+                header: self.storage_header(found.header),
+                kvs: found.kvs.into_iter().map(pair).collect(),
+                more: found.more,
+                count: found.count,
+            },
+            Err(error) => {
+                GetResponse { header: self.storage_refusal(member, error), ..Default::default() }
+            }
         }))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let PutRequest { header, key, value, lease, prev_kv } = request.into_inner();
         self.storage_check(header)?;
-        if lease != 0 {
-            let error = error(ErrorType::Unknown, format!("there is no lease {lease}"));
-            let header = self.storage_header(self.scheduler.meta_revision(), error);
-            return Ok(Response::new(PutResponse { header, prev_kv: None }));
-        }
-        Ok(Response::new(match self.scheduler.put_meta_entry(&key, &value).await {
-            Ok((at, before)) => PutResponse {
-                header: self.storage_header(at, None),
-                prev_kv: before.filter(|_| prev_kv).map(pair),
+        let (member, sizes) = (self.pairs().await?, (key.len(), value.len()));
+        let put = etcd::PutRequest { key, value, lease, prev_kv, ..Default::default() };
+        Ok(Response::new(match or_refusal(member.put(&Caller::default(), put).await)? {
+            Ok(put) => PutResponse {
+                header: self.storage_header(put.header),
+                prev_kv: put.prev_kv.map(pair),
             },
-            Err(SchedulerError::Rejected(refusal)) => {
-                PutResponse { header: self.storage_refusal(&refusal), prev_kv: None }
-            }
-            Err(SchedulerError::LeadershipLost(lost)) => {
-                return Err(Status::unavailable(lost.to_string()));
+            Err(mut error) => {
+                if error == EtcdError::TOO_LARGE {
+                    let (key, value) = sizes;
+                    error.text =
+                        format!("{error}: a key of {key} and a value of {value} bytes").into();
+                }
+                PutResponse { header: self.storage_refusal(member, error), prev_kv: None }
             }
         }))
     }
@@ -153,12 +150,18 @@ impl MetaStorage for SchedulerService {
     ) -> Result<Response<DeleteResponse>, Status> {
         let DeleteRequest { header, key, range_end, prev_kv } = request.into_inner();
         self.storage_check(header)?;
-        let removed = self.scheduler.remove_meta_entries(&range(key, range_end)).await;
-        let (at, removed) = removed.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(DeleteResponse {
-            header: self.storage_header(at, None),
-            deleted: removed.len() as i64,
-            prev_kvs: removed.into_iter().filter(|_| prev_kv).map(pair).collect(),
+        let (member, key) = (self.pairs().await?, start(key, &range_end));
+        let delete = etcd::DeleteRangeRequest { key, range_end, prev_kv };
+        let deleted = or_refusal(member.delete_range(&Caller::default(), delete).await)?;
+        Ok(Response::new(match deleted {
+            Ok(deleted) => DeleteResponse {
+                header: self.storage_header(deleted.header),
+                deleted: deleted.deleted,
+                prev_kvs: deleted.prev_kvs.into_iter().map(pair).collect(),
+            },
+            Err(error) => {
+                DeleteResponse { header: self.storage_refusal(member, error), ..Default::default() }
+            }
         }))
     }
 
@@ -166,64 +169,27 @@ impl MetaStorage for SchedulerService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<BoxStream<WatchResponse>>, Status> {
-        let request = request.into_inner();
-        self.storage_check(request.header)?;
-        let from = match u64::try_from(request.start_revision).unwrap_or(0) {
-            0 => self.scheduler.meta_revision() + 1,
-            requested => requested,
+        let WatchRequest { header, key, range_end, start_revision, prev_kv } = request.into_inner();
+        self.storage_check(header)?;
+        let watch = etcd::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision: start_revision.max(0),
+            prev_kv,
+            ..Default::default()
         };
-        let watch = PairWatch {
-            service: self.clone(),
-            shutdown: self.shutdown.clone(),
-            range: range(request.key, request.range_end),
-            with_previous: request.prev_kv,
-            from: Some(from),
-        };
-        let changes: BoxStream<_> = Box::pin(stream::try_unfold(watch, PairWatch::next));
-        Ok(Response::new(changes))
-    }
-}
-
-/// State of a watch.
-struct PairWatch {
-    service: SchedulerService,
-    shutdown: Shutdown,
-    range: KeyRange,
-    /// True if the client wants previous values.
-    with_previous: bool,
-    /// Next revision to send; `None` when the stream has to end.
-    from: Option<u64>,
-}
-
-impl PairWatch {
-    async fn next(mut self) -> Result<Option<(WatchResponse, Self)>, Status> {
-        let Some(from) = self.from else { return Ok(None) };
-        let scheduler = &self.service.scheduler;
-        let changes = tokio::select! {
-            biased;
-            () = self.shutdown.requested() => return Err(super::stream::not_leader()),
-            changes = scheduler.meta_changes(&self.range, from, WATCH_FRAME_SIZE) => changes,
-        };
-        let now = scheduler.meta_revision();
-        let response = match changes {
-            Ok((changes, next)) => {
-                self.from = Some(next);
-                let with_previous = self.with_previous;
-                WatchResponse {
-                    header: self.service.storage_header(now, None),
-                    compact_revision: 0,
-                    events: changes.into_iter().map(|it| event(it, with_previous)).collect(),
+        let (service, member) = (self.clone(), self.pairs().await?.clone());
+        let responses = self.watch_pairs(watch).await?.map_ok(move |response| WatchResponse {
+            header: match (response.canceled, response.compact_revision) {
+                (false, _) => service.storage_header(response.header),
+                (true, 0) => {
+                    service.storage_refusal(&member, EtcdError::other(response.cancel_reason))
                 }
-            }
-            Err(lost) => {
-                self.from = None;
-                WatchResponse {
-                    header: self.service.storage_header(now, compacted(lost.first_available)),
-                    compact_revision: revision(lost.first_available),
-                    events: Vec::new(),
-                }
-            }
-        };
-        Ok(Some((response, self)))
+                (true, _) => service.storage_refusal(&member, EtcdError::COMPACTED),
+            },
+            compact_revision: response.compact_revision,
+            events: response.events.into_iter().map(event).collect(),
+        });
+        Ok(Response::new(Box::pin(responses)))
     }
 }
