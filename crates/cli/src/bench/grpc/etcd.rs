@@ -24,6 +24,8 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Number of the field `RangeResponse.kvs`.
 const KVS: usize = 2;
+/// First byte of that field.
+const KVS_TAG: u8 = (KVS as u8) << 3 | 2;
 /// Number of the field `KeyValue.key`.
 const KEY: usize = 1;
 /// Number of the field `KeyValue.value`.
@@ -108,20 +110,18 @@ impl Etcd {
     ) -> Result<(), CliError> {
         let (key, range_end) = (range.start().clone(), range.end().clone());
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        // Start of a pair that continues in the next part.
         let mut rest = Vec::new();
         let on_part = |part: Bytes| {
-            rest.extend_from_slice(&part);
-            let mut end = rest.as_ptr().addr();
-            // An incomplete field ends the iteration.
-            for (number, pair) in MessageFields::of(&rest).flatten() {
-                let field = |wanted| MessageFields::of(pair).flatten().find(|it| it.0 == wanted);
-                if let (KVS, Some((_, key)), Some((_, value))) = (number, field(KEY), field(VALUE))
-                {
-                    visit(key, value);
-                }
-                end = pair.as_ptr_range().end.addr();
+            let mut part = &part[..];
+            while !rest.is_empty() && !part.is_empty() {
+                let (more, later) = part.split_at(missing(&rest).min(part.len()));
+                rest.extend_from_slice(more);
+                let visited = visit_pairs(&rest, &mut visit);
+                rest.drain(..visited);
+                part = later;
             }
-            rest.drain(..end - rest.as_ptr().addr());
+            rest.extend_from_slice(&part[visit_pairs(part, &mut visit)..]);
         };
         self.kv.call_in_parts(RANGE, request, on_part).await.map_err(|it| read_failed(&it))
     }
@@ -135,6 +135,33 @@ impl Etcd {
         let responses = self.watch.clone().watch(requests).await.map_err(|it| read_failed(&it))?;
         Ok(EtcdWatch(responses.into_inner()))
     }
+}
+
+/// Visits the pairs in the complete fields of an encoded list, and returns their size.
+fn visit_pairs(list: &[u8], visit: &mut impl FnMut(&[u8], &[u8])) -> usize {
+    let mut size = 0;
+    for (number, pair) in MessageFields::of(list).flatten() {
+        let (mut key, mut value) = (&[][..], &[][..]);
+        for field in MessageFields::of(pair).flatten() {
+            match field {
+                (KEY, bytes) => key = bytes,
+                (VALUE, bytes) => value = bytes,
+                _ => {}
+            }
+        }
+        if number == KVS {
+            visit(key, value);
+        }
+        size = pair.as_ptr_range().end.addr() - list.as_ptr().addr();
+    }
+    size
+}
+
+/// Returns the bytes that an incomplete field lacks at least. Only a pair is expected to be long.
+fn missing(field: &[u8]) -> usize {
+    let [KVS_TAG, length @ ..] = field else { return 1 };
+    let mut content = length;
+    prost::decode_length_delimiter(&mut content).map_or(1, |size| size - content.len())
 }
 
 impl EtcdWatch {

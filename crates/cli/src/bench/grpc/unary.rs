@@ -1,11 +1,14 @@
 //! Unary calls on HTTP/2 without tonic's channel, which costs as much as a fast server's answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
-use kiva_proto::frame::MethodMessage;
+use kiva_proto::frame::{HEADER_SIZE, MethodMessage};
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
 use tonic::codegen::http::{HeaderValue, Request, Uri};
@@ -14,15 +17,15 @@ use tonic::{Code, Status};
 
 use crate::bench::runtime;
 
-/// Size of the header of a message.
-const HEADER_SIZE: usize = 5;
 /// Flow-control window of a stream and of the connection: the largest that grpc-go grows to.
 const WINDOW: u32 = 16 * 1024 * 1024;
+/// Bytes that are read at a time.
+const READ_SIZE: usize = 128 * 1024;
 
-/// Connection, shared by its clones. It is not opened again after a failure.
+/// Connection, shared by its clones. After a failure the next call opens it again.
 #[derive(Clone)]
 pub(super) struct UnaryConnection {
-    requests: SendRequest<Bytes>,
+    requests: Arc<Mutex<SendRequest<Bytes>>>,
     authority: Authority,
     timeout: Duration,
 }
@@ -31,16 +34,33 @@ fn lost(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
+async fn handshake(authority: &Authority) -> Result<SendRequest<Bytes>, Status> {
+    let socket = TcpStream::connect(authority.as_str()).await.map_err(lost)?;
+    socket.set_nodelay(true).map_err(lost)?;
+    let (socket, flusher) = kiva_net::coalesce_writes(socket);
+    let socket = BufReader::with_capacity(READ_SIZE, socket);
+    let mut builder = Builder::new();
+    builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+    let (requests, connection) = builder.handshake(socket).await.map_err(lost)?;
+    runtime::spawn(flusher.drive(connection));
+    Ok(requests)
+}
+
 impl UnaryConnection {
     pub(super) async fn open(address: &str, timeout: Duration) -> Result<Self, Status> {
         let address = address.trim_start_matches("http://").trim_end_matches('/');
-        let socket = TcpStream::connect(address).await.map_err(lost)?;
-        socket.set_nodelay(true).map_err(lost)?;
-        let mut builder = Builder::new();
-        builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
-        let (requests, connection) = builder.handshake(socket).await.map_err(lost)?;
-        runtime::spawn(connection);
-        Ok(Self { requests, authority: address.parse().map_err(lost)?, timeout })
+        let authority = address.parse().map_err(lost)?;
+        let requests = Arc::new(Mutex::new(handshake(&authority).await?));
+        Ok(Self { requests, authority, timeout })
+    }
+
+    async fn ready(&self) -> Result<SendRequest<Bytes>, Status> {
+        let mut requests = self.requests.lock().await;
+        if let Ok(ready) = requests.clone().ready().await {
+            return Ok(ready);
+        }
+        *requests = Box::pin(handshake(&self.authority)).await?;
+        Ok(requests.clone())
     }
 
     /// Calls a method.
@@ -67,7 +87,7 @@ impl UnaryConnection {
         let request =
             request.header(TE, HeaderValue::from_static("trailers")).body(()).map_err(lost)?;
         let call = async {
-            let mut requests = self.requests.clone().ready().await.map_err(lost)?;
+            let mut requests = self.ready().await?;
             let (response, mut body) = requests.send_request(request, false).map_err(lost)?;
             body.send_data(message.into_frame(None)?, true).map_err(lost)?;
             let (head, mut body) = response.await.map_err(lost)?.into_parts();
