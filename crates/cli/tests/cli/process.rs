@@ -86,6 +86,14 @@ impl Server {
         fs::read_to_string(file).expect("a running process")
     }
 
+    /// Returns the most memory that the process has had, in MiB.
+    pub(crate) fn peak_memory(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
+        let status = status.expect("a running process");
+        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+        kib.and_then(|it| it.parse::<u64>().ok()).expect("a number") / 1024
+    }
+
     /// Makes every write beyond the first `bytes` of a file fail.
     pub(crate) fn limit_files(&self, bytes: u64) {
         let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };

@@ -66,6 +66,11 @@ async fn a_watch_crosses_an_election_a_snapshot_and_a_restart() {
     let mut resumed = members.client(watched).await.watch(watch(prefix("k"), last + 1)).await;
     let end = writer.insist("k").await;
     assert_eq!(revisions(&resumed.events_until(end).await), Vec::from_iter(last + 1..=end));
+
+    // Neither of these processes has sent the snapshots with which the cluster was founded.
+    let id = members.client(watched).await.status().await.header.unwrap().member_id;
+    let logs = [leader, other].map(|at| members.take(at).signal(Signal::KILL).stderr).concat();
+    assert!(logs.contains(&format!("sent a snapshot region_id=1 store={id}")), "{logs}");
 }
 
 /// Covers ETCD-31 and ETCD-32.

@@ -78,9 +78,10 @@ async fn a_watch_may_start_at_the_compacted_revision_and_not_below() {
 #[tokio::test]
 async fn a_watch_that_is_not_read_resumes_without_a_gap_or_is_cancelled() {
     const LAST: i64 = 301;
-    let (_members, etcd) = Members::one("").await;
+    let (mut members, etcd) = Members::one("").await;
     let open = || etcd.watch(watch(prefix("k"), 0));
     let (mut read, mut resumed, mut compacted) = (open().await, open().await, open().await);
+    let _never_read = join_all((0..40).map(|_| open())).await;
     // Twice the ring, and far more than the window of a stream.
     let writer = etcd.fill(pair("k", vec![1; 110_000]), 300, 1);
     let all = Vec::from_iter(2..=LAST);
@@ -95,6 +96,9 @@ async fn a_watch_that_is_not_read_resumes_without_a_gap_or_is_cancelled() {
         }
     };
     assert_eq!((&delivered[..], cancel.compact_revision), (&all[..delivered.len()], LAST));
+    // Queues of these watches would take 1,300 MiB.
+    let peak = members.take(0).peak_memory();
+    assert!(peak < 600, "{peak} MiB");
 }
 
 /// Covers ETCD-24 and ETCD-25.
