@@ -8,6 +8,7 @@
 //! out of the comparison.
 
 mod etcd;
+mod heartbeats;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

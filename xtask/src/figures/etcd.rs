@@ -1,7 +1,5 @@
-//! Figures of etcd's API: beside etcd, with much data, and its effect on timestamps.
+//! Figures of etcd's API: beside etcd, with much data, and its effect on the scheduler.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -9,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::heartbeats::{self, http_get};
 use super::{Plan, median, spread, time};
 use crate::servers::{self, Cluster, RunningBench, Server};
 
@@ -95,10 +94,7 @@ impl<'a> Members<'a> {
 }
 
 fn is_leader(address: &str) -> Result<bool> {
-    let (mut socket, mut metrics) = (TcpStream::connect(address)?, String::new());
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    socket.read_to_string(&mut metrics)?;
-    Ok(metrics.lines().any(|line| line == "etcd_server_is_leader 1"))
+    Ok(http_get(address, "/metrics")?.lines().any(|line| line == "etcd_server_is_leader 1"))
 }
 
 fn last(reports: &[Value], name: &str) -> Result<f64> {
@@ -151,9 +147,7 @@ fn print_row(name: &str, pairs: &[[f64; 2]], unit: impl Fn(f64) -> String) {
 pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
     let flags = "etcd --auto-compaction-retention 5m";
     let members = Members::start(binary, binary, flags, plan.replicas, data_dir)?;
-    // At full speed a stall of the disk may exceed the timeout of a put. The load then goes on.
-    let load = || members.bench(&format!("--workload raw-get --warmup 0 {LARGE}"), 1);
-    load().or_else(|_| load()).or_else(|_| load())?;
+    members.bench(&format!("--workload raw-get --warmup 0 {LARGE}"), 1)?;
     let mut seconds = members.bench(&format!("--workload raw-put --rate 200 {LARGE}"), 720)?;
     seconds.pop();
     println!("| minute | puts | p50 | p99 | slowest |\n|---:|---:|---:|---:|---:|");
@@ -171,8 +165,8 @@ pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Times timestamps while clients list, watch and write: on the scheduler, and on another process,
-/// which takes the same share of the machine.
+/// Times timestamps and heartbeats while clients list, watch and write: on the scheduler, and on
+/// another process, which takes the same share of the machine.
 pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
     let cluster = Cluster::start(binary, 1, data_dir)?;
     let both = [
@@ -186,20 +180,26 @@ pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<
     let under_load = |loaded: &Members<'_>| {
         loaded.bench(LIST, 1)?;
         let loads = [(LIST, 1), ("--workload watch", 1), ("--workload raw-put --keys 1000", 2)];
-        let loads = loads.map(|(flags, more)| loaded.start_bench(flags, plan.seconds + more));
+        let loads = loads.map(|(flags, more)| loaded.start_bench(flags, 2 * plan.seconds + more));
         let report = servers::bench(binary, &Vec::from_iter(tso.split(' ')))?;
+        let time = Duration::from_secs(plan.seconds.into());
+        let heartbeats = heartbeats::measure(&cluster.scheduler, time)?;
         loads.into_iter().try_for_each(|load| load?.reports().map(drop))?;
-        Ok([report])
+        Ok([[report], [heartbeats]])
     };
     let rounds = (0..plan.rounds).map(|round| in_turn(round, &both, under_load));
     let rounds = rounds.collect::<Result<Vec<_>>>()?;
-    let of = |name| {
-        let pairs = rounds.iter().map(|[one, other]| Ok([last(one, name)?, last(other, name)?]));
-        pairs.collect::<Result<Vec<_>>>()
-    };
-    println!("| timestamps | load on the scheduler | load beside it | ratio |");
+    println!("| one client | load on the scheduler | load beside it | ratio |");
     println!("|---|---:|---:|---:|");
-    print_row("one client", &of("per_second")?, |rate| format!("{rate:.0}/s"));
-    print_row("p99", &of("p99_us")?, time);
+    for (at, client) in ["timestamps", "heartbeats"].into_iter().enumerate() {
+        let of = |name| {
+            let pair = |[one, other]: &[[[Value; 1]; 2]; 2]| {
+                Ok([last(&one[at], name)?, last(&other[at], name)?])
+            };
+            rounds.iter().map(pair).collect::<Result<Vec<_>>>()
+        };
+        print_row(client, &of("per_second")?, |rate| format!("{rate:.0}/s"));
+        print_row("p99", &of("p99_us")?, time);
+    }
     Ok(())
 }
