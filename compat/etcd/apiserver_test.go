@@ -102,7 +102,7 @@ type apiServer struct {
 }
 
 func startAPIServer(t *testing.T, endpoints []string) apiServer {
-	api := apiServer{t, t.TempDir(), freePort(t)}
+	api := apiServer{t, t.TempDir(), freePort()}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	encoded, err := x509.MarshalECPrivateKey(key)

@@ -2,7 +2,7 @@ package etcd
 
 import (
 	"context"
-	"net"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -28,11 +28,11 @@ func startCluster(t *testing.T, size int) *e2e.EtcdProcessCluster {
 	return cluster
 }
 
-func freePort(t *testing.T) int {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	return listener.Addr().(*net.TCPAddr).Port
+// Last port in use. All are below those that the system assigns, so no connection takes one.
+var lastPort atomic.Int32
+
+func freePort() int {
+	return 22000 + int(lastPort.Add(1))
 }
 
 // killLeader kills the leader, and starts it again after the others have elected a new one.

@@ -39,7 +39,7 @@ type server struct {
 }
 
 func startServer(t *testing.T, binary, directory string, flags ...string) server {
-	address := fmt.Sprintf("127.0.0.1:%d", freePort(t))
+	address := fmt.Sprintf("127.0.0.1:%d", freePort())
 	command := exec.CommandContext(t.Context(), binary, append(flags,
 		"--data-dir", directory, "--log-level", "error", "--unsafe-no-fsync",
 		"--listen-client-urls", "http://"+address, "--advertise-client-urls", "http://"+address,
