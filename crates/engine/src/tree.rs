@@ -20,6 +20,7 @@
 //! | `compaction_picker`, `compaction_strategy` | choice of the next compaction |
 //! | `background`, `runtime` | background threads, slowdown and write stalls |
 //! | `purge` | release of obsolete memtables and tables in the background |
+//! | `table_sync` | incremental syncs of the output of compactions |
 //! | `disk_space` | free space, which limits compactions |
 //! | `drop_tables` | removal of fully deleted tables without a compaction |
 //! | `sparse_compaction` | compaction of mostly deleted tables on a nearly full disk |
@@ -59,6 +60,7 @@ mod runtime;
 mod snapshot;
 mod sparse_compaction;
 mod super_version;
+mod table_sync;
 mod used_families;
 
 use std::fs::File;
@@ -145,11 +147,12 @@ impl TreeEngine {
         let closing = Arc::<AtomicBool>::default();
         // Zero would read the oldest version of the tree.
         let seqno = SequenceNumberCounter::new(1);
+        let directory = path.join(integrity::TREE_DIR);
         let adapters = compaction_filter::FilterAdapterFactory::new(
             options.compaction_filter,
             Arc::clone(&closing),
+            options.bytes_per_sync.map(|bytes| table_sync::TableSyncer::new(&directory, bytes)),
         );
-        let directory = path.join(integrity::TREE_DIR);
         let tree = options::config(&directory, options.cache_bytes, &seqno, adapters)
             .open()
             .map_err(|error| error::of(&path, "open", error))?;

@@ -40,7 +40,7 @@ use tokio::time::sleep;
 use crate::clock::SystemClock;
 use crate::config::EtcdConfig;
 use crate::leader_proxy::RequestBudget;
-use crate::limits::{ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES};
+use crate::limits::{ETCD_BYTES_PER_SYNC, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES};
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
     single_region,
@@ -339,6 +339,7 @@ impl EtcdPlace {
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
             memtable_bytes: ETCD_MEMTABLE_BYTES,
+            bytes_per_sync: Some(ETCD_BYTES_PER_SYNC),
             ..Default::default()
         };
         let engine = TreeEngine::open(&path, options)?;

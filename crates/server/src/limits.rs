@@ -308,6 +308,8 @@ pub const ETCD_REQUEST_SIZE_MAX: usize = 32 * 1024 * 1024;
 pub const ETCD_REQUEST_SLACK: usize = 512 * 1024;
 /// Memtable size of etcd's data. Lists step over the overwritten versions in it.
 pub const ETCD_MEMTABLE_BYTES: u64 = 32 * 1024 * 1024;
+/// Bytes after which a compaction of etcd's data syncs: a few milliseconds of a disk.
+pub const ETCD_BYTES_PER_SYNC: u64 = 2 * 1024 * 1024;
 /// Size of a segment of etcd's Raft log.
 pub const ETCD_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Decrease of etcd's data in bytes below which no space is reclaimed ahead of time.

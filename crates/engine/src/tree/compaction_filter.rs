@@ -15,6 +15,7 @@ use lsm_tree::compaction::{
     Verdict as LibraryVerdict,
 };
 
+use super::table_sync::TableSyncer;
 use crate::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision};
 
 /// Creates one adapter per compaction.
@@ -24,20 +25,23 @@ use crate::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision};
 pub(super) struct FilterAdapterFactory {
     filter: AssertUnwindSafe<Option<Arc<dyn CompactionFilterFactory>>>,
     closing: Arc<AtomicBool>,
+    syncer: Option<TableSyncer>,
 }
 
 /// The filter of one compaction.
 struct FilterAdapter {
     filter: Option<Box<dyn CompactionFilter>>,
     closing: Arc<AtomicBool>,
+    syncer: Option<TableSyncer>,
 }
 
 impl FilterAdapterFactory {
     pub(super) fn new(
         filter: Option<Arc<dyn CompactionFilterFactory>>,
         closing: Arc<AtomicBool>,
+        syncer: Option<TableSyncer>,
     ) -> Self {
-        Self { filter: AssertUnwindSafe(filter), closing }
+        Self { filter: AssertUnwindSafe(filter), closing, syncer }
     }
 }
 
@@ -48,7 +52,11 @@ impl LibraryFilterFactory for FilterAdapterFactory {
 
     fn make_filter(&self, _: &Context) -> Box<dyn LibraryFilter> {
         let filter = self.filter.as_ref().map(|filter| Arc::clone(filter).create_filter());
-        Box::new(FilterAdapter { filter, closing: Arc::clone(&self.closing) })
+        Box::new(FilterAdapter {
+            filter,
+            closing: Arc::clone(&self.closing),
+            syncer: self.syncer.clone(),
+        })
     }
 }
 
@@ -60,6 +68,9 @@ impl LibraryFilter for FilterAdapter {
     ) -> lsm_tree::Result<LibraryVerdict> {
         if self.closing.load(Ordering::Relaxed) {
             return Err(io::Error::from(io::ErrorKind::Interrupted).into());
+        }
+        if let Some(syncer) = &mut self.syncer {
+            syncer.on_pair(item.key().len() + item.value()?.len());
         }
         let Some(filter) = &mut self.filter else {
             return Ok(LibraryVerdict::Keep);

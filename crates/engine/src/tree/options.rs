@@ -27,6 +27,9 @@ pub struct Options {
     /// Returns the free bytes on the disk of a directory; `None` means unlimited. Compactions that
     /// need more are delayed.
     pub free_bytes: fn(&Path) -> Option<u64>,
+    /// Bytes after which a compaction syncs its output, so that other syncs on the disk wait for
+    /// less. Default: only complete tables are synced.
+    pub bytes_per_sync: Option<u64>,
     /// Filter that removes pairs during compactions.
     pub compaction_filter: Option<Arc<dyn CompactionFilterFactory>>,
 }
@@ -38,6 +41,7 @@ impl Default for Options {
             memtable_bytes: MEMTABLE_BYTES,
             threads: 3,
             free_bytes: super::disk_space::free_bytes,
+            bytes_per_sync: None,
             compaction_filter: None,
         }
     }
@@ -49,6 +53,7 @@ impl std::fmt::Debug for Options {
             .field("cache_bytes", &self.cache_bytes)
             .field("memtable_bytes", &self.memtable_bytes)
             .field("threads", &self.threads)
+            .field("bytes_per_sync", &self.bytes_per_sync)
             .field("compaction_filter", &self.compaction_filter.is_some())
             .finish()
     }
