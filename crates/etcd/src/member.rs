@@ -382,6 +382,8 @@ impl EtcdMember {
         caller: &Caller,
         operation: Operation,
     ) -> EtcdResult<(i64, OperationResult)> {
+        // Checked before it is queued: an invalid one may take a hundred times its size in memory.
+        validate(&operation, self.options.txn_ops_max)?;
         refuse_if(request_size(&operation) > self.options.request_size_max, EtcdError::TOO_LARGE)?;
         let reply = self.execute(caller, Op::Kv(RequestOp { request: Some(operation) })).await?;
         match reply.outcome {
