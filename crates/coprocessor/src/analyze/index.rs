@@ -1,0 +1,136 @@
+//! Statistics of an index or a clustered primary key, whose values arrive in order.
+
+use bytes::Bytes;
+
+use super::sketch::{DistinctSketch, hash};
+use crate::codec::{HANDLE_OFFSET, INDEX_DATUMS_OFFSET, datum, table_key};
+use crate::error::{Error, Result};
+use crate::limits::SKETCH_COUNTERS_MAX;
+use crate::scan::RangeScanner;
+use crate::tipb::{
+    AnalyzeIndexReq, AnalyzeIndexResp, Bucket, CmSketch, CmSketchRow, Histogram, SampleCollector,
+};
+
+pub(super) fn analyze(
+    scanner: &mut RangeScanner<'_>,
+    request: &AnalyzeIndexReq,
+) -> Result<AnalyzeIndexResp> {
+    let [depth, width] =
+        [request.cmsketch_depth, request.cmsketch_width].map(|it| it.max(0) as usize);
+    if depth * width > SKETCH_COUNTERS_MAX {
+        return Err(Error::TooLarge { what: "sketch", limit: 4 * SKETCH_COUNTERS_MAX });
+    }
+    let mut rows =
+        vec![CmSketchRow { counters: vec![0; width] }; if width == 0 { 0 } else { depth }];
+    let mut histogram = HistogramBuilder::new(request.bucket_size);
+    let mut distinct = DistinctSketch::new(request.sketch_size);
+    while let Some(pairs) = scanner.next_batch(usize::MAX)? {
+        for (key, _) in &pairs {
+            let (datums, mut end) = (datums(key).ok_or(Error::Malformed("key of a table"))?, 0);
+            // The count-min sketch has every prefix of the columns.
+            for _ in 0..request.num_columns {
+                end = datums.len() - datum::skip(&datums[end..], 1)?.len();
+                let (mut position, step) = hash(&datums[..end], 0);
+                for CmSketchRow { counters } in &mut rows {
+                    let counter = &mut counters[(position % width as u64) as usize];
+                    (*counter, position) = (counter.saturating_add(1), position.wrapping_add(step));
+                }
+            }
+            distinct.add(&datums[..end]);
+            histogram.add(&datums[..end]);
+        }
+    }
+    let (count, fm_sketch) = (scanner.scanned as i64, Some(distinct.into_message()));
+    Ok(AnalyzeIndexResp {
+        hist: Some(histogram.histogram),
+        cms: Some(CmSketch { rows }),
+        collector: Some(SampleCollector { count, fm_sketch }),
+    })
+}
+
+fn datums(key: &[u8]) -> Option<&[u8]> {
+    let key = table_key(key);
+    let is_row = *key.get(HANDLE_OFFSET - 1)? == b'r';
+    key.get(if is_row { HANDLE_OFFSET } else { INDEX_DATUMS_OFFSET }..)
+}
+
+/// Histogram whose buckets double in depth whenever all of them are full.
+struct HistogramBuilder {
+    histogram: Histogram,
+    buckets_max: usize,
+    depth: i64,
+}
+
+impl HistogramBuilder {
+    fn new(buckets_max: i64) -> Self {
+        Self {
+            histogram: Histogram::default(),
+            buckets_max: buckets_max.clamp(1, 1 << 16) as usize,
+            depth: 1,
+        }
+    }
+
+    fn add(&mut self, value: &[u8]) {
+        if let Some(last) = self.histogram.buckets.last_mut().filter(|it| it.upper_bound == value) {
+            (last.count, last.repeats) = (last.count + 1, last.repeats + 1);
+            return;
+        }
+        self.histogram.ndv += 1;
+        if self.histogram.buckets.len() >= self.buckets_max && self.is_last_full() {
+            self.merge_neighbours();
+        }
+        let (is_full, buckets) = (self.is_last_full(), &mut self.histogram.buckets);
+        let (count, bound) =
+            (buckets.last().map_or(0, |it| it.count) + 1, Bytes::copy_from_slice(value));
+        let new = Bucket {
+            count,
+            lower_bound: bound.clone(),
+            upper_bound: bound,
+            repeats: 1,
+            ndv: Some(1),
+        };
+        let has_room = buckets.len() < self.buckets_max;
+        let bucket = match buckets.pop_if(|_| !(is_full && has_room)) {
+            Some(last) => merged(&last, &new),
+            None => new,
+        };
+        buckets.push(bucket);
+    }
+
+    fn is_last_full(&self) -> bool {
+        match &self.histogram.buckets[..] {
+            [] => true,
+            [only] => only.count >= self.depth,
+            [.., before, last] => last.count - before.count >= self.depth,
+        }
+    }
+
+    fn merge_neighbours(&mut self) {
+        let pairs = self.histogram.buckets.chunks(2);
+        let merge =
+            |pair: &[Bucket]| pair.get(1).map_or(pair[0].clone(), |it| merged(&pair[0], it));
+        self.histogram.buckets = pairs.map(merge).collect();
+        self.depth = self.depth.saturating_mul(2);
+    }
+}
+
+fn merged(first: &Bucket, second: &Bucket) -> Bucket {
+    let ndv = first.ndv.zip(second.ndv).map(|(first, second)| first + second);
+    Bucket { lower_bound: first.lower_bound.clone(), ndv, ..second.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_merge_and_never_split_a_value() {
+        let mut builder = HistogramBuilder::new(3);
+        b"abbbcdefgg".iter().for_each(|value| builder.add(&[*value]));
+        let buckets = builder.histogram.buckets.iter();
+        let buckets =
+            buckets.map(|it| (it.lower_bound[0], it.upper_bound[0], it.count, it.repeats));
+        assert_eq!(Vec::from_iter(buckets), [(b'a', b'd', 6, 1), (b'e', b'g', 10, 2)]);
+        assert_eq!(builder.histogram.ndv, 7);
+    }
+}

@@ -1,0 +1,107 @@
+//! Index entries.
+//!
+//! The key has the sort keys of strings, which cannot be turned back. So the value *restores* them.
+//!
+//! | layout | value |
+//! |---|---|
+//! | old | `0`, or an integer handle |
+//! | extensible | size of the tail, options, tail: an integer handle or padding |
+//! | clustered | size of the tail, 125, 1, options, tail |
+
+use bytes::Bytes;
+
+use super::{ColumnSource, INDEX_DATUMS_OFFSET, MALFORMED_KEY, datum, row, table_id, table_key};
+use crate::collation::Collation;
+use crate::column::Value;
+use crate::error::{Error, Result};
+use crate::types::{FieldType, SqlType};
+
+/// Marks of the clustered layout and of the options, in their order.
+const CLUSTERED: u8 = 125;
+const COMMON_HANDLE: u8 = 127;
+const PARTITION: u8 = 126;
+
+/// Most trailing blanks: an indexed string is shorter.
+const BLANKS_MAX: i64 = 1 << 16;
+
+const MALFORMED: Error = Error::Malformed("index entry");
+
+/// Parts of an index entry. Those that it lacks are empty.
+pub(super) struct IndexEntry<'a> {
+    key: &'a Bytes,
+    value: &'a Bytes,
+    is_clustered: bool,
+    int_handle: &'a [u8],
+    common_handle: &'a [u8],
+    partition: &'a [u8],
+    /// Row of format 2.
+    restored: &'a [u8],
+}
+
+impl<'a> IndexEntry<'a> {
+    pub(super) fn parse(key: &'a Bytes, value: &'a Bytes) -> Result<Self> {
+        let split = |bytes: &'a [u8], at| bytes.split_at_checked(at).ok_or(MALFORMED);
+        let (is_clustered, rest, tail_size) = match &value[..] {
+            [size @ (0 | 1), CLUSTERED, 1, rest @ ..] if !(8..=9).contains(&value.len()) => {
+                (true, rest, usize::from(*size))
+            }
+            [size, rest @ ..] if value.len() > 9 => (false, rest, usize::from(*size)),
+            old => (false, old, old.len()),
+        };
+        let (mut options, tail) = split(rest, rest.len().checked_sub(tail_size).ok_or(MALFORMED)?)?;
+        let (mut common_handle, mut partition) = (&[][..], &[][..]);
+        if let [COMMON_HANDLE, high, low, rest @ ..] = options {
+            (common_handle, options) = split(rest, u16::from_be_bytes([*high, *low]).into())?;
+        }
+        if let [PARTITION, rest @ ..] = options {
+            (partition, options) = split(rest, 8)?;
+        }
+        let restored = if options.first() == Some(&row::FORMAT_2) { options } else { &[] };
+        let int_handle = tail.get(..8).unwrap_or_default();
+        Ok(Self { key, value, is_clustered, int_handle, common_handle, partition, restored })
+    }
+
+    /// Returns a column of an index with so many indexed columns.
+    pub(super) fn value(
+        &self,
+        source: &ColumnSource,
+        of: &FieldType,
+        indexed: usize,
+    ) -> Result<Value> {
+        match *source {
+            ColumnSource::Index { id, position } => {
+                self.restore(id, of, self.datum(position, indexed)?)
+            }
+            ColumnSource::TableId if self.partition.is_empty() => table_id(self.key),
+            ColumnSource::TableId => datum::ordered_int(self.partition).map(Value::Int),
+            _ if self.int_handle.is_empty() => {
+                let start = self.key.len().checked_sub(9).ok_or(MALFORMED_KEY)?;
+                datum::decode(self.key, &self.key[start..])
+            }
+            _ => Ok(Value::Int(datum::big_endian(self.int_handle)?.cast_signed())),
+        }
+    }
+
+    fn datum(&self, position: usize, indexed: usize) -> Result<Value> {
+        if position >= indexed && !self.common_handle.is_empty() {
+            return datum::decode(self.value, datum::skip(self.common_handle, position - indexed)?);
+        }
+        let datums = table_key(self.key).get(INDEX_DATUMS_OFFSET..).ok_or(MALFORMED_KEY)?;
+        datum::decode(self.key, datum::skip(datums, position)?)
+    }
+
+    fn restore(&self, id: i64, of: &FieldType, in_key: Value) -> Result<Value> {
+        let Value::Bytes(text) = &in_key else { return Ok(in_key) };
+        if !(self.is_clustered && matches!(of.collation(), Ok(Collation::Padded))) {
+            return Ok(row::find(self.value, self.restored, id, of)?.unwrap_or(in_key));
+        }
+        // The key lacks only the trailing blanks, whose number is stored.
+        match row::find(self.value, self.restored, id, &FieldType::new(SqlType::Int))? {
+            Some(Value::Int(blanks @ 1..=BLANKS_MAX)) => {
+                Ok(Value::Bytes([&text[..], &vec![b' '; blanks as usize]].concat().into()))
+            }
+            Some(Value::Int(0) | Value::Null) | None => Ok(in_key),
+            Some(_) => Err(MALFORMED),
+        }
+    }
+}

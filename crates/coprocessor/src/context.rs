@@ -1,0 +1,77 @@
+//! Settings of the statement, and its warnings.
+
+use crate::error::{Error, Result, code};
+use crate::limits::WARNINGS_MAX;
+use crate::time::SessionZone;
+use crate::tipb::{DagRequest, SqlError};
+
+const IGNORE_TRUNCATION: u64 = 1;
+const TRUNCATION_AS_WARNING: u64 = 2;
+const IN_INSERT: u64 = 8;
+const IN_UPDATE_OR_DELETE: u64 = 16;
+const OVERFLOW_AS_WARNING: u64 = 64;
+
+/// State that all expressions of a request share.
+pub(crate) struct Context {
+    flags: u64,
+    pub(crate) zone: SessionZone,
+    /// Digits that a division adds to the fraction of a decimal.
+    pub(crate) division_digits: u8,
+    pub(crate) warnings: Vec<SqlError>,
+    pub(crate) warning_count: i64,
+}
+
+impl Context {
+    pub(crate) fn new(plan: &DagRequest) -> Self {
+        Self {
+            flags: plan.flags,
+            zone: SessionZone::new(&plan.time_zone_name, plan.time_zone_offset),
+            division_digits: plan.div_precision_increment.unwrap_or(4).min(30) as u8,
+            warnings: Vec::new(),
+            warning_count: 0,
+        }
+    }
+
+    /// Reports lost data. Fails unless the statement tolerates that.
+    pub(crate) fn truncated(&mut self, code: i32, message: String) -> Result<()> {
+        match self.flags & (IGNORE_TRUNCATION | TRUNCATION_AS_WARNING) {
+            0 => return Err(Error::Sql { code, message }),
+            TRUNCATION_AS_WARNING => self.warn(code, message),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Reports a text that is not entirely a value of the named type.
+    pub(crate) fn incorrect(&mut self, name: &str, text: &[u8]) -> Result<()> {
+        let text = String::from_utf8_lossy(&text[..text.len().min(128)]);
+        let message = format!("Truncated incorrect {name} value: '{text}'");
+        self.truncated(code::TRUNCATED_WRONG_VALUE, message)
+    }
+
+    /// Reports a value that a cast has clamped. Fails unless the statement tolerates that.
+    pub(crate) fn overflowed(&mut self, error: Error) -> Result<()> {
+        match error {
+            Error::Sql { code, message } if self.flags & OVERFLOW_AS_WARNING != 0 => {
+                self.warn(code, message);
+                Ok(())
+            }
+            other => Err(other),
+        }
+    }
+
+    /// Reports a division by zero, and returns its result.
+    pub(crate) fn divided_by_zero<T>(&mut self) -> Result<Option<T>> {
+        if self.flags & (IN_INSERT | IN_UPDATE_OR_DELETE) == 0 {
+            self.warn(code::DIVISION_BY_ZERO, "Division by 0".to_owned());
+        }
+        Ok(None)
+    }
+
+    fn warn(&mut self, code: i32, msg: String) {
+        self.warning_count += 1;
+        if self.warnings.len() < WARNINGS_MAX {
+            self.warnings.push(SqlError { code, msg });
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Pipelines of executors.
+//!
+//! The scan pushes one batch after the other through the executors. An aggregation or a top-n keeps
+//! what it gets, and passes its result on at the end.
+//!
+//! A *page* is a request whose scan ends early. Its aggregates are partial results like those of
+//! another region, so the executors do not know of pages.
+
+mod aggregation;
+mod output;
+mod top_n;
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use kiva_base::Order;
+use prost::Message;
+
+use crate::batch::Batch;
+use crate::codec::PairDecoder;
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::expr::{Expr, evaluate_all};
+use crate::limits::{COLUMNS_MAX, EXECUTORS_MAX, MEMORY_MAX, PAGE_SIZE};
+use crate::scan::{RangeScanner, ScanOptions, Snapshot};
+use crate::tipb::{self, DagRequest, ExecutionSummary, SelectResponse, SqlError};
+use crate::types::FieldType;
+use crate::{Request, Response};
+use aggregation::Aggregation;
+use output::Output;
+use top_n::TopN;
+
+/// Step after the scan.
+enum Executor {
+    Selection(Vec<Expr>),
+    Projection(Vec<Expr>),
+    /// Number of rows that may still pass.
+    Limit(usize),
+    TopN(TopN),
+    Aggregation(Aggregation),
+}
+
+struct Pipeline {
+    executors: Vec<Executor>,
+    /// Rows and batches that the scan and each executor have produced.
+    produced: Vec<(u64, u64)>,
+    output: Output,
+    context: Context,
+}
+
+pub(crate) fn run(
+    snapshot: &dyn Snapshot,
+    request: &Request,
+    plan: DagRequest,
+    seed: u64,
+) -> Result<Response> {
+    let (scan, others) = match plan.executors.split_first() {
+        Some((scan, others)) if others.len() < EXECUTORS_MAX => (scan, others),
+        _ => return Err(Error::Malformed("plan: wrong number of executors")),
+    };
+    let (decoder, options) = open_scan(scan)?;
+    let (mut types, mut executors) = (decoder.types.clone(), Vec::new());
+    for executor in others {
+        executors.push(Executor::compile(executor, &mut types, seed)?);
+    }
+    let mut pipeline = Pipeline {
+        executors,
+        produced: vec![(0, 0); plan.executors.len()],
+        output: Output::new(&plan, &types)?,
+        context: Context::new(&plan),
+    };
+    let mut scanner = RangeScanner::new(snapshot, &request.ranges, options);
+    let (response, range) = match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
+        Ok(is_page) => (pipeline.into_response(&plan), scanner.covered().filter(|_| is_page)),
+        Err(Error::Sql { code, message: msg }) => {
+            (SelectResponse { error: Some(SqlError { code, msg }), ..Default::default() }, None)
+        }
+        Err(other) => return Err(other),
+    };
+    Ok(Response { data: response.encode_to_vec().into(), range, scanned: scanner.scanned })
+}
+
+fn open_scan(scan: &tipb::PlanStep) -> Result<(PairDecoder, ScanOptions)> {
+    let (decoder, is_descending, has_whole_keys) = match (scan.tp, &scan.tbl_scan, &scan.idx_scan) {
+        (0, Some(it), _) if it.columns.len() <= COLUMNS_MAX => {
+            (PairDecoder::for_table(it)?, it.desc, it.primary_column_ids.is_empty())
+        }
+        (1, _, Some(it)) if it.columns.len() <= COLUMNS_MAX => {
+            (PairDecoder::for_index(it)?, it.desc, it.unique)
+        }
+        _ => return Err(Error::Malformed("plan: it begins with no scan of a table")),
+    };
+    let order = if is_descending { Order::Reverse } else { Order::Forward };
+    let options = ScanOptions { order, key_only: !decoder.needs_values(), has_whole_keys };
+    Ok((decoder, options))
+}
+
+impl Pipeline {
+    /// Returns true if a page has ended before the rows.
+    fn run(
+        &mut self,
+        scanner: &mut RangeScanner<'_>,
+        decoder: &Rc<PairDecoder>,
+        paging_size: u64,
+    ) -> Result<bool> {
+        let mut is_page = false;
+        while !is_page && let Some(pairs) = scanner.next_batch(self.wanted_rows())? {
+            self.push(0, Batch::from_pairs(decoder.clone(), pairs))?;
+            let memory =
+                self.output.size + self.executors.iter().map(Executor::size).sum::<usize>();
+            if memory > MEMORY_MAX {
+                return Err(Error::TooLarge { what: "result", limit: MEMORY_MAX });
+            }
+            let is_full = self.output.rows >= paging_size || memory >= PAGE_SIZE;
+            is_page = paging_size > 0 && is_full && self.wanted_rows() > 0;
+        }
+        for position in 0..self.executors.len() {
+            if let Some(batch) = self.executors[position].finish()? {
+                self.push(position + 1, batch)?;
+            }
+        }
+        Ok(is_page)
+    }
+
+    /// Returns the most rows that the scan should read next.
+    fn wanted_rows(&self) -> usize {
+        match self.executors[..] {
+            [Executor::Limit(left), ..] => left,
+            _ if self.executors.iter().any(|it| matches!(it, Executor::Limit(0))) => 0,
+            _ => usize::MAX,
+        }
+    }
+
+    /// Passes a batch from its producer, where the scan is the first, through the rest.
+    fn push(&mut self, mut producer: usize, mut batch: Batch) -> Result<()> {
+        while batch.rows() > 0 {
+            let (rows, batches) = &mut self.produced[producer];
+            (*rows, *batches) = (*rows + batch.rows() as u64, *batches + 1);
+            match self.executors.get_mut(producer) {
+                Some(executor) => batch = executor.process(batch, &mut self.context)?,
+                None => return self.output.append(&batch, &self.context.zone),
+            }
+            producer += 1;
+        }
+        Ok(())
+    }
+
+    fn into_response(self, plan: &DagRequest) -> SelectResponse {
+        let summary = |(rows, batches)| ExecutionSummary {
+            time_processed_ns: Some(0),
+            num_produced_rows: Some(rows),
+            num_iterations: Some(batches),
+        };
+        let wanted = self.produced.into_iter().filter(|_| plan.collect_execution_summaries);
+        SelectResponse {
+            warnings: self.context.warnings,
+            warning_count: self.context.warning_count,
+            execution_summaries: wanted.map(summary).collect(),
+            ..self.output.into_response()
+        }
+    }
+}
+
+impl Executor {
+    /// Compiles an executor, and replaces the types of its input by those of its output.
+    fn compile(message: &tipb::PlanStep, types: &mut Vec<FieldType>, seed: u64) -> Result<Self> {
+        let tipb::PlanStep { selection, aggregation, top_n, limit, projection, .. } = message;
+        Ok(match (message.tp, selection, aggregation, top_n, limit, projection) {
+            (2, Some(it), ..) => {
+                let conditions = compile_all(&it.exprs, types)?.into_iter();
+                Self::Selection(conditions.map(Expr::into_condition).collect::<Result<_>>()?)
+            }
+            (3 | 6, _, Some(it), ..) => Self::Aggregation(Aggregation::compile(it, types, seed)?),
+            (4, _, _, Some(it), ..) if it.partition_by.is_empty() => {
+                Self::TopN(TopN::compile(it, types)?)
+            }
+            (5, .., Some(it), _)
+                if it.partition_by.is_empty() && it.truncate_key_expr.is_empty() =>
+            {
+                Self::Limit(usize::try_from(it.limit).unwrap_or(usize::MAX))
+            }
+            (11, .., Some(it)) => {
+                let results = compile_all(&it.exprs, types)?;
+                *types = results.iter().map(|it| it.field_type.clone()).collect();
+                Self::Projection(results)
+            }
+            (other, ..) => {
+                return Err(Error::Unsupported(format!("this executor of type {other}")));
+            }
+        })
+    }
+
+    /// Returns the rows that pass now.
+    fn process(&mut self, mut batch: Batch, context: &mut Context) -> Result<Batch> {
+        match self {
+            // A later condition raises no error for a row that an earlier one has dropped.
+            Self::Selection(conditions) => {
+                for condition in conditions {
+                    let results = condition.evaluate(&batch, context)?;
+                    let kept = (0..batch.rows()).map(|row| results.truth(row) == Some(true));
+                    batch.retain(&Vec::from_iter(kept));
+                }
+            }
+            Self::Projection(results) => {
+                let columns = evaluate_all(results, &batch, context)?.into_iter();
+                batch = Batch::from_columns(batch.rows(), columns.map(Cow::into_owned).collect());
+            }
+            Self::Limit(left) => {
+                batch.retain(&Vec::from_iter((0..batch.rows()).map(|row| row < *left)));
+                *left -= batch.rows();
+            }
+            Self::TopN(top_n) => top_n.add(std::mem::take(&mut batch), context)?,
+            Self::Aggregation(groups) => groups.add(&std::mem::take(&mut batch), context)?,
+        }
+        Ok(batch)
+    }
+
+    /// Returns the rows that were kept.
+    fn finish(&mut self) -> Result<Option<Batch>> {
+        match self {
+            Self::TopN(top_n) => top_n.finish().map(Some),
+            Self::Aggregation(groups) => groups.finish().map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the approximate memory of the rows that were kept.
+    fn size(&self) -> usize {
+        match self {
+            Self::TopN(top_n) => top_n.size,
+            Self::Aggregation(groups) => groups.size,
+            _ => 0,
+        }
+    }
+}
+
+fn compile_all<'a>(
+    messages: impl IntoIterator<Item = &'a tipb::Expr, IntoIter: ExactSizeIterator>,
+    input: &[FieldType],
+) -> Result<Vec<Expr>> {
+    let messages = messages.into_iter();
+    if messages.len() > COLUMNS_MAX {
+        return Err(Error::Malformed("plan: too many expressions"));
+    }
+    messages.map(|message| Expr::compile(message, input)).collect()
+}

@@ -1,0 +1,230 @@
+//! Partial aggregation. TiDB merges the results of all regions.
+//!
+//! Groups leave in the order of their first rows. So this is the stream aggregation, too.
+
+use kiva_base::map::{SeededMap, with_seed};
+use prost::Message;
+
+use super::compile_all;
+use crate::batch::Batch;
+use crate::column::{Column, Value};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::expr::{EvalType, Expr, evaluate_all};
+use crate::limits::COLUMNS_MAX;
+use crate::sort_key::SortKeyEncoder;
+use crate::tipb;
+use crate::types::{FieldType, SqlType, narrow, widen};
+
+/// Groups with their aggregates.
+pub(super) struct Aggregation {
+    group_by: Vec<Expr>,
+    encoders: Vec<SortKeyEncoder>,
+    /// Numbers of the groups by their sort keys.
+    groups: SeededMap<Vec<u8>, usize>,
+    /// Values of each expression of `group_by`, by group.
+    group_values: Vec<Vec<Value>>,
+    aggregates: Vec<Aggregate>,
+    pub(super) size: usize,
+}
+
+/// One column of results.
+struct Aggregate {
+    function: Function,
+    /// Only `COUNT` has more than one.
+    arguments: Vec<Expr>,
+    result: FieldType,
+    /// Result of each group so far.
+    values: Vec<Value>,
+}
+
+#[derive(Clone, Copy)]
+enum Function {
+    Count,
+    Sum,
+    /// `MIN` or `MAX`: takes a value that compares like this to the result so far. Enums and sets
+    /// compare by their names here, and by their numbers everywhere else.
+    Extreme(std::cmp::Ordering, SortKeyEncoder),
+    First,
+    /// Operator with its neutral element.
+    Bits(fn(i64, i64) -> i64, i64),
+}
+
+impl Aggregation {
+    /// Compiles an aggregation, and replaces the types of its input by those of its output: the
+    /// aggregates, and then the groups.
+    pub(super) fn compile(
+        message: &tipb::Aggregation,
+        types: &mut Vec<FieldType>,
+        seed: u64,
+    ) -> Result<Self> {
+        if message.agg_func.len() > COLUMNS_MAX {
+            return Err(Error::Malformed("plan: too many aggregates"));
+        }
+        let (group_by, mut aggregates) = (compile_all(&message.group_by, types)?, Vec::new());
+        for function in &message.agg_func {
+            // The partial result of `AVG` is a count and a sum.
+            let kinds = if function.tp == 3003 { &[3001, 3002][..] } else { &[function.tp] };
+            for kind in kinds {
+                aggregates.push(Aggregate::compile(*kind, function, types)?);
+            }
+        }
+        let group_types = group_by.iter().map(|it| &it.field_type);
+        *types =
+            aggregates.iter().map(|it| &it.result).chain(group_types.clone()).cloned().collect();
+        Ok(Self {
+            encoders: group_types.map(SortKeyEncoder::new).collect::<Result<_>>()?,
+            groups: with_seed(seed),
+            group_values: vec![Vec::new(); group_by.len()],
+            group_by,
+            aggregates,
+            size: 0,
+        })
+    }
+
+    pub(super) fn add(&mut self, batch: &Batch, context: &mut Context) -> Result<()> {
+        let columns = evaluate_all(&self.group_by, batch, context)?;
+        let (mut key, mut groups) = (Vec::new(), Vec::with_capacity(batch.rows()));
+        // Without `GROUP BY` the first row finds the group of all.
+        for row in 0..if columns.is_empty() { 1 } else { batch.rows() } {
+            key.clear();
+            for (column, encoder) in columns.iter().zip(&self.encoders) {
+                encoder.append(&column.get(row), &mut key);
+            }
+            let group = self.groups.get(&key).copied().unwrap_or(self.groups.len());
+            if group == self.groups.len() {
+                self.groups.insert(key.clone(), group);
+                self.size += key.len() + size_of::<(Vec<u8>, usize)>();
+                for (values, column) in self.group_values.iter_mut().zip(&columns) {
+                    let value = column.get(row).detached();
+                    self.size += value.size();
+                    values.push(value);
+                }
+            }
+            groups.push(group);
+        }
+        groups.resize(batch.rows(), 0);
+        for aggregate in &mut self.aggregates {
+            self.size += aggregate.add(batch, &groups, context)?;
+        }
+        Ok(())
+    }
+
+    /// Returns no row without input, also if there is no `GROUP BY`.
+    pub(super) fn finish(&mut self) -> Result<Batch> {
+        let results = self.aggregates.iter_mut().map(|it| (&it.result, &mut it.values));
+        let groups = self.group_by.iter().map(|it| &it.field_type).zip(&mut self.group_values);
+        let columns = results.chain(groups).map(|(field_type, values)| {
+            Column::collect(field_type.storage(), std::mem::take(values).into_iter().map(Ok))
+        });
+        Ok(Batch::from_columns(self.groups.len(), columns.collect::<Result<_>>()?))
+    }
+}
+
+impl Aggregate {
+    fn compile(kind: i32, message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
+        use std::cmp::Ordering::{Greater, Less};
+        let children = message.children.iter().map(|child| Ok(Message::decode(child.clone())?));
+        let children: Vec<tipb::Expr> = children.collect::<Result<_>>()?;
+        let mut arguments = compile_all(&children, input)?;
+        if message.has_distinct || arguments.is_empty() || arguments.len() > 1 && kind != 3001 {
+            return Err(Error::Unsupported(format!("these arguments of the aggregate {kind}")));
+        }
+        let declared = message.field_type.as_ref().map(FieldType::decode).transpose()?;
+        let mut result = declared.unwrap_or_else(|| arguments[0].field_type.clone());
+        let function = match kind {
+            3001 => {
+                result = FieldType::new(SqlType::Int);
+                return Ok(Self {
+                    function: Function::Count,
+                    arguments,
+                    result,
+                    values: Vec::new(),
+                });
+            }
+            3002 | 3021 => Function::Sum,
+            3004 | 3005 => {
+                let sql = if result.has_names() { SqlType::Text } else { result.sql };
+                let encoder = SortKeyEncoder::new(&FieldType { sql, ..result.clone() })?;
+                Function::Extreme(if kind == 3004 { Less } else { Greater }, encoder)
+            }
+            3006 => Function::First,
+            3008 => Function::Bits(|left, right| left & right, -1),
+            3009 => Function::Bits(|left, right| left | right, 0),
+            3010 => Function::Bits(|left, right| left ^ right, 0),
+            _ => return Err(Error::Unsupported(format!("the aggregate {kind}"))),
+        };
+        if arguments[0].field_type.sql != result.sql {
+            let converted = arguments.remove(0).into_type(EvalType::of(&result))?;
+            arguments.push(converted);
+        }
+        Ok(Self { function, arguments, result, values: Vec::new() })
+    }
+
+    /// Adds rows to their groups, and returns the growth of the memory.
+    fn add(&mut self, batch: &Batch, groups: &[usize], context: &mut Context) -> Result<usize> {
+        let columns = evaluate_all(&self.arguments, batch, context)?;
+        let (mut keys, mut growth) = ([Vec::new(), Vec::new()], 0);
+        for (row, group) in groups.iter().copied().enumerate() {
+            if group == self.values.len() {
+                self.values.push(match self.function {
+                    Function::Count => Value::Int(0),
+                    Function::Bits(_, neutral) => Value::Int(neutral),
+                    Function::First => columns[0].get(row).detached(),
+                    Function::Sum | Function::Extreme(..) => Value::Null,
+                });
+                growth += self.values[group].size();
+            }
+            if columns.iter().any(|column| column.is_null(row)) {
+                continue;
+            }
+            match (self.function, &mut self.values[group]) {
+                (Function::Count, Value::Int(count)) => *count += 1,
+                (Function::Sum, sum) => add(sum, columns[0].get(row), self.result.is_unsigned)?,
+                (Function::Bits(operator, _), Value::Int(bits)) => {
+                    if let Value::Int(more) = columns[0].get(row) {
+                        *bits = operator(*bits, more);
+                    }
+                }
+                (Function::Extreme(better, encoder), best) => {
+                    let value = columns[0].get(row);
+                    for (key, value) in keys.iter_mut().zip([&value, best]) {
+                        key.clear();
+                        match value {
+                            Value::Int(number) if self.result.has_names() => {
+                                let name = self.arguments[0].field_type.bytes_of(*number);
+                                encoder.append(&Value::Bytes(name), key);
+                            }
+                            _ => encoder.append(value, key),
+                        }
+                    }
+                    if *best == Value::Null || keys[0].cmp(&keys[1]) == better {
+                        growth += value.size().saturating_sub(best.size());
+                        *best = value.detached();
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(growth)
+    }
+}
+
+fn add(sum: &mut Value, more: Value, is_unsigned: bool) -> Result<()> {
+    let overflow = |name| Error::out_of_range(name, "sum");
+    match (sum, more) {
+        (Value::Decimal(sum), Value::Decimal(more)) => {
+            *sum = sum.add(&more).ok_or_else(|| overflow("DECIMAL"))?;
+        }
+        (Value::Real(sum), Value::Real(more)) => {
+            *sum =
+                Some(*sum + more).filter(|it| it.is_finite()).ok_or_else(|| overflow("DOUBLE"))?;
+        }
+        (Value::Int(sum), Value::Int(more)) => {
+            let total = widen(*sum, is_unsigned) + widen(more, is_unsigned);
+            *sum = narrow(total, is_unsigned).ok_or_else(|| overflow("BIGINT"))?;
+        }
+        (sum, first) => *sum = first,
+    }
+    Ok(())
+}

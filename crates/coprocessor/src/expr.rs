@@ -1,0 +1,237 @@
+//! Expressions, evaluated for a whole batch at a time.
+//!
+//! A function is compiled to a [`Kernel`](kernel::Kernel): a loop over the columns of its
+//! arguments. All arguments are evaluated for all rows, also those that `IF` or `AND` would not
+//! need, as in TiKV. Unless a function says otherwise, a `NULL` argument makes its result `NULL`.
+
+mod arithmetic;
+mod cast;
+mod compare;
+mod control;
+mod date;
+mod kernel;
+mod like;
+mod logic;
+mod signature;
+mod string;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::batch::Batch;
+use crate::codec::datum;
+use crate::column::{Column, Value};
+use crate::context::Context;
+use crate::decimal::Decimal;
+use crate::error::{Error, Result};
+use crate::limits::EXPRESSION_DEPTH_MAX;
+use crate::tipb;
+use crate::types::{FieldType, SqlType, Storage};
+use kernel::{Call, Kernel, unary};
+
+const COLUMN: i32 = 201;
+const FUNCTION: i32 = 10_000;
+
+/// Compiled expression.
+pub(crate) struct Expr {
+    pub(crate) field_type: FieldType,
+    node: Node,
+}
+
+enum Node {
+    Constant(Column),
+    Column(usize),
+    Function(Kernel, Vec<Expr>),
+}
+
+/// Type in which a function expects an argument.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EvalType {
+    Int,
+    Real,
+    Decimal,
+    String,
+    /// In the zone of the session.
+    Time,
+    Duration,
+}
+
+impl EvalType {
+    /// Returns the type in which values of a column are computed.
+    pub(crate) fn of(field_type: &FieldType) -> Self {
+        match field_type.storage() {
+            _ if field_type.is_time() => Self::Time,
+            _ if field_type.sql == SqlType::Duration => Self::Duration,
+            Storage::Int => Self::Int,
+            Storage::Real => Self::Real,
+            Storage::Decimal => Self::Decimal,
+            Storage::Bytes => Self::String,
+        }
+    }
+
+    fn plain_type(self) -> FieldType {
+        FieldType::new(match self {
+            Self::Int => SqlType::Int,
+            Self::Real => SqlType::Double,
+            Self::Decimal => SqlType::Decimal,
+            Self::String => SqlType::Text,
+            Self::Time => SqlType::DateTime,
+            Self::Duration => SqlType::Duration,
+        })
+    }
+}
+
+impl Expr {
+    /// Compiles an expression over columns of these types.
+    pub(crate) fn compile(message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
+        Self::compile_at(message, input, 0)
+    }
+
+    fn compile_at(message: &tipb::Expr, input: &[FieldType], depth: usize) -> Result<Self> {
+        if message.tp != FUNCTION {
+            return Self::leaf(message, input);
+        }
+        if depth == EXPRESSION_DEPTH_MAX {
+            return Err(Error::Unsupported(format!("functions nested {depth} deep")));
+        }
+        let mut arguments = Vec::new();
+        for child in &message.children {
+            arguments.push(Self::compile_at(&Message::decode(child.clone())?, input, depth + 1)?);
+        }
+        Self::function(message, arguments)
+    }
+
+    fn leaf(message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
+        let declared = message.field_type.as_ref().map(FieldType::decode).transpose()?;
+        if message.tp == COLUMN {
+            let position = datum::ordered_int(&message.val)? as usize;
+            let stored = input.get(position).ok_or(Error::Malformed("plan: no such column"))?;
+            let collation_id = declared.map_or(stored.collation_id, |it| it.collation_id);
+            let field_type = FieldType { collation_id, ..stored.clone() };
+            return Ok(Self { field_type, node: Node::Column(position) });
+        }
+        let (value, sql) = constant(message.tp, &message.val)?;
+        // The value decides: TiDB leaves some constants with the type that they had before folding.
+        let own = FieldType::new(sql);
+        let fits = |it: &FieldType| value == Value::Null || EvalType::of(it) == EvalType::of(&own);
+        let mut field_type = declared.filter(fits).unwrap_or(own);
+        field_type.is_unsigned |= matches!(message.tp, 2 | 101);
+        Self::constant(field_type, value)
+    }
+
+    fn constant(field_type: FieldType, value: Value) -> Result<Self> {
+        let column = Column::collect(field_type.storage(), [Ok(value)].into_iter())?;
+        Ok(Self { field_type, node: Node::Constant(column) })
+    }
+
+    fn function(message: &tipb::Expr, arguments: Vec<Self>) -> Result<Self> {
+        let declared = message.field_type.as_ref().ok_or(Error::Malformed("plan: no type"))?;
+        let mut call =
+            Call { arguments, result: FieldType::decode(declared)?, metadata: &message.val };
+        let kernel = signature::compile(message.sig, &mut call)?;
+        let Call { arguments, result: field_type, .. } = call;
+        let function = Self { field_type, node: Node::Function(kernel, arguments) };
+        Ok(match function.field_type.sql {
+            SqlType::Timestamp => function.then(
+                SqlType::Timestamp,
+                unary(|it: &i64, context| context.zone.to_utc(*it).map(Some)),
+            ),
+            _ => function,
+        })
+    }
+
+    /// Applies a function whose result differs in its type only by `sql`.
+    fn then(self, sql: SqlType, kernel: Kernel) -> Self {
+        let field_type = FieldType { sql, ..self.field_type.clone() };
+        Self { field_type, node: Node::Function(kernel, vec![self]) }
+    }
+
+    /// Converts the values where TiDB sends no cast: for `NULL`, timestamps, enums, sets and bits,
+    /// and the arguments of aggregates.
+    pub(crate) fn into_type(self, wanted: EvalType) -> Result<Self> {
+        let own = self.field_type.clone();
+        match (own.sql, wanted) {
+            _ if self.as_constant() == Some(Value::Null) => {
+                Self::constant(wanted.plain_type(), Value::Null)
+            }
+            (SqlType::Json | SqlType::Vector, _) => {
+                Err(Error::Unsupported("functions of JSON and vectors".to_owned()))
+            }
+            (SqlType::Timestamp, _) => {
+                let to_local = unary(|it: &i64, context| context.zone.to_local(*it).map(Some));
+                self.then(SqlType::DateTime, to_local).into_type(wanted)
+            }
+            (SqlType::Enum | SqlType::Set | SqlType::Bit, EvalType::String) => {
+                Ok(self.then(SqlType::Text, unary(move |it: &i64, _| Ok(Some(own.bytes_of(*it))))))
+            }
+            _ if EvalType::of(&own) == wanted => Ok(self),
+            _ => {
+                let result = wanted.plain_type();
+                let kernel = cast::kernel(&own, &result, false)?;
+                Ok(Self { field_type: result, node: Node::Function(kernel, vec![self]) })
+            }
+        }
+    }
+
+    /// Converts the values to numbers, which are true unless they are zero.
+    pub(crate) fn into_condition(self) -> Result<Self> {
+        match self.field_type.storage() {
+            Storage::Bytes => self.into_type(EvalType::Real),
+            _ => Ok(self),
+        }
+    }
+
+    fn as_constant(&self) -> Option<Value> {
+        if let Node::Constant(column) = &self.node { Some(column.get(0)) } else { None }
+    }
+
+    pub(crate) fn evaluate<'a>(
+        &'a self,
+        batch: &'a Batch,
+        context: &mut Context,
+    ) -> Result<Cow<'a, Column>> {
+        match &self.node {
+            Node::Constant(column) => Ok(Cow::Borrowed(column)),
+            Node::Column(position) => batch.column(*position).map(Cow::Borrowed),
+            Node::Function(kernel, arguments) => {
+                let columns = evaluate_all(arguments, batch, context)?;
+                kernel(&columns, batch.rows(), context).map(Cow::Owned)
+            }
+        }
+    }
+}
+
+pub(crate) fn evaluate_all<'a>(
+    expressions: &'a [Expr],
+    batch: &'a Batch,
+    context: &mut Context,
+) -> Result<Vec<Cow<'a, Column>>> {
+    let mut columns = Vec::with_capacity(expressions.len());
+    for expression in expressions {
+        columns.push(expression.evaluate(batch, context)?);
+    }
+    Ok(columns)
+}
+
+/// Decodes a constant of a `tipb.ExprType`.
+fn constant(kind: i32, bytes: &Bytes) -> Result<(Value, SqlType)> {
+    let unsigned = || datum::big_endian(bytes).map(|bits| Value::Int(bits.cast_signed()));
+    Ok(match kind {
+        0 => (Value::Null, SqlType::Text),
+        1 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Int),
+        2 => (unsigned()?, SqlType::Int),
+        3 | 4 => (Value::Real(datum::real(bytes)?), SqlType::Double),
+        5 | 6 => (Value::Bytes(bytes.clone()), SqlType::Text),
+        101 => {
+            let bits = bytes.iter().fold(0, |bits, byte| bits << 8 | i64::from(*byte));
+            (Value::Int(bits), SqlType::Bit)
+        }
+        102 => (Value::Decimal(Decimal::decode(bytes)?.0), SqlType::Decimal),
+        103 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Duration),
+        104 => (unsigned()?, SqlType::Enum),
+        107 => (unsigned()?, SqlType::DateTime),
+        other => return Err(Error::Unsupported(format!("expressions of type {other}"))),
+    })
+}

@@ -1,0 +1,129 @@
+//! Arithmetic. A result that its type cannot hold is an error; a division by zero is `NULL`.
+
+use std::fmt::Display;
+
+use super::EvalType;
+use super::kernel::{Call, Kernel, binary, total, unary};
+use crate::decimal::Decimal;
+use crate::error::{Error, Result};
+use crate::types::{narrow, widen};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operator {
+    Plus,
+    Minus,
+    Multiply,
+    Divide,
+    Modulo,
+}
+
+impl Operator {
+    fn divides(self) -> bool {
+        matches!(self, Self::Divide | Self::Modulo)
+    }
+
+    fn overflow(self, name: &str, left: impl Display, right: impl Display) -> Error {
+        let sign = ["+", "-", "*", "/", "%"][self as usize];
+        Error::out_of_range(name, format_args!("({left} {sign} {right})"))
+    }
+}
+
+fn int_name(is_unsigned: bool) -> &'static str {
+    if is_unsigned { "BIGINT UNSIGNED" } else { "BIGINT" }
+}
+
+pub(super) fn int(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
+    let [is_left_unsigned, is_right_unsigned] =
+        call.expect([EvalType::Int; 2])?.map(|it| it.is_unsigned);
+    // The result type has the effect of `NO_UNSIGNED_SUBTRACTION`.
+    let is_unsigned = match operator {
+        Operator::Minus => call.result.is_unsigned,
+        Operator::Modulo => is_left_unsigned,
+        _ => is_left_unsigned || is_right_unsigned,
+    };
+    Ok(binary(move |left: &i64, right, context| {
+        let (left, right) = (widen(*left, is_left_unsigned), widen(*right, is_right_unsigned));
+        let result = match operator {
+            _ if operator.divides() && right == 0 => return context.divided_by_zero(),
+            Operator::Plus => left + right,
+            Operator::Minus => left - right,
+            Operator::Multiply => left.saturating_mul(right),
+            Operator::Divide => left / right,
+            Operator::Modulo => left % right,
+        };
+        let overflow = || operator.overflow(int_name(is_unsigned), left, right);
+        narrow(result, is_unsigned).map(Some).ok_or_else(overflow)
+    }))
+}
+
+pub(super) fn real(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
+    call.expect([EvalType::Real; 2])?;
+    Ok(binary(move |left: &f64, right, context| {
+        let result = match operator {
+            _ if operator.divides() && *right == 0.0 => return context.divided_by_zero(),
+            Operator::Plus => left + right,
+            Operator::Minus => left - right,
+            Operator::Multiply => left * right,
+            Operator::Divide => left / right,
+            Operator::Modulo => left % right,
+        };
+        match result.is_finite() {
+            true => Ok(Some(result)),
+            false => Err(operator.overflow("DOUBLE", left, right)),
+        }
+    }))
+}
+
+pub(super) fn decimal(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
+    call.expect([EvalType::Decimal; 2])?;
+    Ok(binary(move |left: &Decimal, right, context| {
+        let result = match operator {
+            _ if operator.divides() && right.is_zero() => return context.divided_by_zero(),
+            Operator::Plus => left.add(right),
+            Operator::Minus => left.add(&right.negated()),
+            Operator::Multiply => left.multiply(right),
+            Operator::Divide => left.divide(right, context.division_digits),
+            Operator::Modulo => Some(left.div_rem(right).1),
+        };
+        result.map(Some).ok_or_else(|| operator.overflow("DECIMAL", left, right))
+    }))
+}
+
+/// `DIV` of decimals.
+pub(super) fn whole_quotient(call: &mut Call<'_>) -> Result<Kernel> {
+    let is_unsigned = call.expect([EvalType::Decimal; 2])?.iter().any(|it| it.is_unsigned);
+    Ok(binary(move |left: &Decimal, right, context| {
+        if right.is_zero() {
+            return context.divided_by_zero();
+        }
+        let overflow = || Operator::Divide.overflow(int_name(is_unsigned), left, right);
+        narrow(left.div_rem(right).0.to_i128(), is_unsigned).map(Some).ok_or_else(overflow)
+    }))
+}
+
+pub(super) fn negate(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
+    let [is_unsigned] = call.expect([of])?.map(|it| it.is_unsigned);
+    Ok(match of {
+        EvalType::Real => total(|real: &f64| -real),
+        EvalType::Decimal => total(Decimal::negated),
+        _ => unary(move |bits: &i64, _| {
+            let int = widen(*bits, is_unsigned);
+            let overflow = || Error::out_of_range("BIGINT", format_args!("-{int}"));
+            narrow(-int, false).map(Some).ok_or_else(overflow)
+        }),
+    })
+}
+
+pub(super) fn absolute(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
+    let [is_unsigned] = call.expect([of])?.map(|it| it.is_unsigned);
+    Ok(match of {
+        EvalType::Real => total(|real: &f64| real.abs()),
+        EvalType::Decimal => {
+            total(|it: &Decimal| if it.is_negative() { it.negated() } else { it.clone() })
+        }
+        _ => unary(move |bits: &i64, _| {
+            let overflow = || Error::out_of_range("BIGINT", format_args!("abs({bits})"));
+            narrow(widen(*bits, is_unsigned).abs(), is_unsigned).map(Some).ok_or_else(overflow)
+        }),
+    })
+}

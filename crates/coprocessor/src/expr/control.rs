@@ -1,0 +1,38 @@
+//! Functions that choose one of their arguments.
+
+use std::borrow::Cow;
+
+use super::EvalType;
+use super::kernel::{Call, Kernel};
+use crate::column::{Column, Value};
+use crate::error::Result;
+
+/// `COALESCE` and `IFNULL`.
+pub(super) fn coalesce(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
+    call.expect_all(of)?;
+    Ok(choose(of, |columns, row| columns.iter().position(|column| !column.is_null(row))))
+}
+
+/// `CASE` and `IF`: pairs of a condition and its result, and then perhaps a default.
+pub(super) fn case(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
+    let count = call.arguments.len();
+    call.convert(|position, argument| match position % 2 == 0 && position + 1 < count {
+        true => argument.into_condition(),
+        false => argument.into_type(of),
+    })?;
+    Ok(choose(of, move |columns, row| {
+        let chosen = columns.chunks_exact(2).position(|pair| pair[0].truth(row) == Some(true));
+        chosen.map(|pair| 2 * pair + 1).or_else(|| (count % 2 == 1).then(|| count - 1))
+    }))
+}
+
+fn choose(
+    of: EvalType,
+    pick: impl Fn(&[Cow<'_, Column>], usize) -> Option<usize> + 'static,
+) -> Kernel {
+    let storage = of.plain_type().storage();
+    Box::new(move |columns, rows, _| {
+        let value = |row| pick(columns, row).map_or(Value::Null, |chosen| columns[chosen].get(row));
+        Column::collect(storage, (0..rows).map(value).map(Ok))
+    })
+}

@@ -1,0 +1,98 @@
+//! Table of the functions by their number in `tipb.ScalarFuncSig`.
+
+use std::cmp::Ordering;
+
+use super::EvalType::{self, Decimal, Duration, Int, Real, String, Time};
+use super::arithmetic::{self, Operator};
+use super::kernel::{Call, Kernel};
+use super::{cast, compare, control, date, like, logic, string};
+use crate::error::{Error, Result};
+
+/// Types in the order of most families. The next one, JSON, is not supported.
+const TYPES: [EvalType; 6] = [Int, Real, Decimal, String, Time, Duration];
+
+/// `<`, `<=`, `>`, `>=`, `=` and `<>`, ten numbers apart.
+const COMPARISONS: [fn(Ordering) -> bool; 6] = [
+    Ordering::is_lt,
+    Ordering::is_le,
+    Ordering::is_gt,
+    Ordering::is_ge,
+    Ordering::is_eq,
+    Ordering::is_ne,
+];
+
+/// Checks and converts the arguments of a call, and returns its function.
+pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
+    let unsupported = || Error::Unsupported(format!("the function with the signature {signature}"));
+    let nth = |position: i32| TYPES.get(position as usize).copied().ok_or_else(unsupported);
+    match signature {
+        1..=56 => cast::compile(call, nth(signature / 10)?),
+        100..=155 => {
+            compare::compare(call, nth(signature % 10)?, COMPARISONS[signature as usize / 10 - 10])
+        }
+        160..=165 => compare::null_safe_equal(call, nth(signature - 160)?),
+        4001..=4006 => compare::is_in(call, nth(signature - 4001)?),
+
+        200 => arithmetic::real(call, Operator::Plus),
+        204 => arithmetic::real(call, Operator::Minus),
+        208 => arithmetic::real(call, Operator::Multiply),
+        211 => arithmetic::real(call, Operator::Divide),
+        215 => arithmetic::real(call, Operator::Modulo),
+        201 => arithmetic::decimal(call, Operator::Plus),
+        205 => arithmetic::decimal(call, Operator::Minus),
+        209 => arithmetic::decimal(call, Operator::Multiply),
+        212 => arithmetic::decimal(call, Operator::Divide),
+        216 => arithmetic::decimal(call, Operator::Modulo),
+        203 => arithmetic::int(call, Operator::Plus),
+        207 => arithmetic::int(call, Operator::Minus),
+        210 | 218 => arithmetic::int(call, Operator::Multiply),
+        213 => arithmetic::int(call, Operator::Divide),
+        223..=226 => arithmetic::int(call, Operator::Modulo),
+        214 => arithmetic::whole_quotient(call),
+        2101 | 2102 => arithmetic::absolute(call, Int),
+        2103 | 2104 => arithmetic::absolute(call, nth(signature - 2102)?),
+        3108..=3110 => arithmetic::negate(call, nth(signature - 3108)?),
+
+        3101 => logic::and(call),
+        3102 => logic::or(call),
+        3103 => logic::xor(call),
+        3104..=3106 | 3145..=3147 => logic::test(call, |truth| truth.map(|it| !it)),
+        3142..=3144 => logic::test(call, |truth| truth),
+        3122..=3124 => logic::test(call, |truth| Some(truth == Some(true))),
+        3125..=3127 => logic::test(call, |truth| Some(truth == Some(false))),
+        3111..=3117 => logic::is_null(call),
+        3118 => logic::bits(call, |left, right| left & right),
+        3119 => logic::bits(call, |left, right| left | right),
+        3120 => logic::bits(call, |left, right| left ^ right),
+        3121 => logic::invert_bits(call),
+        3129 => logic::bits(call, |bits, by| bits.unbounded_shl(by.min(64) as u32)),
+        3130 => logic::bits(call, |bits, by| bits.unbounded_shr(by.min(64) as u32)),
+
+        4101..=4106 => control::coalesce(call, nth(signature - 4101)?),
+        4201..=4206 => control::coalesce(call, nth(signature - 4201)?),
+        4107..=4112 => control::case(call, nth(signature - 4107)?),
+        4208..=4213 => control::case(call, nth(signature - 4208)?),
+
+        6013 => date::of_duration(call, |micros| micros / 3_600_000_000),
+        6014 => date::of_duration(call, |micros| micros / 60_000_000 % 60),
+        6015 => date::of_duration(call, |micros| micros / 1_000_000 % 60),
+        6016 => date::of_duration(call, |micros| micros % 1_000_000),
+        6017 => date::of_time(call, |time| time.month),
+        6022 => date::of_time(call, |time| time.day),
+        6029 => date::of_time(call, |time| time.year),
+
+        4310 => like::compile(call),
+        2139 => string::measure(call, |text| crc32fast::hash(text) as usize),
+        4504 => string::md5(call),
+        7001 => string::measure(call, |text| 8 * text.len()),
+        7003 => string::measure(call, |text| text.first().map_or(0, |byte| (*byte).into())),
+        7005 => string::measure(call, |text| string::character_starts(text).count()),
+        7029 | 7065 => string::measure(call, <[u8]>::len),
+        7006 => string::concat(call),
+        7007 => string::concat_with_separator(call),
+        7052 => string::compare(call),
+        7053 | 7054 => string::substring(call, string::Unit::Character),
+        7055 | 7056 => string::substring(call, string::Unit::Byte),
+        _ => Err(unsupported()),
+    }
+}

@@ -1,0 +1,92 @@
+//! Coprocessor: the parts of SQL queries that TiDB pushes down to a store.
+//!
+//! ```text
+//!  ranges ─▶ scan ─▶ batch ─▶ selection ─▶ projection ─▶ aggregation, top-n, limit ─▶ chunks
+//!                    up to 1,024 rows, whose columns are decoded when they are first used
+//! ```
+//!
+//! [`execute`] is a function of a request and a [`Snapshot`]. It knows no regions, locks, threads
+//! or clocks. Start with `exec` for the pipeline, `expr` for the functions, and `codec` for TiDB's
+//! formats.
+//!
+//! The client decides what it pushes down, and a store cannot decline. So whatever is not
+//! implemented is an [`Error::Unsupported`] that names it, never an approximation.
+
+mod analyze;
+mod batch;
+mod checksum;
+mod codec;
+mod collation;
+mod column;
+mod context;
+mod decimal;
+mod error;
+mod exec;
+mod expr;
+pub mod limits;
+mod scan;
+mod sort_key;
+mod time;
+pub mod tipb;
+mod types;
+
+use bytes::Bytes;
+use kiva_base::KeyRange;
+use prost::Message;
+
+pub use error::{Error, Result};
+pub use scan::{ScanPage, ScanRequest, Snapshot};
+
+/// Request type of a pipeline of executors.
+pub const DAG: i64 = 103;
+/// Request type of statistics.
+pub const ANALYZE: i64 = 104;
+/// Request type of a checksum.
+pub const CHECKSUM: i64 = 105;
+
+/// Plan with the keys that it reads.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// [`DAG`], [`ANALYZE`] or [`CHECKSUM`].
+    pub kind: i64,
+    /// Encoded message of [`tipb`].
+    pub plan: Bytes,
+    /// Ascending ranges of user keys.
+    pub ranges: Vec<KeyRange>,
+    /// Rows after which a response may end; 0 if the client expects all.
+    pub paging_size: u64,
+}
+
+/// Result of a plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Response {
+    /// Encoded message of [`tipb`].
+    pub data: Bytes,
+    /// Keys that a page has covered; `None` if no more are left.
+    pub range: Option<KeyRange>,
+    /// Number of pairs that were read.
+    pub scanned: usize,
+}
+
+impl Request {
+    /// Returns true for a lookup of a few rows, which takes microseconds.
+    pub fn is_short(&self) -> bool {
+        self.plan.len() <= limits::SHORT_PLAN_SIZE_MAX
+            && self.ranges.len() <= limits::SHORT_RANGES_MAX
+            && self.ranges.iter().all(scan::is_one_row)
+    }
+}
+
+/// Executes a request. The seed decides the samples of statistics.
+pub fn execute(snapshot: &dyn Snapshot, request: &Request, seed: u64) -> Result<Response> {
+    if request.plan.len() > limits::PLAN_SIZE_MAX {
+        return Err(Error::TooLarge { what: "plan", limit: limits::PLAN_SIZE_MAX });
+    }
+    let (plan, ranges) = (request.plan.clone(), &request.ranges[..]);
+    match request.kind {
+        DAG => exec::run(snapshot, request, Message::decode(plan)?, seed),
+        ANALYZE => analyze::run(snapshot, ranges, Message::decode(plan)?, seed),
+        CHECKSUM => checksum::run(snapshot, ranges, Message::decode(plan)?),
+        other => Err(Error::Unsupported(format!("request type {other}"))),
+    }
+}
