@@ -171,9 +171,6 @@ pub enum Refusal {
     /// The checksum algorithm is not supported.
     #[error("unknown checksum algorithm {0}: only 0, CRC-64/XZ, is served")]
     UnknownChecksum(i32),
-    /// The store has no coprocessor.
-    #[error("no coprocessor: this store does not run queries")]
-    NoCoprocessor,
     /// The store has no raw coprocessor plug-in.
     #[error("no raw coprocessor plug-in is installed")]
     NoPlugin,

@@ -43,6 +43,7 @@ mod cancellation;
 pub mod command;
 mod compaction_filter;
 pub mod concurrency_manager;
+mod coprocessor;
 mod delete_versions;
 mod destroy;
 mod digest_filter;
@@ -68,6 +69,7 @@ pub use command::{
     Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
 pub use compaction_filter::GcCompactionFilter;
+pub use coprocessor::Coprocess;
 pub use delete_versions::DeleteVersions;
 pub use digest_filter::digest_filter;
 pub use error::{Error, Failure, Refusal};

@@ -156,7 +156,7 @@ fn check_start_ts(start_ts: Timestamp, view: &RegionView<'_>) -> Result<(), KeyE
 }
 
 /// Rejects a read of versions that may have been removed by garbage collection.
-fn check_read_ts(as_of: Timestamp, view: &RegionView<'_>) -> Result<(), KeyError> {
+pub(crate) fn check_read_ts(as_of: Timestamp, view: &RegionView<'_>) -> Result<(), KeyError> {
     match as_of < view.gc_watermark && !flaw::has(TxnFlaw::ReadBelowGcWatermark) {
         true => Err(KeyError::TooOld { as_of }),
         false => Ok(()),

@@ -5,6 +5,7 @@ mod cluster;
 
 use cluster::{Cluster, get, put};
 use futures_util::StreamExt;
+use kiva_coprocessor::tipb::ChecksumResponse;
 use kiva_proto::coprocessor;
 use kiva_proto::kvrpcpb::*;
 use kiva_proto::tikvpb::batch_commands_request::Request as BatchRequest;
@@ -12,6 +13,7 @@ use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::tikv_client::TikvClient;
 use kiva_proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsRequest};
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -240,15 +242,39 @@ async fn a_range_of_a_region_is_deleted_with_its_versions_and_locks() {
     assert_eq!(scan(&cluster, &context).await, ["a", "c"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_coprocessor_reads_a_snapshot_and_stops_at_a_lock() {
+    let cluster = Cluster::start("1");
+    let (store, context) = (cluster.store_client().await, cluster.context().await);
+    let keys = Vec::from_iter((0..100).map(|number| format!("k{number:02}")));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    prewrite(&store, &context, &keys, 10).await;
+    commit(&store, &context, &keys, 10).await;
+    prewrite(&store, &context, &["k70"], 20).await;
+    let checksum = async |end: &'static str, start_ts| {
+        let ranges = vec![coprocessor::KeyRange { start: "k".into(), end: end.into() }];
+        let context = Some(context.clone());
+        let request =
+            coprocessor::Request { context, tp: 105, ranges, start_ts, ..Default::default() };
+        let response = store.clone().coprocessor(request).await.unwrap().into_inner();
+        let pairs = ChecksumResponse::decode(response.data).unwrap().total_kvs;
+        (pairs, response.locked.map(|lock| lock.lock_version))
+    };
+    assert_eq!(checksum("l", 14).await, (0, None));
+    assert_eq!(checksum("l", 19).await, (100, None));
+    assert_eq!(checksum("k70", 30).await, (70, None));
+    assert_eq!(checksum("l", 30).await, (0, Some(20)));
+}
+
 /// A client without a response, or with a status, would retry until its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn coprocessor_requests_are_refused_with_a_text() {
+async fn an_unknown_coprocessor_request_is_refused_with_a_text() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
     let context = Some(cluster.context().await);
-    let request = coprocessor::Request { context, tp: 103, ..Default::default() };
+    let request = coprocessor::Request { context, tp: 106, ..Default::default() };
     let refused = store.coprocessor(request.clone()).await.unwrap().into_inner();
-    assert!(refused.other_error.contains("no coprocessor"), "{refused:?}");
+    assert!(refused.other_error.contains("request type 106"), "{refused:?}");
 
     let (sender, requests) = mpsc::channel(1);
     let frames = store.batch_commands(ReceiverStream::new(requests)).await.unwrap();

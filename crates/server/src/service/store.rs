@@ -11,13 +11,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `context` | target region and flags of a request |
-//! | `raw`, `txn`, `large_txn`, `region`, `debug` | the methods |
+//! | `raw`, `txn`, `large_txn`, `coprocessor`, `region`, `debug` | the methods |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
 //! | `errors` | conversion of errors to protobuf |
 //! | `value_limit` | refusal of values that the client could not read back |
 
 mod batch;
 mod context;
+mod coprocessor;
 mod debug;
 mod errors;
 mod frames;
@@ -39,7 +40,7 @@ use futures_util::future::BoxFuture;
 use kiva_base::ClusterId;
 use kiva_kv::command::WriteCommand;
 use kiva_kv::{CommandContext, Error, Executor};
-use kiva_proto::coprocessor;
+use kiva_proto::coprocessor::{Request as CoprocessorRequest, Response as CoprocessorResponse};
 use kiva_proto::kvrpcpb::*;
 use kiva_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use tonic::body::Body;
@@ -188,7 +189,7 @@ unary! {
     raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse;
     raw_compare_and_swap(RawCasRequest) -> RawCasResponse;
     raw_checksum(RawChecksumRequest) -> RawChecksumResponse;
-    coprocessor(coprocessor::Request) -> coprocessor::Response;
+    coprocessor(CoprocessorRequest) -> CoprocessorResponse;
     raw_coprocessor(RawCoprocessorRequest) -> RawCoprocessorResponse;
     kv_get(GetRequest) -> GetResponse;
     kv_batch_get(BatchGetRequest) -> BatchGetResponse;

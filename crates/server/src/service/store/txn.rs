@@ -13,8 +13,7 @@ use kiva_api::store::{
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::{KeyRange, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{DeleteVersions, Error, Refusal};
-use kiva_proto::coprocessor;
+use kiva_kv::{DeleteVersions, Error};
 use kiva_proto::kvrpcpb::*;
 use kiva_txn::{FindLocks, Resolve};
 
@@ -173,15 +172,6 @@ impl Methods {
         let target = self.target(&request.context);
         let command = Cleanup::decode(request);
         Ok(CleanupResponse::from_reply(self.write(&target, command).await?))
-    }
-
-    /// Refuses queries at once. Without a response the client would look for another store until
-    /// its timeout.
-    pub(super) async fn coprocessor(
-        self: Arc<Self>,
-        _request: coprocessor::Request,
-    ) -> Result<coprocessor::Response, Error> {
-        Err(Refusal::NoCoprocessor)?
     }
 
     pub(super) async fn kv_delete_range(
