@@ -26,7 +26,8 @@ func TestFullDisk(t *testing.T) {
 	script := fmt.Sprintf("#!/bin/sh\nexec unshare -Urm sh -c '%s && exec \"$0\" \"$@\"' '%s' \"$@\"\n",
 		mount, e2e.BinPath.Etcd)
 	require.NoError(t, os.WriteFile(wrapper, []byte(script), 0o700))
-	kv, ctx := pb.NewKVClient(startServer(t, wrapper, filepath.Join(disk, "data"))), t.Context()
+	member := startServer(t, wrapper, filepath.Join(disk, "data"))
+	kv, ctx := pb.NewKVClient(member.ClientConn), t.Context()
 
 	key := func(number int) []byte { return fmt.Appendf(nil, "k%05d", number) }
 	put := func(number int) error {
