@@ -75,6 +75,11 @@ impl<'a, T> Values<'a, T> {
     pub(crate) fn get(&self, row: usize) -> Option<&'a T> {
         self.0.get(row).or(self.0.first())?.as_ref()
     }
+
+    /// Returns true if one value stands for all rows.
+    pub(crate) fn is_single(&self) -> bool {
+        self.0.len() == 1
+    }
 }
 
 impl Value {

@@ -68,7 +68,7 @@ impl Context {
         Ok(None)
     }
 
-    fn warn(&mut self, code: i32, msg: String) {
+    pub(crate) fn warn(&mut self, code: i32, msg: String) {
         self.warning_count += 1;
         if self.warnings.len() < WARNINGS_MAX {
             self.warnings.push(SqlError { code, msg });

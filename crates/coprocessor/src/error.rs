@@ -44,14 +44,28 @@ pub enum Error {
 
 /// Error codes of MySQL.
 pub(crate) mod code {
+    pub(crate) const UNKNOWN: i32 = 1105;
     pub(crate) const TRUNCATED_WRONG_VALUE: i32 = 1292;
     pub(crate) const UNKNOWN_TIME_ZONE: i32 = 1298;
     pub(crate) const DIVISION_BY_ZERO: i32 = 1365;
     pub(crate) const DATA_TOO_LONG: i32 = 1406;
+    pub(crate) const DEPRECATED_SYNTAX: i32 = 1681;
     pub(crate) const OUT_OF_RANGE: i32 = 1690;
+    pub(crate) const INVALID_JSON_TEXT: i32 = 3140;
+    pub(crate) const INVALID_JSON_PATH: i32 = 3143;
+    pub(crate) const JSON_PATH_WILDCARD: i32 = 3149;
+    pub(crate) const JSON_VACUOUS_PATH: i32 = 3153;
+    pub(crate) const JSON_TOO_DEEP: i32 = 3157;
+    pub(crate) const JSON_NULL_KEY: i32 = 3158;
+    pub(crate) const JSON_KEY_TOO_LONG: i32 = 8129;
 }
 
 impl Error {
+    /// Creates the error of an expression.
+    pub(crate) fn sql(code: i32, message: impl Into<String>) -> Self {
+        Self::Sql { code, message: message.into() }
+    }
+
     /// Creates the error for a result that its type cannot hold.
     pub(crate) fn out_of_range(name: &str, expression: impl std::fmt::Display) -> Self {
         let message = format!("{name} value is out of range in '{expression}'");

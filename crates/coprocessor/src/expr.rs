@@ -9,11 +9,13 @@ mod cast;
 mod compare;
 mod control;
 mod date;
+mod json;
 mod kernel;
 mod like;
 mod logic;
 mod signature;
 mod string;
+mod vector;
 
 use std::borrow::Cow;
 
@@ -56,6 +58,8 @@ pub(crate) enum EvalType {
     /// In the zone of the session.
     Time,
     Duration,
+    Json,
+    Vector,
 }
 
 impl EvalType {
@@ -64,6 +68,8 @@ impl EvalType {
         match field_type.storage() {
             _ if field_type.is_time() => Self::Time,
             _ if field_type.sql == SqlType::Duration => Self::Duration,
+            _ if field_type.sql == SqlType::Json => Self::Json,
+            _ if field_type.sql == SqlType::Vector => Self::Vector,
             Storage::Int => Self::Int,
             Storage::Real => Self::Real,
             Storage::Decimal => Self::Decimal,
@@ -79,6 +85,8 @@ impl EvalType {
             Self::String => SqlType::Text,
             Self::Time => SqlType::DateTime,
             Self::Duration => SqlType::Duration,
+            Self::Json => SqlType::Json,
+            Self::Vector => SqlType::Vector,
         })
     }
 }
@@ -156,9 +164,6 @@ impl Expr {
             _ if self.as_constant() == Some(Value::Null) => {
                 Self::constant(wanted.plain_type(), Value::Null)
             }
-            (SqlType::Json | SqlType::Vector, _) => {
-                Err(Error::Unsupported("functions of JSON and vectors".to_owned()))
-            }
             (SqlType::Timestamp, _) => {
                 let to_local = unary(|it: &i64, context| context.zone.to_local(*it).map(Some));
                 self.then(SqlType::DateTime, to_local).into_type(wanted)
@@ -177,8 +182,10 @@ impl Expr {
 
     /// Converts the values to numbers, which are true unless they are zero.
     pub(crate) fn into_condition(self) -> Result<Self> {
-        match self.field_type.storage() {
-            Storage::Bytes => self.into_type(EvalType::Real),
+        match EvalType::of(&self.field_type) {
+            EvalType::String => self.into_type(EvalType::Real),
+            EvalType::Json => Ok(self.then(SqlType::Int, json::truth())),
+            EvalType::Vector => Ok(self.then(SqlType::Int, vector::truth())),
             _ => Ok(self),
         }
     }
@@ -232,6 +239,7 @@ fn constant(kind: i32, bytes: &Bytes) -> Result<(Value, SqlType)> {
         103 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Duration),
         104 => (unsigned()?, SqlType::Enum),
         107 => (unsigned()?, SqlType::DateTime),
+        121 => (Value::Bytes(bytes.clone()), SqlType::Vector),
         other => return Err(Error::Unsupported(format!("expressions of type {other}"))),
     })
 }

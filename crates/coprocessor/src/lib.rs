@@ -23,12 +23,14 @@ mod decimal;
 mod error;
 mod exec;
 mod expr;
+mod json;
 pub mod limits;
 mod scan;
 mod sort_key;
 mod time;
 pub mod tipb;
 mod types;
+mod vector;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;

@@ -18,6 +18,10 @@ pub const COLUMNS_MAX: usize = 4096 + 8;
 pub const EXECUTORS_MAX: usize = 32;
 /// Deepest nesting of an expression. A chain of `OR` is as deep as it is long.
 pub const EXPRESSION_DEPTH_MAX: usize = 500;
+/// Most arrays and objects around a value of a JSON document, as in TiDB.
+pub const JSON_DEPTH_MAX: usize = 100;
+/// Largest JSON document that a function builds or prints: TiDB's default `max_allowed_packet`.
+pub const JSON_SIZE_MAX: usize = 64 * 1024 * 1024;
 /// Most warnings of a response, as in TiKV. Further ones are only counted.
 pub const WARNINGS_MAX: usize = 64;
 /// Most counters of a count-min sketch; TiDB's default has 10,240.

@@ -5,26 +5,24 @@ use kiva_base::codec::encode_bytes;
 use crate::codec::datum::ordered_real;
 use crate::collation::Collation;
 use crate::column::Value;
-use crate::error::{Error, Result};
+use crate::error::Result;
+use crate::json::{Json, order};
 use crate::types::{FieldType, SqlType};
+use crate::vector::Vector;
 
 /// Encoder of the sort keys of one type. No key is a prefix of another, and `NULL` is the smallest.
 #[derive(Clone, Copy)]
 pub(crate) struct SortKeyEncoder {
+    sql: SqlType,
     is_unsigned: bool,
     collation: Collation,
 }
 
 impl SortKeyEncoder {
     pub(crate) fn new(field_type: &FieldType) -> Result<Self> {
-        let collation = match field_type.sql {
-            SqlType::Json | SqlType::Vector => {
-                return Err(Error::Unsupported("comparisons of JSON and vectors".to_owned()));
-            }
-            _ if field_type.is_string() => field_type.collation()?,
-            _ => Collation::Binary,
-        };
-        Ok(Self { is_unsigned: field_type.is_unsigned, collation })
+        let collation =
+            if field_type.is_string() { field_type.collation()? } else { Collation::Binary };
+        Ok(Self { sql: field_type.sql, is_unsigned: field_type.is_unsigned, collation })
     }
 
     pub(crate) fn append(self, value: &Value, key: &mut Vec<u8>) {
@@ -38,8 +36,25 @@ impl SortKeyEncoder {
             Value::Int(bits) => key.extend(bits.to_be_bytes()),
             Value::Real(real) => key.extend(ordered_real(*real + 0.0)),
             Value::Decimal(decimal) => decimal.append_sort_key(key),
-            Value::Bytes(text) => encode_bytes(&self.collation.sort_key(text), key),
+            Value::Bytes(bytes) => {
+                let start = key.len();
+                // A damaged document or vector sorts last, and is reported when it is read.
+                if self.append_bytes(bytes, key).is_err() {
+                    key.truncate(start);
+                    key.push(u8::MAX);
+                    encode_bytes(bytes, key);
+                }
+            }
         }
+    }
+
+    fn append_bytes(self, bytes: &[u8], key: &mut Vec<u8>) -> Result<()> {
+        match self.sql {
+            SqlType::Json => order::append_sort_key(Json::decode(bytes)?, key)?,
+            SqlType::Vector => Vector::decode(bytes)?.append_sort_key(key),
+            _ => encode_bytes(&self.collation.sort_key(bytes), key),
+        }
+        Ok(())
     }
 }
 

@@ -47,7 +47,13 @@ pub(crate) enum Storage {
 #[derive(Clone, Debug)]
 pub(crate) struct FieldType {
     pub(crate) sql: SqlType,
+    /// MySQL's code of the type as it was declared, which JSON keeps with a value.
+    pub(crate) code: u8,
     pub(crate) is_unsigned: bool,
+    /// Whether an integer becomes `true` or `false` in JSON.
+    pub(crate) is_boolean: bool,
+    /// Whether a cast to this type parses a string, instead of making it a JSON string.
+    pub(crate) parses_json: bool,
     pub(crate) is_nullable: bool,
     /// Digits, characters or bits, if they are limited.
     pub(crate) length: Option<usize>,
@@ -60,13 +66,18 @@ pub(crate) struct FieldType {
 
 const NOT_NULL_FLAG: u32 = 1;
 const UNSIGNED_FLAG: u32 = 32;
+const PARSE_TO_JSON_FLAG: u32 = 1 << 18;
+const BOOLEAN_FLAG: u32 = 1 << 19;
 
 impl FieldType {
     /// Creates a type without attributes.
     pub(crate) fn new(sql: SqlType) -> Self {
         Self {
             sql,
+            code: 0,
             is_unsigned: false,
+            is_boolean: false,
+            parses_json: false,
             is_nullable: true,
             length: None,
             scale: None,
@@ -102,7 +113,10 @@ impl FieldType {
         };
         Ok(Self {
             sql,
+            code: message.tp as u8,
             is_unsigned,
+            is_boolean: message.flag & BOOLEAN_FLAG != 0,
+            parses_json: message.flag & PARSE_TO_JSON_FLAG != 0,
             is_nullable: message.flag & NOT_NULL_FLAG == 0,
             length: usize::try_from(message.flen).ok(),
             scale: u8::try_from(message.decimal).ok(),
@@ -133,6 +147,16 @@ impl FieldType {
 
     pub(crate) fn is_string(&self) -> bool {
         matches!(self.sql, SqlType::Char | SqlType::Text)
+    }
+
+    /// Returns true for `BINARY`, `VARBINARY` and the blobs.
+    pub(crate) fn is_binary_string(&self) -> bool {
+        matches!(self.code, 15 | 249..=254) && self.collation_id.unsigned_abs() == 63
+    }
+
+    /// Returns true for a timestamp, also after its conversion to the zone of the session.
+    pub(crate) fn is_declared_timestamp(&self) -> bool {
+        self.code == 7
     }
 
     pub(crate) fn has_names(&self) -> bool {

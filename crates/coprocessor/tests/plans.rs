@@ -259,7 +259,7 @@ fn a_checksum_is_the_crc_of_key_and_value() {
 fn an_unknown_function_and_endless_nesting_are_refused_by_name() {
     let nested = |depth| (0..depth).fold(column(0), |inner, _| call(3104, [inner]));
     assert_eq!(text(&select(&plan([scan(false), selection([nested(499)])], &[0]))), "0");
-    for (condition, name) in [(call(5001, []), "signature 5001"), (nested(501), "nested 500 deep")]
+    for (condition, name) in [(call(5020, []), "signature 5020"), (nested(501), "nested 500 deep")]
     {
         let request = request(103, &plan([scan(false), selection([condition])], &[0]));
         let error = kiva_coprocessor::execute(&table(), &request, 1).unwrap_err();

@@ -6,6 +6,7 @@ use kiva_base::codec::{decode_bytes, decode_varint, encode_varint};
 use crate::column::Value;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result};
+use crate::json::Json;
 use crate::types::{FieldType, SqlType};
 
 const NULL: u8 = 0;
@@ -62,30 +63,12 @@ fn split(input: &[u8]) -> Result<(u8, &[u8], &[u8])> {
         ORDERED_INT | ORDERED_UINT | REAL | DURATION => 8,
         DECIMAL => Decimal::decode(body)?.1,
         INT | UINT => body.len() - decode_varint(body)?.1.len(),
-        JSON => json_size(body)?,
+        JSON => body.len() - Json::split(body)?.1.len(),
         VECTOR => 4 + 4 * little_endian(body)?,
         _ => return Err(MALFORMED),
     };
     let (body, rest) = body.split_at_checked(size).ok_or(MALFORMED)?;
     Ok((flag, body, rest))
-}
-
-/// Returns the size of a binary JSON value with its type.
-fn json_size(json: &[u8]) -> Result<usize> {
-    let text = |from: usize| {
-        let (size, rest) = decode_varint(json.get(from..).ok_or(MALFORMED)?)?;
-        Ok((json.len() - rest.len()).saturating_add(size as usize))
-    };
-    match json.first().ok_or(MALFORMED)? {
-        // Objects and arrays, literals, numbers and dates, times, strings, opaque values.
-        0x01 | 0x03 => Ok(1 + little_endian(json.get(5..).ok_or(MALFORMED)?)?),
-        0x04 => Ok(2),
-        0x09..=0x0B | 0x0E..=0x10 => Ok(9),
-        0x11 => Ok(13),
-        0x0C => text(1),
-        0x0D => text(2),
-        _ => Err(MALFORMED),
-    }
 }
 
 /// Appends a value in its compact form.

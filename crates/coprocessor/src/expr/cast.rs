@@ -23,6 +23,9 @@ pub(super) fn compile(call: &mut Call<'_>, from: EvalType) -> Result<Kernel> {
 /// Returns the cast. In a `UNION`, a negative number becomes an unsigned zero.
 pub(super) fn kernel(from: &FieldType, to: &FieldType, in_union: bool) -> Result<Kernel> {
     use EvalType::{Decimal as Exact, Duration, Int, Real, String};
+    if from.sql == SqlType::Json || to.sql == SqlType::Json {
+        return super::json::cast::kernel(from, to);
+    }
     let target = Target { to: to.clone(), stops_at_zero: in_union && to.is_unsigned };
     let (from, is_unsigned) = (from.clone(), from.is_unsigned);
     // As in TiDB, a negative integer wraps if it becomes any unsigned number.
@@ -91,6 +94,11 @@ pub(super) fn kernel(from: &FieldType, to: &FieldType, in_union: bool) -> Result
         }),
         (from, to) => return Err(Error::Unsupported(format!("a cast from {from:?} to {to:?}"))),
     })
+}
+
+/// Returns the cast that cuts a string to the length of a type, but does not pad it.
+pub(super) fn unpadded(to: &FieldType) -> Result<Kernel> {
+    kernel(&FieldType::new(SqlType::Text), &FieldType { sql: SqlType::Text, ..to.clone() }, false)
 }
 
 fn cast<A: Element, R: Element>(
@@ -194,7 +202,7 @@ fn digits(text: &[u8]) -> usize {
 }
 
 /// Returns the longest start of a text that is a number, and reports any rest.
-fn number<'a>(text: &'a [u8], name: &str, context: &mut Context) -> Result<&'a str> {
+pub(super) fn number<'a>(text: &'a [u8], name: &str, context: &mut Context) -> Result<&'a str> {
     let text = text.trim_ascii();
     let after_sign = |at: usize| at + usize::from(matches!(text.get(at), Some(b'+' | b'-')));
     let after_digits = |at: usize| at + digits(&text[at..]);

@@ -10,8 +10,10 @@ use super::kernel::{Call, Kernel, binary, collect};
 use crate::column::{Element, Value};
 use crate::decimal::Decimal;
 use crate::error::Result;
+use crate::json::{Json, order};
 use crate::sort_key::SortKeyEncoder;
 use crate::types::{FieldType, widen};
+use crate::vector::Vector;
 
 pub(super) fn compare(
     call: &mut Call<'_>,
@@ -37,6 +39,12 @@ pub(super) fn compare(
             let collation = call.result.collation()?;
             by(test, move |left: &Bytes, right| collation.compare(left, right))
         }
+        EvalType::Json => binary(move |left: &Bytes, right, _| {
+            Ok(Some(i64::from(test(order::compare(Json::decode(left)?, Json::decode(right)?)?))))
+        }),
+        EvalType::Vector => binary(move |left: &Bytes, right, _| {
+            Ok(Some(i64::from(test(Vector::decode(left)?.compare(Vector::decode(right)?)))))
+        }),
     })
 }
 

@@ -90,6 +90,13 @@ pub(super) fn binary<A: Element, R: Element>(
     })
 }
 
+/// Applies a function to the result of another.
+pub(super) fn chain(first: Kernel, second: Kernel) -> Kernel {
+    Box::new(move |columns, rows, context| {
+        second(&[Cow::Owned(first(columns, rows, context)?)], rows, context)
+    })
+}
+
 pub(super) fn collect<R: Element>(
     rows: usize,
     mut value: impl FnMut(usize) -> Result<Option<R>>,

@@ -2,14 +2,14 @@
 
 use std::cmp::Ordering;
 
-use super::EvalType::{self, Decimal, Duration, Int, Real, String, Time};
+use super::EvalType::{self, Decimal, Duration, Int, Json, Real, String, Time, Vector};
 use super::arithmetic::{self, Operator};
 use super::kernel::{Call, Kernel};
-use super::{cast, compare, control, date, like, logic, string};
+use super::{cast, compare, control, date, json, like, logic, string, vector};
 use crate::error::{Error, Result};
 
-/// Types in the order of most families. The next one, JSON, is not supported.
-const TYPES: [EvalType; 6] = [Int, Real, Decimal, String, Time, Duration];
+/// Types in the order of most families.
+const TYPES: [EvalType; 7] = [Int, Real, Decimal, String, Time, Duration, Json];
 
 /// `<`, `<=`, `>`, `>=`, `=` and `<>`, ten numbers apart.
 const COMPARISONS: [fn(Ordering) -> bool; 6] = [
@@ -23,14 +23,14 @@ const COMPARISONS: [fn(Ordering) -> bool; 6] = [
 
 /// Checks and converts the arguments of a call, and returns its function.
 pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    let unsupported = || Error::Unsupported(format!("the function with the signature {signature}"));
+    let unsupported = || unsupported(signature);
     let nth = |position: i32| TYPES.get(position as usize).copied().ok_or_else(unsupported);
     match signature {
-        1..=56 => cast::compile(call, nth(signature / 10)?),
-        100..=155 => {
+        1..=66 => cast::compile(call, nth(signature / 10)?),
+        100..=156 => {
             compare::compare(call, nth(signature % 10)?, COMPARISONS[signature as usize / 10 - 10])
         }
-        160..=165 => compare::null_safe_equal(call, nth(signature - 160)?),
+        160..=166 => compare::null_safe_equal(call, nth(signature - 160)?),
         4001..=4006 => compare::is_in(call, nth(signature - 4001)?),
 
         200 => arithmetic::real(call, Operator::Plus),
@@ -56,11 +56,11 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         3101 => logic::and(call),
         3102 => logic::or(call),
         3103 => logic::xor(call),
-        3104..=3106 | 3145..=3147 => logic::test(call, |truth| truth.map(|it| !it)),
+        3104..=3107 | 3145..=3147 => logic::test(call, |truth| truth.map(|it| !it)),
         3142..=3144 => logic::test(call, |truth| truth),
         3122..=3124 => logic::test(call, |truth| Some(truth == Some(true))),
         3125..=3127 => logic::test(call, |truth| Some(truth == Some(false))),
-        3111..=3117 => logic::is_null(call),
+        3111..=3117 | 5155 => logic::is_null(call),
         3118 => logic::bits(call, |left, right| left & right),
         3119 => logic::bits(call, |left, right| left | right),
         3120 => logic::bits(call, |left, right| left ^ right),
@@ -69,9 +69,17 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         3130 => logic::bits(call, |bits, by| bits.unbounded_shr(by.min(64) as u32)),
 
         4101..=4106 => control::coalesce(call, nth(signature - 4101)?),
-        4201..=4206 => control::coalesce(call, nth(signature - 4201)?),
+        4201..=4207 => control::coalesce(call, nth(signature - 4201)?),
         4107..=4112 => control::case(call, nth(signature - 4107)?),
-        4208..=4213 => control::case(call, nth(signature - 4208)?),
+        4208..=4214 => control::case(call, nth(signature - 4208)?),
+        4113 => control::coalesce(call, Json),
+        4114 => control::case(call, Json),
+
+        4007 | 5001..=5029 => json::compile(signature, call),
+        5110..=5117 | 5183 | 5188 => vector::compile(signature, call),
+        5146..=5148 => compare::compare(call, Vector, COMPARISONS[signature as usize - 5146]),
+        5151..=5153 => compare::compare(call, Vector, COMPARISONS[signature as usize - 5148]),
+        5154 => compare::null_safe_equal(call, Vector),
 
         6013 => date::of_duration(call, |micros| micros / 3_600_000_000),
         6014 => date::of_duration(call, |micros| micros / 60_000_000 % 60),
@@ -95,4 +103,8 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         7055 | 7056 => string::substring(call, string::Unit::Byte),
         _ => Err(unsupported()),
     }
+}
+
+pub(super) fn unsupported(signature: i32) -> Error {
+    Error::Unsupported(format!("the function with the signature {signature}"))
 }

@@ -1,0 +1,212 @@
+//! Casts from and to JSON.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::bounded;
+use crate::column::Element;
+use crate::context::Context;
+use crate::decimal::Decimal;
+use crate::error::{Error, Result, code};
+use crate::expr::kernel::{Kernel, chain, total, unary};
+use crate::expr::{EvalType, cast};
+use crate::json::{self, Json};
+use crate::limits::CAST_LENGTH_MAX;
+use crate::time::Time;
+use crate::types::{FieldType, SqlType, narrow};
+
+/// Returns a cast of which at least one side is JSON.
+pub(in crate::expr) fn kernel(from: &FieldType, to: &FieldType) -> Result<Kernel> {
+    if to.sql == SqlType::Json { to_json(from.clone(), to) } else { from_json(to.clone()) }
+}
+
+fn to_json(from: FieldType, to: &FieldType) -> Result<Kernel> {
+    Ok(match EvalType::of(&from) {
+        EvalType::Int if from.is_boolean => total(|int: &i64| Json::Bool(*int != 0).encode()),
+        EvalType::Int if from.is_unsigned || from.sql == SqlType::Year => {
+            total(|bits: &i64| Json::Unsigned(bits.cast_unsigned()).encode())
+        }
+        EvalType::Int => total(|int: &i64| Json::Int(*int).encode()),
+        EvalType::Real => total(|real: &f64| Json::Double(*real).encode()),
+        EvalType::Decimal => total(|it: &Decimal| Json::Double(it.to_f64()).encode()),
+        EvalType::String if from.is_binary_string() => opaque(&from)?,
+        EvalType::String if to.parses_json => bounded(json::parse),
+        EvalType::String => bounded(|text| Ok(Json::String(text).encode())),
+        EvalType::Time => {
+            let sql = if from.is_declared_timestamp() { SqlType::Timestamp } else { from.sql };
+            total(move |packed: &i64| Json::Time(sql, Time::unpack(*packed)).encode())
+        }
+        EvalType::Duration => total(|nanos: &i64| Json::Duration(*nanos).encode()),
+        EvalType::Json => total(Bytes::clone),
+        EvalType::Vector => {
+            return Err(Error::Unsupported("a cast of a vector to JSON".to_owned()));
+        }
+    })
+}
+
+/// Keeps a binary string as it is, and one of the type `BINARY` in its full length.
+fn opaque(from: &FieldType) -> Result<Kernel> {
+    let length = from.length.filter(|length| from.sql == SqlType::Char && *length > 0);
+    if length > Some(CAST_LENGTH_MAX) {
+        return Err(Error::TooLarge { what: "padding of a cast", limit: CAST_LENGTH_MAX });
+    }
+    let code = from.code;
+    Ok(bounded(move |bytes| {
+        let mut bytes = bytes.to_vec();
+        bytes.resize(length.unwrap_or(bytes.len()), 0);
+        Ok(Json::Opaque(code, &bytes).encode())
+    }))
+}
+
+fn from_json(to: FieldType) -> Result<Kernel> {
+    let from = |sql| cast::kernel(&FieldType::new(sql), &to, false);
+    Ok(match EvalType::of(&to) {
+        EvalType::Int => each(move |value, context| int(value, to.is_unsigned, context).map(Some)),
+        EvalType::Real => {
+            let parse = from(SqlType::Text)?;
+            each(move |value, context| real(value, &parse, context))
+        }
+        EvalType::Decimal => {
+            let plain = FieldType::new(SqlType::Decimal);
+            let [parse, from_real] = [SqlType::Text, SqlType::Double]
+                .map(|sql| cast::kernel(&FieldType::new(sql), &plain, false));
+            let (parse, from_real) = (parse?, from_real?);
+            let exact = each(move |value, context| match value {
+                Json::String(text) => apply(&parse, Bytes::copy_from_slice(text), context),
+                Json::Double(real) => apply(&from_real, real, context),
+                _ => Ok(Some(Decimal::from(integer(value, "DECIMAL", context)?))),
+            });
+            chain(exact, from(SqlType::Decimal)?)
+        }
+        EvalType::String => {
+            let print = bounded(|document| Ok(Json::decode(document)?.to_text()?.into()));
+            chain(print, cast::unpadded(&to)?)
+        }
+        EvalType::Time => {
+            let (parse, from_duration) = (from(SqlType::Text)?, from(SqlType::Duration)?);
+            each(move |value, context| match value {
+                Json::Time(_, time) if to.sql == SqlType::Date => {
+                    Ok(Some(Time { hour: 0, minute: 0, second: 0, micros: 0, ..time }.pack()))
+                }
+                Json::Time(_, time) => Ok(Some(time.pack())),
+                Json::Duration(nanos) => apply(&from_duration, nanos, context),
+                Json::String(text) => apply(&parse, unquoted(text), context),
+                _ if to.sql == SqlType::Date => no_time(value, "date", context),
+                _ => no_time(value, "datetime", context),
+            })
+        }
+        EvalType::Duration => {
+            let (parse, from_time) = (from(SqlType::Text)?, from(SqlType::DateTime)?);
+            each(move |value, context| match value {
+                Json::Time(_, time) => apply(&from_time, time.pack(), context),
+                Json::Duration(nanos) => Ok(Some(nanos)),
+                Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
+                _ => no_time(value, "time", context),
+            })
+        }
+        other => return Err(Error::Unsupported(format!("a cast from JSON to {other:?}"))),
+    })
+}
+
+fn each<R: Element>(
+    convert: impl Fn(Json<'_>, &mut Context) -> Result<Option<R>> + 'static,
+) -> Kernel {
+    unary(move |document: &Bytes, context| convert(Json::decode(document)?, context))
+}
+
+/// Casts a scalar of a document like a value of its SQL type.
+fn apply<A: Element, R: Element>(
+    cast: &Kernel,
+    value: A,
+    context: &mut Context,
+) -> Result<Option<R>> {
+    let result = cast(&[Cow::Owned(A::column(vec![Some(value)]))], 1, context)?;
+    Ok(R::values(&result)?.get(0).cloned())
+}
+
+fn unquoted(text: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&json::unquote(text).unwrap_or(text.into()))
+}
+
+fn no_time(value: Json<'_>, name: &str, context: &mut Context) -> Result<Option<i64>> {
+    context.incorrect(name, value.to_text()?.as_bytes()).map(|()| None)
+}
+
+/// Returns an integer or a truth value as a number. Reports anything else, which counts as zero.
+fn integer(value: Json<'_>, name: &str, context: &mut Context) -> Result<i128> {
+    match (value, value.integer()) {
+        (Json::Bool(is_true), _) => Ok(is_true.into()),
+        (_, Some(int)) => Ok(int),
+        _ => context.incorrect(name, value.to_text()?.as_bytes()).map(|()| 0),
+    }
+}
+
+fn real(value: Json<'_>, parse: &Kernel, context: &mut Context) -> Result<Option<f64>> {
+    match value {
+        Json::Double(real) => Ok(Some(real)),
+        Json::String(text) if text.trim_ascii().is_empty() => {
+            context.incorrect("DOUBLE", b"").map(|()| Some(0.0))
+        }
+        Json::String(text) => apply(parse, Bytes::copy_from_slice(text), context),
+        _ => Ok(Some(integer(value, "FLOAT", context)? as f64)),
+    }
+}
+
+/// Clamps a number to the type, but a negative one keeps its bits in an unsigned type.
+fn int(value: Json<'_>, is_unsigned: bool, context: &mut Context) -> Result<i64> {
+    let (int, shown) = match value {
+        Json::String(text) => return parse_int(text, context),
+        Json::Double(real) => (real.round_ties_even() as i128, Some(real.round_ties_even())),
+        _ => (integer(value, "INTEGER", context)?, None),
+    };
+    let max = if is_unsigned { u64::MAX.into() } else { i128::from(i64::MAX) };
+    let is_overflow = match shown {
+        // As a double, the largest signed integer is one more.
+        Some(_) => narrow(int, is_unsigned).is_none() && int != 1 << 63,
+        None => int > max,
+    };
+    if is_overflow {
+        let shown = shown.map_or_else(|| int.to_string(), scientific);
+        context.overflowed(Error::sql(
+            code::OUT_OF_RANGE,
+            format!("constant {shown} overflows bigint"),
+        ))?;
+    }
+    Ok(int.clamp(i64::MIN.into(), max) as i64)
+}
+
+/// Formats a whole number as Go does.
+fn scientific(real: f64) -> String {
+    match format!("{real:e}").split_once('e') {
+        Some((digits, exponent)) if real.abs() >= 1e6 => format!("{digits}e+{exponent:0>2}"),
+        _ => real.to_string(),
+    }
+}
+
+/// Rounds the number at the start of a text. Its sign, not the cast, decides whether it is signed.
+fn parse_int(text: &[u8], context: &mut Context) -> Result<i64> {
+    if text.trim_ascii().is_empty() {
+        context.incorrect("DOUBLE", b"")?;
+    }
+    let (number, is_unsigned) = (cast::number(text, "DOUBLE", context)?, !text.starts_with(b"-"));
+    let huge = if number.starts_with('-') { i128::MIN } else { i128::MAX };
+    let int = Decimal::parse(number).map_or(huge, |it| it.to_i128());
+    if let Some(bits) = narrow(int, is_unsigned) {
+        return Ok(bits);
+    }
+    context.overflowed(
+        match int.unsigned_abs() < 10_u128.pow(21) || !number.contains(['e', 'E']) {
+            true if int.unsigned_abs() >= 10_u128.pow(38) => {
+                Error::out_of_range(name(is_unsigned), number)
+            }
+            true => Error::out_of_range(name(is_unsigned), int),
+            false => Error::out_of_range("BIGINT", String::from_utf8_lossy(text.trim_ascii())),
+        },
+    )?;
+    Ok(if is_unsigned { int.clamp(0, u64::MAX.into()) as i64 } else { i64::MIN })
+}
+
+fn name(is_unsigned: bool) -> &'static str {
+    if is_unsigned { "BIGINT UNSIGNED" } else { "BIGINT" }
+}
