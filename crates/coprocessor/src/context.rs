@@ -68,6 +68,12 @@ impl Context {
         Ok(None)
     }
 
+    /// Withdraws all but the first warnings.
+    pub(crate) fn keep_warnings(&mut self, count: i64) {
+        self.warning_count = count;
+        self.warnings.truncate(count as usize);
+    }
+
     pub(crate) fn warn(&mut self, code: i32, msg: String) {
         self.warning_count += 1;
         if self.warnings.len() < WARNINGS_MAX {

@@ -1,8 +1,11 @@
 //! Expressions, evaluated for a whole batch at a time.
 //!
 //! A function is compiled to a [`Kernel`](kernel::Kernel): a loop over the columns of its
-//! arguments. All arguments are evaluated for all rows, also those that `IF` or `AND` would not
-//! need, as in TiKV. Unless a function says otherwise, a `NULL` argument makes its result `NULL`.
+//! arguments. Unless a function says otherwise, a `NULL` argument makes its result `NULL`.
+//!
+//! All arguments are evaluated for all rows, also those that `IF` or `AND` would not need. If that
+//! raises an error or a warning, the batch is evaluated again row by row, without those arguments.
+//! So `IF(JSON_VALID(s), JSON_TYPE(s), NULL)` never fails, as in TiDB.
 
 mod arithmetic;
 mod cast;
@@ -31,6 +34,7 @@ use crate::error::{Error, Result};
 use crate::limits::EXPRESSION_DEPTH_MAX;
 use crate::tipb;
 use crate::types::{FieldType, SqlType, Storage};
+use control::ShortCircuit;
 use kernel::{Call, Kernel, unary};
 
 const COLUMN: i32 = 201;
@@ -46,6 +50,8 @@ enum Node {
     Constant(Column),
     Column(usize),
     Function(Kernel, Vec<Expr>),
+    /// Function that does not need all its arguments in every row.
+    Conditional(Kernel, Vec<Expr>, ShortCircuit),
 }
 
 /// Type in which a function expects an argument.
@@ -140,7 +146,11 @@ impl Expr {
             Call { arguments, result: FieldType::decode(declared)?, metadata: &message.val };
         let kernel = signature::compile(message.sig, &mut call)?;
         let Call { arguments, result: field_type, .. } = call;
-        let function = Self { field_type, node: Node::Function(kernel, arguments) };
+        let node = match signature::short_circuit(message.sig) {
+            Some(rule) => Node::Conditional(kernel, arguments, rule),
+            None => Node::Function(kernel, arguments),
+        };
+        let function = Self { field_type, node };
         Ok(match function.field_type.sql {
             SqlType::Timestamp => function.then(
                 SqlType::Timestamp,
@@ -199,14 +209,66 @@ impl Expr {
         batch: &'a Batch,
         context: &mut Context,
     ) -> Result<Cow<'a, Column>> {
+        let warnings = context.warning_count;
+        let result = self.evaluate_eagerly(batch, context);
+        if result.is_ok() && context.warning_count == warnings || !self.has_conditional() {
+            return result;
+        }
+        context.keep_warnings(warnings);
+        let values =
+            (0..batch.rows()).map(|row| Ok(self.evaluate_row(batch, row, context)?.get(0)));
+        Column::collect(self.field_type.storage(), values).map(Cow::Owned)
+    }
+
+    fn has_conditional(&self) -> bool {
+        match &self.node {
+            Node::Constant(_) | Node::Column(_) => false,
+            Node::Function(_, arguments) => arguments.iter().any(Self::has_conditional),
+            Node::Conditional(..) => true,
+        }
+    }
+
+    fn evaluate_eagerly<'a>(
+        &'a self,
+        batch: &'a Batch,
+        context: &mut Context,
+    ) -> Result<Cow<'a, Column>> {
         match &self.node {
             Node::Constant(column) => Ok(Cow::Borrowed(column)),
             Node::Column(position) => batch.column(*position).map(Cow::Borrowed),
-            Node::Function(kernel, arguments) => {
-                let columns = evaluate_all(arguments, batch, context)?;
+            Node::Function(kernel, arguments) | Node::Conditional(kernel, arguments, _) => {
+                let mut columns = Vec::with_capacity(arguments.len());
+                for argument in arguments {
+                    columns.push(argument.evaluate_eagerly(batch, context)?);
+                }
                 kernel(&columns, batch.rows(), context).map(Cow::Owned)
             }
         }
+    }
+
+    /// Returns a column with the value of one row. Arguments that it does not need are `NULL`.
+    fn evaluate_row(&self, batch: &Batch, row: usize, context: &mut Context) -> Result<Column> {
+        let (kernel, arguments, rule) = match &self.node {
+            Node::Constant(column) => return Ok(column.clone()),
+            Node::Column(position) => return self.single(batch.column(*position)?.get(row)),
+            Node::Function(kernel, arguments) => (kernel, arguments, None),
+            Node::Conditional(kernel, arguments, rule) => (kernel, arguments, Some(rule)),
+        };
+        let (mut columns, mut needed) = (Vec::with_capacity(arguments.len()), 0);
+        for (position, argument) in arguments.iter().enumerate() {
+            if position < needed {
+                columns.push(Cow::Owned(argument.single(Value::Null)?));
+                continue;
+            }
+            let column = argument.evaluate_row(batch, row, context)?;
+            needed = rule.map_or(0, |rule| rule.next(position, &column));
+            columns.push(Cow::Owned(column));
+        }
+        kernel(&columns, 1, context)
+    }
+
+    fn single(&self, value: Value) -> Result<Column> {
+        Column::collect(self.field_type.storage(), [Ok(value)].into_iter())
     }
 }
 

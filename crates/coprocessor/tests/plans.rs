@@ -175,6 +175,27 @@ fn a_later_condition_sees_only_the_rows_that_are_left() {
 }
 
 #[test]
+fn an_argument_that_is_not_needed_neither_fails_nor_warns() {
+    let is_small = || call(110, [column(0), int(2)]);
+    let overflows = || call(210, [column(0), int(i64::MAX / 2)]);
+    let unless_small = || call(4208, [call(3104, [is_small()]), int(0)]);
+    for (condition, ids) in [
+        (call(3101, [is_small(), overflows()]), "1 2"),
+        (call(3104, [call(3102, [call(3104, [is_small()]), overflows()])]), "0"),
+        (call(4107, [is_small(), overflows(), int(0)]), "1 2"),
+        (call(4208, [call(3104, [is_small()]), int(0), overflows(), int(1)]), "1 2"),
+        (call(4201, [unless_small(), overflows()]), "1 2"),
+        (call(4107, [column(0), call(213, [int(1), column(0)]), int(1)]), "0 1"),
+    ] {
+        let response = select(&plan([scan(false), selection([condition])], &[0]));
+        assert_eq!(
+            (text(&response), response.error, response.warnings),
+            (ids.into(), None, vec![])
+        );
+    }
+}
+
+#[test]
 fn a_division_by_zero_is_null_with_a_warning() {
     let is_null = selection([call(3116, [call(213, [int(1), column(0)])])]);
     let response = select(&plan([scan(false), is_null], &[0]));

@@ -7,6 +7,30 @@ use super::kernel::{Call, Kernel};
 use crate::column::{Column, Value};
 use crate::error::Result;
 
+/// Rule by which a function skips arguments.
+#[derive(Clone, Copy)]
+pub(super) enum ShortCircuit {
+    And,
+    Or,
+    Coalesce,
+    Case,
+}
+
+impl ShortCircuit {
+    /// Returns the position of the argument that is needed after one with this single value.
+    pub(super) fn next(self, position: usize, value: &Column) -> usize {
+        let is_decided = match self {
+            Self::And => value.truth(0) == Some(false),
+            Self::Or => value.truth(0) == Some(true),
+            Self::Coalesce => !value.is_null(0),
+            Self::Case if position % 2 == 1 => true,
+            Self::Case if value.truth(0) == Some(true) => false,
+            Self::Case => return position + 2,
+        };
+        if is_decided { usize::MAX } else { position + 1 }
+    }
+}
+
 /// `COALESCE` and `IFNULL`.
 pub(super) fn coalesce(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
     call.expect_all(of)?;

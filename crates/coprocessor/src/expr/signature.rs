@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use super::EvalType::{self, Decimal, Duration, Int, Json, Real, String, Time, Vector};
 use super::arithmetic::{self, Operator};
+use super::control::ShortCircuit;
 use super::kernel::{Call, Kernel};
 use super::{cast, compare, control, date, json, like, logic, string, vector};
 use crate::error::{Error, Result};
@@ -102,6 +103,17 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         7053 | 7054 => string::substring(call, string::Unit::Character),
         7055 | 7056 => string::substring(call, string::Unit::Byte),
         _ => Err(unsupported()),
+    }
+}
+
+/// Returns the rule of a function that does not need all its arguments in every row.
+pub(super) fn short_circuit(signature: i32) -> Option<ShortCircuit> {
+    match signature {
+        3101 => Some(ShortCircuit::And),
+        3102 => Some(ShortCircuit::Or),
+        4101..=4106 | 4113 | 4201..=4207 => Some(ShortCircuit::Coalesce),
+        4107..=4112 | 4114 | 4208..=4214 => Some(ShortCircuit::Case),
+        _ => None,
     }
 }
 
