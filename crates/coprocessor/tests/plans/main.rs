@@ -1,33 +1,18 @@
 //! Plans on a table in memory, with bytes as TiDB stores and reads them.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
-use std::collections::BTreeMap;
+mod recording;
+mod replay;
+mod rows;
+mod table;
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, Order};
 use kiva_coprocessor::tipb::*;
-use kiva_coprocessor::{Error, Request, Response, Result, ScanPage, ScanRequest, Snapshot};
+use kiva_coprocessor::{Error, Request, Response};
 use proptest::prelude::*;
 use prost::Message;
-
-struct Table(BTreeMap<Bytes, Bytes>);
-
-impl Snapshot for Table {
-    fn get(&self, key: &Bytes) -> Result<Option<Bytes>> {
-        Ok(self.0.get(key).cloned())
-    }
-
-    fn scan(&self, request: &ScanRequest) -> Result<ScanPage> {
-        let mut pairs = Vec::from_iter(self.0.clone());
-        pairs.retain(|(key, _)| request.range.contains(key));
-        if request.order == Order::Reverse {
-            pairs.reverse();
-        }
-        let has_more = pairs.len() > request.limit;
-        pairs.truncate(request.limit);
-        Ok(ScanPage { pairs, has_more })
-    }
-}
+use table::Table;
 
 const BIGINT: i32 = 8;
 const VARCHAR: i32 = 15;

@@ -1,0 +1,1 @@
+"""Patterns of functions, a module for each family. `expressions` describes their form."""

@@ -1,0 +1,72 @@
+//! Plans that `compat/sql/oracle` has recorded on TiDB's built-in store.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use kiva_base::KeyRange;
+use kiva_coprocessor::{DAG, Request};
+use prost::Message;
+
+use crate::table::Table;
+
+/// Key and value, or start and end.
+#[derive(Message)]
+struct Pair {
+    #[prost(bytes = "bytes", tag = 1)]
+    first: Bytes,
+    #[prost(bytes = "bytes", tag = 2)]
+    second: Bytes,
+}
+
+/// Response of the built-in store for some keys.
+#[derive(Message)]
+pub(crate) struct Answer {
+    #[prost(message, repeated, tag = 1)]
+    ranges: Vec<Pair>,
+    #[prost(bytes = "bytes", tag = 2)]
+    pub(crate) response: Bytes,
+}
+
+/// Plan that TiDB has sent.
+#[derive(Message)]
+pub(crate) struct Record {
+    /// Pairs that have changed since the last record. An empty value is a deletion.
+    #[prost(message, repeated, tag = 1)]
+    changes: Vec<Pair>,
+    #[prost(string, tag = 2)]
+    pub(crate) sql: String,
+    #[prost(bytes = "bytes", tag = 3)]
+    pub(crate) plan: Bytes,
+    /// One answer; or, if that was an error, one for each row on which the store does not panic.
+    #[prost(message, repeated, tag = 4)]
+    pub(crate) answers: Vec<Answer>,
+    /// Names of the signatures, which begin with a capital letter, and of other parts of the plan.
+    #[prost(string, repeated, tag = 5)]
+    pub(crate) features: Vec<String>,
+}
+
+impl Record {
+    pub(crate) fn request(&self, answer: &Answer) -> Request {
+        let range = |it: &Pair| KeyRange::new(it.first.clone(), it.second.clone()).unwrap();
+        let ranges = answer.ranges.iter().map(range).collect();
+        Request { kind: DAG, plan: self.plan.clone(), ranges, ..Default::default() }
+    }
+}
+
+/// Calls a function for each record with the pairs of its time. `KIVA_RECORDING` names another
+/// file than the committed one.
+pub(crate) fn for_each(mut visit: impl FnMut(&Table, &Record)) {
+    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans/recording.bin");
+    let path = std::env::var_os("KIVA_RECORDING").map_or(committed, Into::into);
+    let (mut rest, mut table) = (Bytes::from(std::fs::read(path).unwrap()), Table::default());
+    while !rest.is_empty() {
+        let record = Record::decode_length_delimited(&mut rest).unwrap();
+        for Pair { first: key, second: value } in &record.changes {
+            match value.is_empty() {
+                true => table.0.remove(key),
+                false => table.0.insert(key.clone(), value.clone()),
+            };
+        }
+        visit(&table, &record);
+    }
+}
