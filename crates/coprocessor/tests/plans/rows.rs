@@ -38,7 +38,7 @@ pub(crate) fn format(chunks: &[RowChunk], encode_type: i32, types: &[i32]) -> Ve
             let columns = Vec::from_iter(types.iter().map(|tp| column(input, *tp)));
             let row = |at: usize| Vec::from_iter(columns.iter().map(|it| &it[at][..])).join(" | ");
             rows.extend((0..columns[0].len()).map(row));
-            assert_eq!(*input, []);
+            assert!(input.is_empty());
         }
         while !input.is_empty() {
             rows.push(Vec::from_iter(types.iter().map(|_| datum(input))).join(" | "));
