@@ -13,6 +13,7 @@
 //! and are not nested too deeply, so it takes linear time and a bounded stack on any bytes.
 
 pub(crate) mod edit;
+mod grammar;
 pub(crate) mod order;
 mod parse;
 mod path;
@@ -27,7 +28,8 @@ use crate::error::{Error, Result, code};
 use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX};
 use crate::time::Time;
 use crate::types::{FieldType, SqlType};
-pub(crate) use parse::{is_valid, parse, unquote};
+pub(crate) use grammar::is_valid;
+pub(crate) use parse::{parse, unquote};
 pub(crate) use path::{Path, extract};
 
 const OBJECT: u8 = 0x01;

@@ -20,6 +20,8 @@ pub const EXECUTORS_MAX: usize = 32;
 pub const EXPRESSION_DEPTH_MAX: usize = 500;
 /// Most arrays and objects around a value of a JSON document, as in TiDB.
 pub const JSON_DEPTH_MAX: usize = 100;
+/// Deepest nesting of a text that `JSON_VALID` accepts, as in TiDB.
+pub const JSON_TEXT_DEPTH_MAX: usize = 10_000;
 /// Largest JSON document that a function builds or prints: TiDB's default `max_allowed_packet`.
 pub const JSON_SIZE_MAX: usize = 64 * 1024 * 1024;
 /// Most warnings of a response, as in TiKV. Further ones are only counted.

@@ -1,13 +1,10 @@
 //! Documents from text.
-//!
-//! `serde_json` checks the grammar. The values are read here, because TiDB accepts what that
-//! library refuses (invalid UTF-8, half a surrogate pair), and takes `-0` for an integer.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use serde::de::IgnoredAny;
 
+use super::grammar::{Tokens, is_valid};
 use super::{Json, TOO_LARGE, VALUE_ENTRY_SIZE, array, object, too_deep};
 use crate::error::{Error, Result, code};
 use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX};
@@ -15,14 +12,10 @@ use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX};
 /// TiDB's reason for every mistake in the grammar.
 const NOT_ONE_VALUE: &str = "The document root must not be followed by other values.";
 
-pub(crate) fn is_valid(text: &[u8]) -> bool {
-    serde_json::from_slice::<IgnoredAny>(text).is_ok()
-}
-
 pub(crate) fn parse(text: &[u8]) -> Result<Bytes> {
     match text {
         [] => Err(invalid("The document is empty")),
-        _ if is_valid(text) => Parser { rest: text, values: 0 }.value(0),
+        _ if is_valid(text) => Parser { tokens: Tokens(text), values: 0 }.value(0),
         _ => Err(invalid(NOT_ONE_VALUE)),
     }
 }
@@ -41,12 +34,12 @@ pub(crate) fn unquote(text: &[u8]) -> Result<Cow<'_, [u8]>> {
 
 /// Reader of a valid text.
 struct Parser<'a> {
-    rest: &'a [u8],
+    tokens: Tokens<'a>,
     /// Number of values so far.
     values: usize,
 }
 
-impl<'a> Parser<'a> {
+impl Parser<'_> {
     fn value(&mut self, depth: usize) -> Result<Bytes> {
         self.values += 1;
         if depth > JSON_DEPTH_MAX {
@@ -54,10 +47,10 @@ impl<'a> Parser<'a> {
         } else if self.values > JSON_SIZE_MAX / (VALUE_ENTRY_SIZE + size_of::<Bytes>()) {
             return Err(TOO_LARGE);
         }
-        Ok(match self.token() {
-            b"[" => array(&decode_all(&self.items(depth)?)?)?,
+        Ok(match self.tokens.next().unwrap_or_default() {
+            b"[" => array(&decode_all(&self.items(b"]", depth)?)?)?,
             b"{" => {
-                let items = self.items(depth)?;
+                let items = self.items(b"}", depth)?;
                 let items = decode_all(&items)?;
                 let members = items.chunks_exact(2).filter_map(|pair| match pair[0] {
                     Json::String(key) => Some((key, pair[1])),
@@ -76,53 +69,18 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads the elements of an array, or the keys and values of an object, and its end.
-    fn items(&mut self, depth: usize) -> Result<Vec<Bytes>> {
+    fn items(&mut self, end: &[u8], depth: usize) -> Result<Vec<Bytes>> {
         let mut items = Vec::new();
-        loop {
-            self.skip_separators();
-            if let [b']' | b'}', rest @ ..] = self.rest {
-                self.rest = rest;
-                return Ok(items);
-            }
+        while !self.tokens.accept(end) {
             items.push(self.value(depth + 1)?);
+            let _ = self.tokens.accept(b",") || self.tokens.accept(b":");
         }
+        Ok(items)
     }
-
-    fn skip_separators(&mut self) {
-        let size = self.rest.iter().take_while(|it| is_separator(**it)).count();
-        self.rest = &self.rest[size..];
-    }
-
-    fn token(&mut self) -> &'a [u8] {
-        self.skip_separators();
-        let is_end = |it: &u8| is_separator(*it) || matches!(it, b']' | b'}');
-        let size = match self.rest {
-            [b'[' | b'{', ..] => Some(1),
-            [b'"', content @ ..] => closing_quote(content).map(|at| at + 2),
-            other => other.iter().position(is_end),
-        };
-        let token;
-        (token, self.rest) = self.rest.split_at(size.unwrap_or(self.rest.len()));
-        token
-    }
-}
-
-fn is_separator(byte: u8) -> bool {
-    byte.is_ascii_whitespace() || matches!(byte, b',' | b':')
 }
 
 fn decode_all(documents: &[Bytes]) -> Result<Vec<Json<'_>>> {
     documents.iter().map(|it| Json::decode(it)).collect()
-}
-
-/// Returns the position of the first quote that is not escaped.
-pub(super) fn closing_quote(text: &[u8]) -> Option<usize> {
-    let mut is_escaped = false;
-    text.iter().position(|byte| {
-        let is_end = *byte == b'"' && !is_escaped;
-        is_escaped = *byte == b'\\' && !is_escaped;
-        is_end
-    })
 }
 
 fn number(text: &str) -> Result<Json<'static>> {

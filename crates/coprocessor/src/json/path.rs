@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::parse::{closing_quote, unquote};
+use super::parse::unquote;
 use super::{Container, Json, TOO_LARGE, VALUE_ENTRY_SIZE, array};
 use crate::error::{Error, Result, code};
 use crate::limits::JSON_SIZE_MAX;
@@ -276,6 +276,16 @@ impl<'a> Parser<'a> {
         self.0 = self.0.trim_start();
         self
     }
+}
+
+/// Returns the position of the first quote that is not escaped.
+fn closing_quote(text: &[u8]) -> Option<usize> {
+    let mut is_escaped = false;
+    text.iter().position(|byte| {
+        let is_end = *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        is_end
+    })
 }
 
 /// Tells whether a key needs no quotes. TiDB reads each byte as a character of Latin-1.

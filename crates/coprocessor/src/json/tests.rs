@@ -50,18 +50,28 @@ fn texts_are_normalized() {
         (r#""\/\b\u0001\u2028\"\\""#, r#""/\b\u0001\u2028\"\\""#),
         (r#""\ud83d\ude00 \ud83d\u0041 \ude00""#, "\"😀 \u{FFFD}A \u{FFFD}\""),
         ("", "error 3140"),
-        ("[1,]", "error 3140"),
-        ("01", "error 3140"),
-        ("1 2", "error 3140"),
         ("1e400", "error 3140"),
         (&nested(100), &nested(100)),
         (&nested(101), "error 3157"),
-        (&nested(100_000), "error 3157"),
+        (&nested(10_000), "error 3157"),
+        (&nested(10_001), "error 3140"),
         (&long_key, "error 8129"),
     ] {
         assert_eq!(shown(parse(text.as_bytes())), expected, "{text:.60}");
     }
     assert_eq!(shown(parse(b"\"a\xE2\x82\"")), "\"a\u{FFFD}\u{FFFD}\"");
+}
+
+#[test]
+fn only_the_grammar_decides_validity() {
+    for text in r#"-0.0e+0 1E400 "\ud800" [[],{}] {"":{"a":[1]},"":2} "\/""#.split(' ') {
+        assert!(is_valid(format!("\t{text}\r\n").as_bytes()), "{text}");
+    }
+    let texts = r#"01 - +1 1. .5 1e 1e+-1 1.2.3 1e1e1 True nul [1,] [,1] [1 [1} [1]] [1:2] 1,2 {1:2}
+        {"a"} {"a":} {"a":1,} {"a",1} " "a"b "\x" "\u12" "\u12g4" "\" """" 'a'"#;
+    for text in texts.split_whitespace().chain(["", " ", "1 2", "\"\n\"", "\x0C1"]) {
+        assert!(!is_valid(text.as_bytes()), "{text}");
+    }
 }
 
 #[test]
