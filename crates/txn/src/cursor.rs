@@ -45,6 +45,11 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Moves to the next pair, and returns the one that was current.
+    pub(crate) fn take(&mut self) -> Result<Option<(Bytes, Bytes)>, TxnError> {
+        Ok(std::mem::replace(&mut self.current, self.iter.next()?))
+    }
+
     /// Takes a few steps until `is_reached` accepts the current key or the range ends. Returns
     /// false if more steps are needed.
     pub(crate) fn step_until(

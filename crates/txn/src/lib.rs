@@ -173,10 +173,10 @@ pub use record::ValueFamily;
 pub use requirements::Requirements;
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
 pub use rollback::rollback;
-pub use scan::scan;
+pub use scan::{ScanStream, scan};
 pub use scan_lock::scan_lock;
 
 /// Returns `ts`, except for `MAX`, which never raises max-ts.
-fn raises_max_ts(ts: Timestamp) -> Option<Timestamp> {
+pub fn raises_max_ts(ts: Timestamp) -> Option<Timestamp> {
     (ts != Timestamp::MAX).then_some(ts)
 }

@@ -143,6 +143,14 @@ impl Write {
         out
     }
 
+    /// Returns the position of the value if the record is a put of a short value with no other
+    /// flag. The value is the rest of the record.
+    pub(crate) fn short_value_offset(record: &[u8]) -> Option<usize> {
+        let (head, value) = record.split_first_chunk::<12>()?;
+        let is_put = head[..3] == [VERSION, kind_byte(WriteKind::Put), HAS_SHORT_VALUE];
+        (is_put && usize::from(head[11]) == value.len()).then_some(head.len())
+    }
+
     /// Decodes a record.
     pub fn decode(record: &Bytes) -> Result<Self, DecodeError> {
         let mut fields = RecordReader::new(record);

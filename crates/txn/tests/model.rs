@@ -7,6 +7,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
+#[path = "support/stream.rs"]
+mod stream;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -699,6 +702,7 @@ impl World {
                 })
                 .collect();
             assert_eq!(found, expected, "scan {order:?} at {ts:?}");
+            stream::assert_stream_agrees(view, &request, &ReadRules::default());
             expected.reverse();
         }
     }

@@ -117,6 +117,7 @@ impl Runner {
         };
         let rules = read_rules(&mut args)?;
         args.finish()?;
+        super::stream::assert_stream_agrees(&*self.engine.snapshot(), &request, &rules);
         Ok(pairs(scan(&*self.engine.snapshot(), &request, &KeyRange::ALL, &rules)?, false))
     }
 
