@@ -1,5 +1,6 @@
 //! Settings of the statement, and its warnings.
 
+use crate::Environment;
 use crate::error::{Error, Result, code};
 use crate::limits::WARNINGS_MAX;
 use crate::time::SessionZone;
@@ -17,6 +18,10 @@ pub(crate) struct Context {
     pub(crate) zone: SessionZone,
     /// Digits that a division adds to the fraction of a decimal.
     pub(crate) division_digits: u8,
+    /// Unix time at the start of the request.
+    pub(crate) now_micros: i64,
+    /// Seed, and the count of random numbers so far.
+    random_state: (u64, u64),
     pub(crate) warnings: Vec<SqlError>,
     pub(crate) warning_count: i64,
 }
@@ -27,9 +32,25 @@ impl Context {
             flags: plan.flags,
             zone: SessionZone::new(&plan.time_zone_name, plan.time_zone_offset),
             division_digits: plan.div_precision_increment.unwrap_or(4).min(30) as u8,
+            now_micros: 0,
+            random_state: (0, 0),
             warnings: Vec::new(),
             warning_count: 0,
         }
+    }
+
+    /// Sets the time and the seed.
+    pub(crate) fn with_environment(self, environment: Environment<'_>) -> Self {
+        let now_micros = environment.clock.wall_ms().cast_signed().saturating_mul(1000);
+        Self { now_micros, random_state: (environment.seed, 0), ..self }
+    }
+
+    /// Returns 64 random bits.
+    pub(crate) fn random(&mut self) -> u64 {
+        let (seed, count) = &mut self.random_state;
+        *count += 1;
+        let state = u128::from(*seed) << 64 | u128::from(*count);
+        mur3::murmurhash3_x64_128(&state.to_le_bytes(), 0).0
     }
 
     /// Reports lost data. Fails unless the statement tolerates that.

@@ -34,6 +34,15 @@ pub enum Error {
         /// Limit in bytes.
         limit: usize,
     },
+    /// Result that does not fit a response.
+    #[error(
+        "the result of one region exceeds {limit} bytes: set tidb_enable_paging to ON, or \
+         select fewer rows"
+    )]
+    ResultTooLarge {
+        /// Limit in bytes.
+        limit: usize,
+    },
     /// Lock or conflict that a read has met.
     #[error(transparent)]
     Key(Box<KeyError>),

@@ -12,8 +12,9 @@ mod top_n;
 
 use std::borrow::Cow;
 use std::rc::Rc;
+use std::time::Duration;
 
-use kiva_base::Order;
+use kiva_base::{Moment, Order};
 use prost::Message;
 
 use crate::batch::Batch;
@@ -25,7 +26,7 @@ use crate::limits::{COLUMNS_MAX, EXECUTORS_MAX, MEMORY_MAX, PAGE_SIZE};
 use crate::scan::{RangeScanner, ScanOptions, Snapshot};
 use crate::tipb::{self, DagRequest, ExecutionSummary, SelectResponse, SqlError};
 use crate::types::FieldType;
-use crate::{Request, Response};
+use crate::{Environment, Request, Response};
 use aggregation::Aggregation;
 use output::Output;
 use top_n::TopN;
@@ -40,10 +41,21 @@ enum Executor {
     Aggregation(Aggregation),
 }
 
-struct Pipeline {
+/// Work of the scan or of an executor.
+#[derive(Clone, Default)]
+struct Summary {
+    rows: u64,
+    batches: u64,
+    time: Duration,
+}
+
+struct Pipeline<'a> {
+    environment: Environment<'a>,
     executors: Vec<Executor>,
-    /// Rows and batches that the scan and each executor have produced.
-    produced: Vec<(u64, u64)>,
+    /// Work of the scan, and then of each executor.
+    summaries: Vec<Summary>,
+    /// Moment up to which the time has been added to a summary.
+    timed_until: Moment,
     output: Output,
     context: Context,
 }
@@ -52,7 +64,7 @@ pub(crate) fn run(
     snapshot: &dyn Snapshot,
     request: &Request,
     plan: DagRequest,
-    seed: u64,
+    environment: Environment<'_>,
 ) -> Result<Response> {
     let (scan, others) = match plan.executors.split_first() {
         Some((scan, others)) if others.len() < EXECUTORS_MAX => (scan, others),
@@ -61,13 +73,15 @@ pub(crate) fn run(
     let (decoder, options) = open_scan(scan)?;
     let (mut types, mut executors) = (decoder.types.clone(), Vec::new());
     for executor in others {
-        executors.push(Executor::compile(executor, &mut types, seed)?);
+        executors.push(Executor::compile(executor, &mut types, environment.seed)?);
     }
     let mut pipeline = Pipeline {
+        environment,
         executors,
-        produced: vec![(0, 0); plan.executors.len()],
+        summaries: vec![Summary::default(); plan.executors.len()],
+        timed_until: environment.clock.now(),
         output: Output::new(&plan, &types)?,
-        context: Context::new(&plan),
+        context: Context::new(&plan).with_environment(environment),
     };
     let mut scanner = RangeScanner::new(snapshot, &request.ranges, options);
     let (response, range) = match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
@@ -95,7 +109,7 @@ fn open_scan(scan: &tipb::PlanStep) -> Result<(PairDecoder, ScanOptions)> {
     Ok((decoder, options))
 }
 
-impl Pipeline {
+impl Pipeline<'_> {
     /// Returns true if a page has ended before the rows.
     fn run(
         &mut self,
@@ -109,7 +123,10 @@ impl Pipeline {
             let memory =
                 self.output.size + self.executors.iter().map(Executor::size).sum::<usize>();
             if memory > MEMORY_MAX {
-                return Err(Error::TooLarge { what: "result", limit: MEMORY_MAX });
+                return Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX });
+            }
+            if self.output.size > self.environment.result_size_max {
+                return Err(Error::ResultTooLarge { limit: self.environment.result_size_max });
             }
             let is_full = self.output.rows >= paging_size || memory >= PAGE_SIZE;
             is_page = paging_size > 0 && is_full && self.wanted_rows() > 0;
@@ -133,25 +150,34 @@ impl Pipeline {
 
     /// Passes a batch from its producer, where the scan is the first, through the rest.
     fn push(&mut self, mut producer: usize, mut batch: Batch) -> Result<()> {
-        while batch.rows() > 0 {
-            let (rows, batches) = &mut self.produced[producer];
-            (*rows, *batches) = (*rows + batch.rows() as u64, *batches + 1);
+        loop {
+            let (summary, now) = (&mut self.summaries[producer], self.environment.clock.now());
+            summary.time += now - std::mem::replace(&mut self.timed_until, now);
+            if batch.rows() == 0 {
+                return Ok(());
+            }
+            summary.rows += batch.rows() as u64;
+            summary.batches += 1;
             match self.executors.get_mut(producer) {
                 Some(executor) => batch = executor.process(batch, &mut self.context)?,
                 None => return self.output.append(&batch, &self.context.zone),
             }
             producer += 1;
         }
-        Ok(())
     }
 
     fn into_response(self, plan: &DagRequest) -> SelectResponse {
-        let summary = |(rows, batches)| ExecutionSummary {
-            time_processed_ns: Some(0),
-            num_produced_rows: Some(rows),
-            num_iterations: Some(batches),
+        // The time of an executor includes that of its input.
+        let mut total = Duration::ZERO;
+        let summary = |Summary { rows, batches, time }| {
+            total += time;
+            ExecutionSummary {
+                time_processed_ns: Some(total.as_nanos() as u64),
+                num_produced_rows: Some(rows),
+                num_iterations: Some(batches),
+            }
         };
-        let wanted = self.produced.into_iter().filter(|_| plan.collect_execution_summaries);
+        let wanted = self.summaries.into_iter().filter(|_| plan.collect_execution_summaries);
         SelectResponse {
             warnings: self.context.warnings,
             warning_count: self.context.warning_count,

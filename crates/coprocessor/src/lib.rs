@@ -5,9 +5,9 @@
 //!                    up to 1,024 rows, whose columns are decoded when they are first used
 //! ```
 //!
-//! [`execute`] is a function of a request and a [`Snapshot`]. It knows no regions, locks, threads
-//! or clocks. Start with `exec` for the pipeline, `expr` for the functions, and `codec` for TiDB's
-//! formats.
+//! [`execute`] is a function of a request, a [`Snapshot`] and an [`Environment`]. It knows no
+//! regions, locks or threads. Start with `exec` for the pipeline, `expr` for the functions, and
+//! `codec` for TiDB's formats.
 //!
 //! The client decides what it pushes down, and a store cannot decline. So whatever is not
 //! implemented is an [`Error::Unsupported`] that names it, never an approximation.
@@ -34,10 +34,11 @@ mod vector;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
+use kiva_base::clock::Clock;
 use prost::Message;
 
 pub use error::{Error, Result};
-pub use scan::{ScanPage, ScanRequest, Snapshot};
+pub use scan::{PairStream, ScanRequest, Snapshot};
 
 /// Request type of a pipeline of executors.
 pub const DAG: i64 = 103;
@@ -57,6 +58,17 @@ pub struct Request {
     pub ranges: Vec<KeyRange>,
     /// Rows after which a response may end; 0 if the client expects all.
     pub paging_size: u64,
+}
+
+/// Inputs of a request that come from the store.
+#[derive(Clone, Copy)]
+pub struct Environment<'a> {
+    /// Clock for `SYSDATE`, `UUID` and the times of `EXPLAIN ANALYZE`.
+    pub clock: &'a dyn Clock,
+    /// Seed of samples, hash tables and `UUID`.
+    pub seed: u64,
+    /// Largest result in bytes.
+    pub result_size_max: usize,
 }
 
 /// Result of a plan.
@@ -79,15 +91,19 @@ impl Request {
     }
 }
 
-/// Executes a request. The seed decides the samples of statistics.
-pub fn execute(snapshot: &dyn Snapshot, request: &Request, seed: u64) -> Result<Response> {
+/// Executes a request.
+pub fn execute(
+    snapshot: &dyn Snapshot,
+    request: &Request,
+    environment: Environment<'_>,
+) -> Result<Response> {
     if request.plan.len() > limits::PLAN_SIZE_MAX {
         return Err(Error::TooLarge { what: "plan", limit: limits::PLAN_SIZE_MAX });
     }
     let (plan, ranges) = (request.plan.clone(), &request.ranges[..]);
     match request.kind {
-        DAG => exec::run(snapshot, request, Message::decode(plan)?, seed),
-        ANALYZE => analyze::run(snapshot, ranges, Message::decode(plan)?, seed),
+        DAG => exec::run(snapshot, request, Message::decode(plan)?, environment),
+        ANALYZE => analyze::run(snapshot, ranges, Message::decode(plan)?, environment.seed),
         CHECKSUM => checksum::run(snapshot, ranges, Message::decode(plan)?),
         other => Err(Error::Unsupported(format!("request type {other}"))),
     }

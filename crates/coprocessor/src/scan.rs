@@ -15,30 +15,38 @@ pub trait Snapshot {
     /// Reads one key.
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;
 
-    /// Reads the first pairs of a range.
-    fn scan(&self, request: &ScanRequest) -> Result<ScanPage>;
+    /// Opens a range.
+    fn scan(&self, request: ScanRequest) -> Result<Box<dyn PairStream + '_>>;
 }
 
-/// Request for the first pairs of a range.
+/// Request for the pairs of a range.
 #[derive(Clone, Debug)]
 pub struct ScanRequest {
     /// Range of user keys.
     pub range: KeyRange,
     /// Direction.
     pub order: Order,
-    /// Most pairs; never zero.
-    pub limit: usize,
     /// True if the values may be left empty.
     pub key_only: bool,
 }
 
-/// First pairs of a range.
-#[derive(Clone, Debug, Default)]
-pub struct ScanPage {
-    /// Keys and values in the requested order.
-    pub pairs: Vec<(Bytes, Bytes)>,
-    /// True if more pairs may follow. Then there is at least one.
-    pub has_more: bool,
+/// Pairs of a range in the requested order.
+pub trait PairStream {
+    /// Appends pairs until they are `limit` or have `size` bytes; neither is zero. Returns true if
+    /// more may follow, and then has appended at least one.
+    fn read(&mut self, limit: usize, size: usize, pairs: &mut Vec<(Bytes, Bytes)>) -> Result<bool>;
+}
+
+/// Stream of pairs in memory.
+impl<I: Iterator<Item = Pair>> PairStream for std::iter::Peekable<I> {
+    fn read(&mut self, limit: usize, size: usize, pairs: &mut Vec<Pair>) -> Result<bool> {
+        let (end, mut bytes) = (pairs.len() + limit, 0);
+        while let Some(pair) = self.next_if(|_| pairs.len() < end && bytes < size) {
+            bytes += pair.0.len() + pair.1.len();
+            pairs.push(pair);
+        }
+        Ok(self.peek().is_some())
+    }
 }
 
 /// Properties of the keys and values that a scan reads.
@@ -58,7 +66,7 @@ pub(crate) struct RangeScanner<'a> {
     all: &'a [KeyRange],
     unopened: std::slice::Iter<'a, KeyRange>,
     /// Rest of the range that is being read.
-    current: Option<KeyRange>,
+    current: Option<Box<dyn PairStream + 'a>>,
     last_key: Bytes,
     batch_rows: usize,
     pub(crate) scanned: usize,
@@ -85,17 +93,21 @@ impl<'a> RangeScanner<'a> {
     /// Returns up to `wanted` pairs; `None` at the end.
     pub(crate) fn next_batch(&mut self, wanted: usize) -> Result<Option<Vec<Pair>>> {
         let (limit, mut pairs, mut size) = (self.batch_rows.min(wanted), Vec::new(), 0);
-        while pairs.len() < limit
-            && size < BATCH_SIZE
-            && let Some(range) = self.next_range()
-        {
+        while pairs.len() < limit && size < BATCH_SIZE {
             let before = pairs.len();
-            self.read(range, limit - before, &mut pairs)?;
+            if let Some(mut stream) = self.current.take() {
+                pairs.reserve(limit - before);
+                let has_more = stream.read(limit - before, BATCH_SIZE - size, &mut pairs)?;
+                self.current = has_more.then_some(stream);
+            } else if let Some(range) = self.next_range() {
+                self.open(range, &mut pairs)?;
+            } else {
+                break;
+            }
             size += pairs[before..].iter().map(|it| it.0.len() + it.1.len()).sum::<usize>();
         }
         let Some((last, _)) = pairs.last() else { return Ok(None) };
-        let fitting = BATCH_SIZE * pairs.len() / size.max(1);
-        self.batch_rows = (2 * self.batch_rows).min(fitting).clamp(1, BATCH_ROWS_MAX);
+        self.batch_rows = (2 * self.batch_rows).min(BATCH_ROWS_MAX);
         (self.last_key, self.scanned) = (last.clone(), self.scanned + pairs.len());
         Ok(Some(pairs))
     }
@@ -107,42 +119,32 @@ impl<'a> RangeScanner<'a> {
         }
         match self.options.order {
             Order::Forward => {
-                KeyRange::new(self.all.first()?.start().clone(), after(&self.last_key))
+                KeyRange::new(self.all.first()?.start().clone(), successor(&self.last_key))
             }
             Order::Reverse => KeyRange::new(self.last_key.clone(), self.all.last()?.end().clone()),
         }
     }
 
-    fn next_range(&mut self) -> Option<KeyRange> {
-        self.current.take().or_else(|| match self.options.order {
-            Order::Forward => self.unopened.next().cloned(),
-            Order::Reverse => self.unopened.next_back().cloned(),
-        })
+    fn next_range(&mut self) -> Option<&'a KeyRange> {
+        match self.options.order {
+            Order::Forward => self.unopened.next(),
+            Order::Reverse => self.unopened.next_back(),
+        }
     }
 
-    fn read(&mut self, range: KeyRange, limit: usize, pairs: &mut Vec<Pair>) -> Result<()> {
+    /// Makes a range the current one. The range of a single key is read at once.
+    fn open(&mut self, range: &KeyRange, pairs: &mut Vec<Pair>) -> Result<()> {
         let ScanOptions { order, key_only, has_whole_keys } = self.options;
         let is_one_key = range.end().strip_suffix(&[0]) == Some(range.start());
-        if is_one_key || has_whole_keys && (is_one_row(&range) || is_one_entry(&range)) {
+        if is_one_key || has_whole_keys && (is_one_row(range) || is_one_entry(range)) {
             let value = self.snapshot.get(range.start())?;
             pairs.extend(value.map(|value| (range.start().clone(), value)));
-            return Ok(());
+        } else {
+            let request = ScanRequest { range: range.clone(), order, key_only };
+            self.current = Some(self.snapshot.scan(request)?);
         }
-        let request = ScanRequest { range, order, limit, key_only };
-        let (mut page, range) = (self.snapshot.scan(&request)?, request.range);
-        if let Some((last, _)) = page.pairs.last().filter(|_| page.has_more) {
-            self.current = match order {
-                Order::Forward => KeyRange::new(after(last), range.end().clone()),
-                Order::Reverse => KeyRange::new(range.start().clone(), last.clone()),
-            };
-        }
-        pairs.append(&mut page.pairs);
         Ok(())
     }
-}
-
-fn after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// Returns true for the keys that begin with the start of the range, as TiDB writes them: the end
@@ -166,4 +168,8 @@ pub(crate) fn is_one_row(range: &KeyRange) -> bool {
 fn is_one_entry(range: &KeyRange) -> bool {
     let key = table_key(range.start());
     key.len() > INDEX_DATUMS_OFFSET && key[HANDLE_OFFSET - 1] == b'i' && is_prefix(range)
+}
+
+fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }

@@ -1,22 +1,29 @@
 //! Coprocessor requests as read commands. The plans are executed in `kiva_coprocessor`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
+use kiva_base::clock::Clock;
 use kiva_base::{Key, KeyError, LockInfo, Timestamp};
-use kiva_coprocessor::{Error as PlanError, Request, Response, ScanPage, ScanRequest, Snapshot};
-use kiva_txn::{Get, Pair, ReadRules, Scan, TxnError};
+use kiva_coprocessor::{
+    Environment, Error as PlanError, PairStream, Request, Response, ScanRequest, Snapshot,
+};
+use kiva_txn::{Get, Scan, ScanStream, TxnError};
 
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::Error;
-use crate::txn::check_read_ts;
+use crate::txn::{check_read_ts, lock_of};
 
 /// Plan that is executed on the data of one region at a timestamp.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Coprocess {
     /// Plan and ranges. The ranges must lie in the region.
     pub request: Request,
     /// Read timestamp.
     pub version: Timestamp,
+    /// Clock of the store.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl Command for Coprocess {
@@ -31,7 +38,7 @@ impl Command for Coprocess {
     }
 
     fn max_ts(&self) -> Option<Timestamp> {
-        Some(self.version).filter(|version| *version != Timestamp::MAX)
+        kiva_txn::raises_max_ts(self.version)
     }
 
     fn start_ts(&self) -> Timestamp {
@@ -39,10 +46,8 @@ impl Command for Coprocess {
     }
 
     fn visit_locks(reply: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
-        if let Err(PlanError::Key(error)) = reply
-            && let KeyError::Locked(lock) = &**error
-        {
-            visit(lock);
+        if let Err(PlanError::Key(error)) = reply {
+            lock_of(Some(error), visit);
         }
     }
 }
@@ -71,17 +76,19 @@ impl ReadCommand for Coprocess {
         if let Err(error) = check_read_ts(self.version, view) {
             return Ok(Err(PlanError::Key(error.into())));
         }
-        let response_size_max = Some(view.response_size_max);
-        let rules = ReadRules { response_size_max, ..view.rules.clone() };
-        let snapshot = VersionedView { view, rules, version: self.version };
-        match kiva_coprocessor::execute(&snapshot, &self.request, self.version.0 ^ view.now_s) {
+        let snapshot = VersionedView { view, version: self.version };
+        // The requests of one statement have the same version, and need different seeds.
+        let seed = self.version.0.rotate_left(32) ^ self.clock.now().elapsed().as_nanos() as u64;
+        let environment =
+            Environment { clock: &*self.clock, seed, result_size_max: view.response_size_max };
+        match kiva_coprocessor::execute(&snapshot, &self.request, environment) {
             Err(PlanError::Storage(error)) => match error.downcast::<TxnError>() {
                 Ok(error) => Err((*error).into()),
                 Err(other) => Ok(Err(PlanError::Storage(other))),
             },
             // As an error of the region, the client would send it again and again.
             Ok(response) if response.data.len() > view.response_size_max => {
-                Ok(Err(PlanError::TooLarge { what: "result", limit: view.response_size_max }))
+                Ok(Err(PlanError::ResultTooLarge { limit: view.response_size_max }))
             }
             reply => Ok(reply),
         }
@@ -91,7 +98,6 @@ impl ReadCommand for Coprocess {
 /// Committed pairs of a region at a timestamp. A lock that blocks a read ends the plan.
 struct VersionedView<'a> {
     view: &'a RegionView<'a>,
-    rules: ReadRules,
     version: Timestamp,
 }
 
@@ -102,30 +108,33 @@ fn flatten<T>(result: Result<Result<T, KeyError>, TxnError>) -> Result<T, PlanEr
 impl Snapshot for VersionedView<'_> {
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>, PlanError> {
         let get = Get { key: Key(key.clone()), version: self.version };
-        flatten(kiva_txn::get(self.view.snapshot, &get, &self.rules))
+        flatten(kiva_txn::get(self.view.snapshot, &get, self.view.rules))
     }
 
-    fn scan(&self, request: &ScanRequest) -> Result<ScanPage, PlanError> {
-        let mut scan = Scan {
+    fn scan(&self, request: ScanRequest) -> Result<Box<dyn PairStream + '_>, PlanError> {
+        let scan = Scan {
             start: Key(request.range.start().clone()),
             end: Key(request.range.end().clone()),
             order: request.order,
-            limit: request.limit,
+            limit: usize::MAX,
             version: self.version,
             key_only: request.key_only,
             sample_step: 0,
         };
-        let pairs = loop {
-            match kiva_txn::scan(self.view.snapshot, &scan, self.view.range, &self.rules) {
-                Err(TxnError::ResponseTooLarge { .. }) if scan.limit > 1 => scan.limit /= 2,
-                result => break flatten(result)?,
-            }
-        };
-        let has_more = pairs.len() == scan.limit;
-        let pairs = pairs.into_iter().map(|pair| match pair {
-            Pair::Value { key, value, .. } => Ok((key.0, value)),
-            Pair::Locked(lock) => Err(PlanError::Key(KeyError::Locked(lock).into())),
-        });
-        Ok(ScanPage { pairs: pairs.collect::<Result<_, _>>()?, has_more })
+        let stream = ScanStream::open(self.view.snapshot, &scan, self.view.range, self.view.rules);
+        Ok(Box::new(VersionedStream(flatten(stream.map(Ok))?)))
+    }
+}
+
+struct VersionedStream<'a>(ScanStream<'a>);
+
+impl PairStream for VersionedStream<'_> {
+    fn read(
+        &mut self,
+        limit: usize,
+        size: usize,
+        pairs: &mut Vec<(Bytes, Bytes)>,
+    ) -> Result<bool, PlanError> {
+        flatten(self.0.read(limit, size, pairs))
     }
 }

@@ -37,6 +37,7 @@ use crate::command::{
     WriteCommand,
 };
 use crate::concurrency_manager::ConcurrencyManager;
+use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
 use crate::future_ts::TimestampSource;
 use crate::latch::{LatchGuard, LatchScope, Latches};
@@ -136,6 +137,11 @@ impl Executor {
     /// Returns the API version of the cluster.
     pub fn api(&self) -> ApiVersion {
         self.shared.api
+    }
+
+    /// Creates the command that executes a plan at a timestamp.
+    pub fn coprocess(&self, request: kiva_coprocessor::Request, version: Timestamp) -> Coprocess {
+        Coprocess { request, version, clock: self.shared.clock.clone() }
     }
 
     /// Returns the clock for deadlines and TTLs.

@@ -266,7 +266,7 @@ fn locked_pairs(answer: &KeyResult<Vec<Pair>>, visit: &mut dyn FnMut(&LockInfo))
 }
 
 /// Visits the lock in an error.
-fn lock_of(refusal: Option<&KeyError>, visit: &mut dyn FnMut(&LockInfo)) {
+pub(crate) fn lock_of(refusal: Option<&KeyError>, visit: &mut dyn FnMut(&LockInfo)) {
     if let Some(KeyError::Locked(lock)) = refusal {
         visit(lock);
     }

@@ -31,8 +31,7 @@ fn rows(from: i64, to: i64) -> KeyRange {
 }
 
 /// Rows `(id, amount, name)`: the amount is `id - 50`, or `NULL` for every tenth; the name is one
-/// of
-/// `a`, `A` and `b`. Those with an even id have the old format.
+/// of `a`, `A` and `b`. Those with an even id have the old format.
 fn table() -> Table {
     let row = |id: i64| {
         let (amount, name) = (id - 50, b"aAb"[id as usize % 3]);
@@ -106,7 +105,7 @@ fn request(kind: i64, plan: &impl Message) -> Request {
 }
 
 fn execute(request: &Request) -> Response {
-    kiva_coprocessor::execute(&table(), request, 1).unwrap()
+    table().execute(request).unwrap()
 }
 
 fn select(plan: &DagRequest) -> SelectResponse {
@@ -256,7 +255,7 @@ fn a_checksum_is_the_crc_of_key_and_value() {
     let rule = Some(ChecksumRewriteRule { old_prefix: "1".into(), new_prefix: "x".into() });
     let request = request(105, &ChecksumRequest { algorithm: 0, rule });
     let request = Request { ranges: vec![KeyRange::ALL], ..request };
-    let data = kiva_coprocessor::execute(&table, &request, 1).unwrap().data;
+    let data = table.execute(&request).unwrap().data;
     let check = ChecksumResponse { checksum: 0x995D_C9BB_DF19_39FA, total_kvs: 1, total_bytes: 9 };
     assert_eq!(ChecksumResponse::decode(data).unwrap(), check);
 }
@@ -268,7 +267,7 @@ fn an_unknown_function_and_endless_nesting_are_refused_by_name() {
     for (condition, name) in [(call(5020, []), "signature 5020"), (nested(501), "nested 500 deep")]
     {
         let request = request(103, &plan([scan(false), selection([condition])], &[0]));
-        let error = kiva_coprocessor::execute(&table(), &request, 1).unwrap_err();
+        let error = table().execute(&request).unwrap_err();
         assert!(matches!(&error, Error::Unsupported(text) if text.contains(name)), "{error}");
     }
 }
@@ -304,7 +303,7 @@ proptest! {
         table.0.retain(|it, _| *it < key(3));
         table.0.insert([&key(3)[..], &row].concat().into(), row.into());
         let request = Request { plan: encoded.into(), ..request(103, &()) };
-        if let Ok(response) = kiva_coprocessor::execute(&table, &request, 1) {
+        if let Ok(response) = table.execute(&request) {
             prop_assert!(SelectResponse::decode(response.data).is_ok());
         }
     }

@@ -68,7 +68,7 @@ fn text(error: &SqlError) -> String {
 fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String) {
     let plan = DagRequest::decode(record.plan.clone()).unwrap();
     let reference = SelectResponse::decode(answer.response.clone()).unwrap();
-    let response = match kiva_coprocessor::execute(table, &record.request(answer), 1) {
+    let response = match table.execute(&record.request(answer)) {
         Ok(response) => SelectResponse::decode(response.data).unwrap(),
         Err(Error::Unsupported(what)) => return (Verdict::Unsupported, what),
         Err(error) => return (Verdict::OtherError, format!("Kiva: {error}")),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kiva_base::Order;
-use kiva_coprocessor::{Result, ScanPage, ScanRequest, Snapshot};
+use kiva_base::{ManualClock, Order};
+use kiva_coprocessor::{Environment, PairStream, Request, Response, Result, ScanRequest, Snapshot};
 
 #[derive(Clone, Default)]
 pub(crate) struct Table(pub(crate) BTreeMap<Bytes, Bytes>);
@@ -14,15 +14,21 @@ impl Snapshot for Table {
         Ok(self.0.get(key).cloned())
     }
 
-    fn scan(&self, request: &ScanRequest) -> Result<ScanPage> {
+    fn scan(&self, request: ScanRequest) -> Result<Box<dyn PairStream + '_>> {
         let from_start = self.0.range(request.range.start().clone()..);
         let inside = from_start.take_while(|(key, _)| request.range.contains(key));
         let mut pairs = Vec::from_iter(inside.map(|(key, value)| (key.clone(), value.clone())));
         if request.order == Order::Reverse {
             pairs.reverse();
         }
-        let has_more = pairs.len() > request.limit;
-        pairs.truncate(request.limit);
-        Ok(ScanPage { pairs, has_more })
+        Ok(Box::new(pairs.into_iter().peekable()))
+    }
+}
+
+impl Table {
+    pub(crate) fn execute(&self, request: &Request) -> Result<Response> {
+        let clock = ManualClock::default();
+        let environment = Environment { clock: &clock, seed: 1, result_size_max: 60 << 20 };
+        kiva_coprocessor::execute(self, request, environment)
     }
 }

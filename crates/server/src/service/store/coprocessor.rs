@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kiva_api::wire::encode_lock;
 use kiva_base::{KeyError, KeyRange, Timestamp};
 use kiva_coprocessor::Error as PlanError;
-use kiva_kv::{Coprocess, Error, Refusal};
+use kiva_kv::{Error, Refusal};
 use kiva_proto::coprocessor::{self, Request, Response};
 
 use super::Methods;
@@ -22,16 +22,20 @@ impl Methods {
         let version = Timestamp(start_ts);
         let target = self.read_target(&context, version);
         // Boxed, or it would enlarge the futures of all commands of a batch.
-        Ok(match Box::pin(self.executor.read(&target, Coprocess { request, version })).await? {
-            Ok(result) => {
-                let range = result.range.map(|range| coprocessor::KeyRange {
-                    start: range.start().clone(),
-                    end: range.end().clone(),
-                });
-                Response { data: result.data, range, ..Default::default() }
-            }
-            Err(error) => refusal(error),
-        })
+        Ok(
+            match Box::pin(self.executor.read(&target, self.executor.coprocess(request, version)))
+                .await?
+            {
+                Ok(result) => {
+                    let range = result.range.map(|range| coprocessor::KeyRange {
+                        start: range.start().clone(),
+                        end: range.end().clone(),
+                    });
+                    Response { data: result.data, range, ..Default::default() }
+                }
+                Err(error) => refusal(error),
+            },
+        )
     }
 }
 
