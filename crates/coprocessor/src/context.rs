@@ -11,6 +11,7 @@ const TRUNCATION_AS_WARNING: u64 = 2;
 const IN_INSERT: u64 = 8;
 const IN_UPDATE_OR_DELETE: u64 = 16;
 const OVERFLOW_AS_WARNING: u64 = 64;
+const IGNORE_ZERO_IN_DATE: u64 = 128;
 
 /// State that all expressions of a request share.
 pub(crate) struct Context {
@@ -65,9 +66,7 @@ impl Context {
 
     /// Reports a text that is not entirely a value of the named type.
     pub(crate) fn incorrect(&mut self, name: &str, text: &[u8]) -> Result<()> {
-        let text = String::from_utf8_lossy(&text[..text.len().min(128)]);
-        let message = format!("Truncated incorrect {name} value: '{text}'");
-        self.truncated(code::TRUNCATED_WRONG_VALUE, message)
+        self.truncated(code::TRUNCATED_WRONG_VALUE, Error::truncated(name, text).to_string())
     }
 
     /// Reports a value that a cast has clamped. Fails unless the statement tolerates that.
@@ -79,6 +78,11 @@ impl Context {
             }
             other => Err(other),
         }
+    }
+
+    /// Returns true if the month or the day of a date may be zero.
+    pub(crate) fn allows_incomplete_dates(&self) -> bool {
+        self.flags & IGNORE_ZERO_IN_DATE != 0
     }
 
     /// Reports a division by zero, and returns its result.

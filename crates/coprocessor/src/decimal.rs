@@ -123,6 +123,21 @@ impl Decimal {
         i128::try_from(&self.round(0).unscaled).unwrap_or(bound)
     }
 
+    /// Returns an integer divided by ten to the power of `scale`.
+    pub(crate) fn from_unscaled(unscaled: i128, scale: u8) -> Self {
+        Self::new(unscaled.into(), scale)
+    }
+
+    /// Returns the whole part of the value times ten to the power of `scale`, and saturates.
+    pub(crate) fn to_unscaled(&self, scale: u8) -> i128 {
+        Self::new(self.clone().cut(scale).at(scale).into_owned(), 0).to_i128()
+    }
+
+    /// Returns the digits of the fraction that are shown.
+    pub(crate) fn scale(&self) -> u8 {
+        self.shown
+    }
+
     pub(crate) fn to_f64(&self) -> f64 {
         self.to_string().parse().unwrap_or_default()
     }

@@ -58,6 +58,7 @@ pub(crate) mod code {
     pub(crate) const UNKNOWN_TIME_ZONE: i32 = 1298;
     pub(crate) const DIVISION_BY_ZERO: i32 = 1365;
     pub(crate) const DATA_TOO_LONG: i32 = 1406;
+    pub(crate) const DATETIME_OVERFLOW: i32 = 1441;
     pub(crate) const DEPRECATED_SYNTAX: i32 = 1681;
     pub(crate) const OUT_OF_RANGE: i32 = 1690;
     pub(crate) const INVALID_JSON_TEXT: i32 = 3140;
@@ -66,13 +67,24 @@ pub(crate) mod code {
     pub(crate) const JSON_VACUOUS_PATH: i32 = 3153;
     pub(crate) const JSON_TOO_DEEP: i32 = 3157;
     pub(crate) const JSON_NULL_KEY: i32 = 3158;
+    pub(crate) const INCORRECT_DATETIME: i32 = 8034;
     pub(crate) const JSON_KEY_TOO_LONG: i32 = 8129;
+    pub(crate) const SKIPPED_TIMESTAMP: i32 = 8179;
 }
 
 impl Error {
     /// Creates the error of an expression.
     pub(crate) fn sql(code: i32, message: impl Into<String>) -> Self {
         Self::Sql { code, message: message.into() }
+    }
+
+    /// Creates the error for a text that is not entirely a value of the named type.
+    pub(crate) fn truncated(name: &str, text: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(&text[..text.len().min(128)]);
+        Self::sql(
+            code::TRUNCATED_WRONG_VALUE,
+            format!("Truncated incorrect {name} value: '{text}'"),
+        )
     }
 
     /// Creates the error for a result that its type cannot hold.

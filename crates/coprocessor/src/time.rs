@@ -1,16 +1,33 @@
 //! MySQL's dates and times, whose months and days may be zero, and the zone of a session.
+//!
+//! A column holds a [`Time`] as a packed number, and a duration (`TIME`) as nanoseconds. Nothing
+//! here knows the statement: an invalid value is an [`Error::Sql`] with TiDB's text, and the caller
+//! decides whether that is a warning.
 
-use std::cell::OnceCell;
+mod calendar;
+pub(crate) mod duration;
+mod format;
+mod interval;
+mod parse;
+mod zone;
 
-use jiff::SignedDuration;
-use jiff::civil::DateTime;
-use jiff::tz::{Offset, TimeZone};
+use std::fmt::Display;
 
 use crate::error::{Error, Result, code};
 use crate::types::{FieldType, SqlType};
+pub(crate) use calendar::full_year;
+pub(crate) use interval::{Interval, Unit};
+pub(crate) use parse::{Parser, is_date_only};
+pub(crate) use zone::SessionZone;
 
-/// Fields of a `DATE`, `DATETIME` or `TIMESTAMP`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Microseconds of a second.
+pub(crate) const SECOND: i64 = 1_000_000;
+pub(crate) const MINUTE: i64 = 60 * SECOND;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
+const DAY: i64 = 24 * HOUR;
+
+/// Fields of a `DATE`, `DATETIME` or `TIMESTAMP`. The default is the zero date.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Time {
     pub(crate) year: u64,
     pub(crate) month: u64,
@@ -22,6 +39,12 @@ pub(crate) struct Time {
 }
 
 impl Time {
+    const MAX: Self = Self { micros: 999_999, ..Self::new([9999, 12, 31, 23, 59, 59]) };
+
+    const fn new([year, month, day, hour, minute, second]: [u64; 6]) -> Self {
+        Self { year, month, day, hour, minute, second, micros: 0 }
+    }
+
     /// Decodes the stored number, whose order is that of the times.
     pub(crate) fn unpack(packed: i64) -> Self {
         let bits = |from: u32, count: u32| packed.cast_unsigned() >> from & ((1 << count) - 1);
@@ -55,147 +78,123 @@ impl Time {
     }
 
     pub(crate) fn to_text(self, field_type: &FieldType) -> String {
+        match field_type.sql {
+            SqlType::Date => self.date_text(),
+            _ => self.datetime_text(field_type.fraction_digits()),
+        }
+    }
+
+    pub(crate) fn date_text(self) -> String {
+        format!("{:04}-{:02}-{:02}", self.year, self.month, self.day)
+    }
+
+    pub(crate) fn datetime_text(self, digits: u8) -> String {
         let Self { year, month, day, hour, minute, second, micros } = self;
-        let date = format!("{year:04}-{month:02}-{day:02}");
-        match field_type.sql {
-            SqlType::Date => date,
-            _ => {
-                format!("{date} {hour:02}:{minute:02}:{second:02}{}", fraction(micros, field_type))
-            }
+        let fraction = fraction_text(micros, digits);
+        format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{fraction}")
+    }
+
+    /// Returns `YYYYMMDD` for a date and `YYYYMMDDhhmmss` for other types.
+    pub(crate) fn to_number(self, sql: SqlType) -> i64 {
+        let fields = [self.year, self.month, self.day, self.hour, self.minute, self.second];
+        let count = if sql == SqlType::Date { 3 } else { 6 };
+        fields[..count].iter().fold(0, |number, field| number * 100 + field.cast_signed())
+    }
+
+    pub(crate) fn is_zero(self) -> bool {
+        self == Self::default()
+    }
+
+    /// Returns true if the month or the day is zero.
+    pub(crate) fn is_incomplete(self) -> bool {
+        self.month == 0 || self.day == 0
+    }
+
+    /// Returns midnight of the same day.
+    pub(crate) fn date(self) -> Self {
+        Self::new([self.year, self.month, self.day, 0, 0, 0])
+    }
+
+    /// Returns the microseconds since midnight.
+    pub(crate) fn clock(self) -> i64 {
+        ((self.hour * 60 + self.minute) * 60 + self.second).cast_signed() * SECOND
+            + self.micros.cast_signed()
+    }
+
+    /// Replaces the time of day by microseconds since midnight.
+    fn with_clock(self, clock: i64) -> Self {
+        let [hour, minute, second, micros] =
+            [clock / HOUR, clock / MINUTE % 60, clock / SECOND % 60, clock % SECOND]
+                .map(i64::cast_unsigned);
+        Self { hour, minute, second, micros, ..self }
+    }
+
+    /// Rounds the fraction. Fails if that passes the midnight of a day that the calendar lacks.
+    pub(crate) fn round(self, digits: u8, zone: &SessionZone) -> Result<Self> {
+        let micros = round(self.micros.cast_signed(), digits);
+        if micros < SECOND {
+            return Ok(Self { micros: micros.cast_unsigned(), ..self });
+        }
+        let whole = Self { micros: 0, ..self };
+        match zone.instant(whole)? {
+            Some(instant) => zone.time_at(instant + SECOND),
+            None if whole.clock() + SECOND < DAY => Ok(whole.with_clock(whole.clock() + SECOND)),
+            None => Err(incorrect("time", self.datetime_text(6))),
         }
     }
 
-    /// Rounds to the digits of a type. A `DATE` then loses its time of day.
-    pub(crate) fn fit(self, field_type: &FieldType) -> Self {
-        let unit = 10_u64.pow(6 - u32::from(field_type.fraction_digits()));
-        let micros = (self.micros + unit / 2) / unit * unit;
-        let next_second = || self.to_civil()?.checked_add(SignedDuration::from_secs(1)).ok();
-        let rounded = match micros {
-            ..1_000_000 => Self { micros, ..self },
-            _ => Self { micros: 0, ..next_second().map_or(self, |next| self.with_civil(next)) },
-        };
-        match field_type.sql {
-            SqlType::Date => Self { hour: 0, minute: 0, second: 0, micros: 0, ..rounded },
-            _ => rounded,
+    /// Fails unless a `DATETIME` can hold the fields.
+    pub(crate) fn check(self, allows_incomplete: bool) -> Result<Self> {
+        let Self { year, month, day, hour, minute, second, .. } = self;
+        if self.is_incomplete() && !allows_incomplete && !self.date().is_zero() {
+            return Err(incorrect("datetime", self.date_text()));
+        }
+        if self > Self::MAX {
+            return Err(self.nonexistent());
+        }
+        if month > 12 || day > self.days_in_month() {
+            return Err(incorrect("datetime", format_args!("{year}-{month}-{day}")));
+        }
+        match [(hour, 24), (minute, 60), (second, 60)].iter().find(|(field, end)| field >= end) {
+            Some((field, _)) => Err(incorrect("time", field)),
+            None => Ok(self),
         }
     }
 
-    /// Returns the time in the calendar; `None` if a part of its date is zero or invalid.
-    fn to_civil(self) -> Option<DateTime> {
-        let [month, day, hour, minute, second] =
-            [self.month, self.day, self.hour, self.minute, self.second].map(|it| it as i8);
-        DateTime::new(self.year as i16, month, day, hour, minute, second, 0).ok()
+    /// Returns the error for a time that the calendar, the zone or the range of a type lacks.
+    pub(crate) fn nonexistent(self) -> Error {
+        incorrect("time", self.fields_text())
     }
 
-    fn with_civil(self, civil: DateTime) -> Self {
-        let [month, day, hour, minute, second] =
-            [civil.month(), civil.day(), civil.hour(), civil.minute(), civil.second()]
-                .map(|it| it as u64);
-        Self { year: civil.year().max(0) as u64, month, day, hour, minute, second, ..self }
+    fn fields_text(self) -> String {
+        let Self { year, month, day, hour, minute, second, micros } = self;
+        format!("{{{year} {month} {day} {hour} {minute} {second} {micros}}}")
     }
 }
 
-/// Formats nanoseconds as a `TIME`.
-pub(crate) fn duration_text(nanos: i64, field_type: &FieldType) -> String {
-    let (sign, micros) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs() / 1_000);
-    let (seconds, fraction) = (micros / 1_000_000, fraction(micros % 1_000_000, field_type));
-    format!("{sign}{:02}:{:02}:{:02}{fraction}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+/// Returns the error for a value that is not one of the named type.
+pub(crate) fn incorrect(name: &str, value: impl Display) -> Error {
+    let message = format!("Incorrect {name} value: '{:.128}'", value.to_string());
+    Error::Sql { code: code::TRUNCATED_WRONG_VALUE, message }
 }
 
-fn fraction(micros: u64, field_type: &FieldType) -> String {
-    let mut text = format!(".{micros:06}");
-    text.truncate(match field_type.fraction_digits() {
-        0 => 0,
-        digits => usize::from(digits) + 1,
-    });
-    text
+/// Returns the microseconds that the last of so many digits of a fraction stands for.
+pub(crate) fn resolution(digits: u8) -> i64 {
+    10_i64.pow(6_u8.saturating_sub(digits).into())
 }
 
-/// Time zone of the session. It is looked up at the first timestamp.
-pub(crate) struct SessionZone {
-    name: String,
-    /// Seconds east of UTC, for a zone without a name.
-    offset: i64,
-    zone: OnceCell<Option<TimeZone>>,
+/// Rounds microseconds to so many digits of a second. A half goes up, also below zero.
+pub(crate) fn round(micros: i64, digits: u8) -> i64 {
+    let unit = resolution(digits);
+    micros.saturating_add(unit / 2).div_euclid(unit).saturating_mul(unit)
 }
 
-impl SessionZone {
-    pub(crate) fn new(name: &str, offset: i64) -> Self {
-        Self { name: name.to_owned(), offset, zone: OnceCell::new() }
+fn fraction_text(micros: u64, digits: u8) -> String {
+    match usize::from(digits) {
+        0 => String::new(),
+        width => format!(".{:0width$}", micros / resolution(digits).cast_unsigned()),
     }
-
-    /// Converts a packed time from UTC.
-    pub(crate) fn to_local(&self, packed: i64) -> Result<i64> {
-        Ok(convert(packed, &TimeZone::UTC, self.zone()?))
-    }
-
-    /// Converts a packed time to UTC.
-    pub(crate) fn to_utc(&self, packed: i64) -> Result<i64> {
-        Ok(convert(packed, self.zone()?, &TimeZone::UTC))
-    }
-
-    fn zone(&self) -> Result<&TimeZone> {
-        let zone = self.zone.get_or_init(|| match self.name.as_str() {
-            "" => Offset::from_seconds(self.offset.try_into().ok()?).ok().map(TimeZone::fixed),
-            "System" => Some(TimeZone::system()),
-            name => TimeZone::get(name).ok(),
-        });
-        zone.as_ref().ok_or_else(|| Error::Sql {
-            code: code::UNKNOWN_TIME_ZONE,
-            message: format!("Unknown or incorrect time zone: '{}'", self.name),
-        })
-    }
-}
-
-/// Converts between zones. The zero timestamp is the same in all.
-fn convert(packed: i64, from: &TimeZone, to: &TimeZone) -> i64 {
-    let time = Time::unpack(packed);
-    let moment = time.to_civil().and_then(|civil| from.to_timestamp(civil).ok());
-    moment.map_or(packed, |moment| time.with_civil(to.to_datetime(moment)).pack())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rounding_carries_into_the_next_year() {
-        let last = Time {
-            year: 2026,
-            month: 12,
-            day: 31,
-            hour: 23,
-            minute: 59,
-            second: 59,
-            micros: 960_000,
-        };
-        let texts = [2, 1].map(|scale| {
-            let field_type = FieldType { scale: Some(scale), ..FieldType::new(SqlType::DateTime) };
-            last.fit(&field_type).to_text(&field_type)
-        });
-        assert_eq!(texts, ["2026-12-31 23:59:59.96", "2027-01-01 00:00:00.0"]);
-    }
-
-    #[test]
-    fn timestamps_follow_daylight_saving_time_and_zero_stays_zero() {
-        let zone = SessionZone::new("Europe/Berlin", 0);
-        let field_type = FieldType { scale: Some(3), ..FieldType::new(SqlType::Timestamp) };
-        for (month, local) in [(1, "2026-01-31 23:30:00.250"), (7, "2026-08-01 00:30:00.250")] {
-            let utc = Time {
-                year: 2026,
-                month,
-                day: 31,
-                hour: 22,
-                minute: 30,
-                second: 0,
-                micros: 250_000,
-            };
-            let converted = zone.to_local(utc.pack()).unwrap();
-            assert_eq!(Time::unpack(converted).to_text(&field_type), local);
-            assert_eq!(zone.to_utc(converted).unwrap(), utc.pack());
-        }
-        assert_eq!(zone.to_local(0).unwrap(), 0);
-        let unknown = SessionZone::new("Nowhere", 0).to_local(0);
-        assert!(matches!(unknown, Err(Error::Sql { code: 1298, .. })));
-    }
-}
+mod tests;

@@ -1,17 +1,17 @@
-//! Casts between numbers and strings, and from times to strings and other precisions.
+//! Casts between numbers and strings, and the choice among all casts.
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::EvalType;
 use super::kernel::{Call, Kernel, unary};
 use super::string::character_starts;
+use super::{EvalType, date};
 use crate::column::Element;
 use crate::context::Context;
 use crate::decimal::{Decimal, SCALE_MAX};
 use crate::error::{Error, Result, code};
 use crate::limits::CAST_LENGTH_MAX;
-use crate::time::{Time, duration_text};
+use crate::time::{Time, duration};
 use crate::tipb::InUnionMetadata;
 use crate::types::{FieldType, SqlType, narrow, widen};
 
@@ -83,15 +83,14 @@ pub(super) fn kernel(from: &FieldType, to: &FieldType, in_union: bool) -> Result
             to.string(Time::unpack(*packed).to_text(&from), context)
         }),
         (Duration, String) => cast(target, move |to, nanos: &i64, context| {
-            to.string(duration_text(*nanos, &from), context)
+            to.string(duration::to_text(*nanos, from.fraction_digits()), context)
         }),
-        (EvalType::Time, EvalType::Time) => {
-            cast(target, |to, packed: &i64, _| Ok(Time::unpack(*packed).fit(&to.to).pack()))
+        (EvalType::Time | Duration, Exact) => cast(target, move |to, value: &i64, context| {
+            to.decimal(date::cast::to_decimal(*value, &from), context)
+        }),
+        (EvalType::Time | Duration, _) | (_, EvalType::Time | Duration) => {
+            date::cast::kernel(&from, to)?
         }
-        (Duration, Duration) => cast(target, |to, nanos: &i64, _| {
-            let unit = 10_i64.pow(9 - u32::from(to.to.fraction_digits()));
-            Ok(nanos.saturating_add(unit / 2).div_euclid(unit).saturating_mul(unit))
-        }),
         (from, to) => return Err(Error::Unsupported(format!("a cast from {from:?} to {to:?}"))),
     })
 }

@@ -82,13 +82,7 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         5151..=5153 => compare::compare(call, Vector, COMPARISONS[signature as usize - 5148]),
         5154 => compare::null_safe_equal(call, Vector),
 
-        6013 => date::of_duration(call, |micros| micros / 3_600_000_000),
-        6014 => date::of_duration(call, |micros| micros / 60_000_000 % 60),
-        6015 => date::of_duration(call, |micros| micros / 1_000_000 % 60),
-        6016 => date::of_duration(call, |micros| micros % 1_000_000),
-        6017 => date::of_time(call, |time| time.month),
-        6022 => date::of_time(call, |time| time.day),
-        6029 => date::of_time(call, |time| time.year),
+        6001..=6151 => date::compile(signature, call),
 
         4310 => like::compile(call),
         2139 => string::measure(call, |text| crc32fast::hash(text) as usize),

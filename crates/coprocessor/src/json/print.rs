@@ -5,8 +5,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use super::{Json, TOO_LARGE};
 use crate::error::Result;
 use crate::limits::JSON_SIZE_MAX;
-use crate::time::duration_text;
-use crate::types::{FieldType, SqlType};
+use crate::time::duration;
+use crate::types::FieldType;
 
 impl Json<'_> {
     pub(crate) fn to_text(self) -> Result<String> {
@@ -30,7 +30,7 @@ impl Json<'_> {
             }
             Self::Time(sql, time) => quote(time.to_text(&with_micros(sql)).as_bytes(), out),
             Self::Duration(nanos) => {
-                quote(duration_text(nanos, &with_micros(SqlType::Duration)).as_bytes(), out);
+                quote(duration::to_text(nanos, 6).as_bytes(), out);
             }
             Self::Array(array) => {
                 out.push('[');

@@ -1,0 +1,206 @@
+//! Amounts of `INTERVAL`, and differences of times in its units.
+
+use super::duration::{self, MICROSECOND};
+use super::parse::{fraction, number, split_digits, trim};
+use super::{DAY, HOUR, MINUTE, SECOND, Time, incorrect};
+use crate::error::{Error, Result, code};
+
+/// Fields from the longest to the shortest, with their months or else their microseconds.
+const FIELDS: [(&str, Interval); 7] = [
+    ("YEAR", Interval::months(12)),
+    ("MONTH", Interval::months(1)),
+    ("DAY", Interval::micros(DAY)),
+    ("HOUR", Interval::micros(HOUR)),
+    ("MINUTE", Interval::micros(MINUTE)),
+    ("SECOND", Interval::micros(SECOND)),
+    ("MICROSECOND", Interval::micros(1)),
+];
+/// Units that are not part of compound ones.
+const MULTIPLES: [(&str, Interval); 2] =
+    [("QUARTER", Interval::months(3)), ("WEEK", Interval::micros(7 * DAY))];
+
+/// Unit such as `DAY`, or a compound one such as `DAY_SECOND`: its fields, the shortest last.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unit(&'static [(&'static str, Interval)]);
+
+/// Amount of time, wide enough for any 64 bits of any unit. At most one field is not zero.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Interval {
+    months: i128,
+    micros: i128,
+}
+
+impl Unit {
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        let find = |units: &[(&str, Interval)], name: &[u8]| {
+            units.iter().position(|(it, _)| it.as_bytes().eq_ignore_ascii_case(name))
+        };
+        if let Some(position) = find(&MULTIPLES, name) {
+            return Some(Self(&MULTIPLES[position..=position]));
+        }
+        let mut names = name.splitn(2, |byte| *byte == b'_');
+        let first = find(&FIELDS, names.next()?)?;
+        let last = names.next().map_or(Some(first), |name| find(&FIELDS, name))?;
+        let is_in_months = |position: usize| FIELDS[position].1.months != 0;
+        (first <= last && is_in_months(first) == is_in_months(last))
+            .then(|| Self(&FIELDS[first..=last]))
+    }
+
+    pub(crate) fn is_compound(self) -> bool {
+        self.0.len() > 1
+    }
+
+    /// Returns true for `SECOND`, the only unit whose amount keeps its fraction.
+    pub(crate) fn is_second(self) -> bool {
+        !self.is_compound() && self.step() == Interval::micros(SECOND)
+    }
+
+    /// Returns true if the unit can change the time of day.
+    pub(crate) fn has_clock(self) -> bool {
+        self.step().micros % i128::from(DAY) != 0
+    }
+
+    /// Returns so many of the shortest field.
+    pub(crate) fn times(self, count: i64) -> Interval {
+        Interval::default().plus(self.step(), count.into())
+    }
+
+    /// Reads `[-]digits[.digits]`, or the fields of a compound unit with anything between them.
+    /// A flawed text has an error, and still a value.
+    pub(crate) fn read(self, text: &[u8]) -> (Interval, Option<Error>) {
+        let trimmed = trim(text);
+        let (size, is_valid, is_whole) = match self.is_compound() {
+            true => self.read_fields(trimmed),
+            false => self.read_number(trimmed),
+        };
+        let error = match (is_valid, is_whole) {
+            (false, _) => Some(incorrect("datetime", String::from_utf8_lossy(text))),
+            (_, false) => Some(Error::truncated("INTEGER", text)),
+            _ => None,
+        };
+        (if trimmed.starts_with(b"-") { size.negated() } else { size }, error)
+    }
+
+    /// Returns the whole units from one time to another.
+    pub(crate) fn between(self, from: Time, to: Time) -> i64 {
+        let micros = (to.day_number() - from.day_number()) * DAY + to.clock() - from.clock();
+        let step = self.step();
+        if step.months == 0 {
+            return micros / step.micros as i64;
+        }
+        let (first, last) = if micros < 0 { (to, from) } else { (from, to) };
+        let is_short = (last.day, last.clock()) < (first.day, first.clock());
+        (months(last) - months(first) - i64::from(is_short)) / step.months as i64 * micros.signum()
+    }
+
+    /// Converts an amount of this unit to the nanoseconds that are added to a duration.
+    pub(crate) fn to_duration(self, amount: Interval) -> Result<i64> {
+        let limit = match self.step().micros {
+            _ if self.is_second() => duration::MAX + SECOND - 1,
+            // TiDB's bound for microseconds is a thousand times too low, and queries should have
+            // the same result wherever they run.
+            1 if !self.is_compound() => duration::MAX / 1_000,
+            _ => duration::MAX,
+        };
+        match amount.months == 0 && amount.micros.abs() <= limit.into() {
+            true => Ok(amount.micros as i64 * MICROSECOND),
+            false => Err(overflow("time")),
+        }
+    }
+
+    fn step(self) -> Interval {
+        self.0.last().map_or(Interval::micros(1), |(_, step)| *step)
+    }
+
+    fn read_number(self, text: &[u8]) -> (Interval, bool, bool) {
+        let is_negative = text.starts_with(b"-");
+        let (whole, rest) =
+            split_digits(text.strip_prefix(b"+").unwrap_or(&text[is_negative.into()..]));
+        let micros = fraction(split_digits(rest.get(1..).unwrap_or_default()).0);
+        let count = i128::from(number(whole));
+        let size = match self.is_second() {
+            true => Interval::micros(micros).plus(self.step(), count),
+            false => {
+                Interval::default().plus(self.step(), count + i128::from(micros >= SECOND / 2))
+            }
+        };
+        let is_valid = count <= i128::from(i64::MAX) + i128::from(is_negative);
+        (size, is_valid, rest.is_empty() || self.is_second())
+    }
+
+    /// Reads fields, of which the longest may be left out.
+    fn read_fields(self, text: &[u8]) -> (Interval, bool, bool) {
+        let mut runs = text.rsplit(|byte| !byte.is_ascii_digit()).filter(|run| !run.is_empty());
+        let (mut size, mut is_valid) = (Interval::default(), true);
+        for ((_, step), run) in self.0.iter().rev().zip(&mut runs) {
+            // Microseconds are written as a fraction.
+            let count = match step.micros == 1 && run.len() < 6 {
+                true => fraction(run).cast_unsigned(),
+                false => number(run),
+            };
+            is_valid &= count <= i64::MAX.cast_unsigned();
+            size = size.plus(*step, count.into());
+        }
+        if runs.next().is_some() {
+            (Interval::default(), false, true)
+        } else {
+            (size, is_valid, true)
+        }
+    }
+}
+
+impl Interval {
+    const fn months(count: i64) -> Self {
+        Self { months: count as i128, micros: 0 }
+    }
+
+    pub(crate) const fn micros(count: i64) -> Self {
+        Self { months: 0, micros: count as i128 }
+    }
+
+    pub(crate) fn negated(self) -> Self {
+        Self::default().plus(self, -1)
+    }
+
+    fn plus(self, step: Self, count: i128) -> Self {
+        Self {
+            months: self.months + step.months * count,
+            micros: self.micros + step.micros * count,
+        }
+    }
+}
+
+impl Time {
+    /// Adds an interval. A day that the new month lacks becomes its last one, and a result in the
+    /// year 0 has the zero date.
+    pub(crate) fn plus(self, interval: Interval) -> Result<Self> {
+        if !self.exists() {
+            return Err(self.nonexistent());
+        }
+        let sum = match interval.months {
+            0 => (interval.micros + i128::from(self.to_micros()))
+                .try_into()
+                .ok()
+                .and_then(Self::from_micros),
+            more => u32::try_from(more + i128::from(months(self))).ok().map(|months| {
+                let months = u64::from(months);
+                let moved = Self { year: months / 12, month: months % 12 + 1, ..self };
+                Self { day: self.day.min(moved.days_in_month()), ..moved }
+            }),
+        };
+        match sum.filter(|sum| *sum <= Self::MAX).ok_or_else(|| overflow("datetime"))? {
+            sum @ Self { year: 0, .. } => Ok(Self { month: 0, day: 0, ..sum }),
+            sum => Ok(sum),
+        }
+    }
+}
+
+/// Returns the months since January of the year 0.
+fn months(time: Time) -> i64 {
+    (time.year * 12 + time.month).cast_signed() - 1
+}
+
+fn overflow(name: &str) -> Error {
+    let message = format!("Datetime function: {name} field overflow");
+    Error::Sql { code: code::DATETIME_OVERFLOW, message }
+}
