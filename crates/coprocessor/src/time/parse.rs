@@ -52,6 +52,9 @@ impl<'a> Parser<'a> {
 
         let (numbers, has_seconds) = match fields[..] {
             [] | [_, _] => return Err(invalid("datetime")),
+            [text @ [.., last]] if matches!(text.len(), 7 | 11) && !last.is_ascii_digit() => {
+                return Err(invalid("datetime"));
+            }
             [digits] => self.compact(digits, fraction).ok_or_else(|| invalid("time"))?,
             _ => (self.separated(&fields, fraction, text)?, fields.len() >= 6),
         };
@@ -157,13 +160,14 @@ impl Time {
         let invalid = || incorrect("time", number);
         let (date, clock, sql) = match number {
             0 => return Ok((Self::default(), SqlType::Date)),
-            ..=99_991_231 => (number, 0, SqlType::Date),
+            ..0 => return Err(invalid()),
+            1..=99_991_231 => (number, 0, SqlType::Date),
             _ => (number / CLOCK, number % CLOCK, SqlType::DateTime),
         };
-        let date = match date {
-            ..101 | 691_232..700_101 => return Err(invalid()),
-            101..=691_231 => date + 20_000_000,
-            700_101..=991_231 => date + 19_000_000,
+        let date = match date * CLOCK + clock {
+            ..101_000_000 | 691_231_235_960..700_101_000_000 => return Err(invalid()),
+            101_000_000..=691_231_235_959 => date + 20_000_000,
+            700_101_000_000..=991_231_235_959 => date + 19_000_000,
             _ => date,
         };
         let [[year, month, day], [hour, minute, second]] = [date, clock].map(split_number);

@@ -62,6 +62,11 @@ impl Outcome {
 /// Formats an error or a warning. Where a result is out of range, Kiva names the operands. The
 /// built-in store prints their expressions, with `Column#0` for every column.
 fn text(error: &SqlError) -> String {
+    // TiDB formats the warning about the fraction of an interval with one argument too few.
+    let broken = error.msg.strip_suffix(" value: '%!s(MISSING)'");
+    if let Some(amount) = broken.and_then(|it| it.strip_prefix("Truncated incorrect ")) {
+        return format!("{} Truncated incorrect INTEGER value: '{amount}'", error.code);
+    }
     format!("{} {}", error.code, error.msg.split(" is out of range in '").next().unwrap())
 }
 

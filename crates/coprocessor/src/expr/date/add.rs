@@ -8,8 +8,10 @@ use super::cast::{parse_time, today_at};
 use super::{complete, take_unit, tolerate};
 use crate::column::{Column, Element, Value};
 use crate::context::Context;
+use crate::decimal;
 use crate::error::{Error, Result};
 use crate::expr::EvalType::{self, Decimal, Duration, Int, Real, String};
+use crate::expr::cast::number;
 use crate::expr::kernel::{Call, Kernel, per_row};
 use crate::expr::signature::unsupported;
 use crate::time::{Interval, SECOND, Time, Unit, is_date_only};
@@ -39,7 +41,6 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
 
 fn kernel(call: &mut Call<'_>, [start, amount]: [EvalType; 2], is_negated: bool) -> Result<Kernel> {
     let unit = take_unit(call, 2)?;
-    let amount = if amount == String && unit.is_second() { Decimal } else { amount };
     let [_, field_type] = call.expect([start, amount])?;
     let amount = Amount { unit, field_type, is_negated };
     Ok(match start {
@@ -141,6 +142,9 @@ impl Amount {
             Value::Bytes(text) if is_whole => {
                 unit.read(leading_integer(text.trim_ascii(), context)?)
             }
+            Value::Bytes(text) if unit.is_second() => {
+                unit.read(leading_decimal(&text, context)?.to_string().as_bytes())
+            }
             Value::Bytes(text) => unit.read(&text),
         };
         Ok(Some((if self.is_negated { interval.negated() } else { interval }, flaw)))
@@ -155,6 +159,16 @@ fn leading_integer<'a>(text: &'a [u8], context: &mut Context) -> Result<&'a [u8]
         context.incorrect("DECIMAL", text)?;
     }
     Ok(&text[..end])
+}
+
+/// Returns the number at the start of a text, and reports any rest.
+fn leading_decimal(text: &[u8], context: &mut Context) -> Result<decimal::Decimal> {
+    let number = number(text, "DECIMAL", context)?;
+    let parsed = decimal::Decimal::parse(number);
+    if parsed.is_none() || text.trim_ascii().is_empty() {
+        context.incorrect("DECIMAL", text)?;
+    }
+    Ok(parsed.unwrap_or_else(|| i128::MAX.into()))
 }
 
 /// Reads a string or a number as a time, and returns the type that its form suggests.
@@ -176,8 +190,8 @@ fn read_time(value: Value, context: &mut Context) -> Result<Option<(Time, FieldT
     };
     let time = Time::from_number(whole).and_then(|(time, sql)| {
         let time = time.check(context.allows_incomplete_dates())?;
-        let time = if sql == SqlType::Date { time } else { Time { micros, ..time } };
-        Ok((time, FieldType { scale: Some(scale), ..FieldType::new(sql) }))
+        let (micros, scale) = if sql == SqlType::Date { (0, 0) } else { (micros, scale) };
+        Ok((Time { micros, ..time }, FieldType { scale: Some(scale), ..FieldType::new(sql) }))
     });
     tolerate(time, context)
 }
