@@ -1,23 +1,45 @@
 //! Collations: the order and equality of strings.
+//!
+//! The sort key of a text is the concatenation of the keys of its characters. It equals TiDB's,
+//! which stores it in indexes. A collation with weights ignores a text from its first byte that is
+//! not UTF-8.
 
+mod chinese;
 mod general_ci;
+mod table;
+mod uca;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
+use crate::charset::{gb, valid_prefix};
 use crate::error::{Error, Result};
 
-/// Rule for comparing strings.
+/// Sort key of one character.
+type CharacterKey = SmallVec<[u8; 16]>;
+
+/// Rule for comparing strings. Trailing blanks are ignored unless a variant says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Collation {
-    /// Bytes without a character set.
+    /// Bytes without a character set, with trailing blanks.
     Binary,
-    /// UTF-8 by its bytes: `utf8mb4_0900_bin`, and all of a cluster without new collations.
+    /// UTF-8 by its bytes, with trailing blanks: `utf8mb4_0900_bin`, and all of a cluster without
+    /// new collations.
     Exact,
-    /// UTF-8 by its bytes, without trailing blanks: `utf8mb4_bin` and its relatives.
+    /// UTF-8 by its bytes: `utf8mb4_bin` and its relatives.
     Padded,
-    /// `utf8mb4_general_ci`: without case, accents and trailing blanks.
+    /// `utf8mb4_general_ci`: one weight per character, without case and accents.
     GeneralCi,
+    /// `utf8mb4_unicode_ci`: UCA 4.0.0.
+    UnicodeCi,
+    /// `utf8mb4_0900_ai_ci`: UCA 9.0.0, with trailing blanks.
+    Unicode9Ci,
+    GbkBin,
+    GbkChineseCi,
+    Gb18030Bin,
+    Gb18030ChineseCi,
 }
 
 impl Collation {
@@ -28,73 +50,151 @@ impl Collation {
             0.. | -309 => Ok(Self::Exact),
             -46 | -47 | -65 | -83 => Ok(Self::Padded),
             -33 | -45 => Ok(Self::GeneralCi),
+            -192 | -224 => Ok(Self::UnicodeCi),
+            -255 => Ok(Self::Unicode9Ci),
+            -87 => Ok(Self::GbkBin),
+            -28 => Ok(Self::GbkChineseCi),
+            -249 => Ok(Self::Gb18030Bin),
+            -248 => Ok(Self::Gb18030ChineseCi),
             _ => Err(Error::Unsupported(format!("the collation {}", id.unsigned_abs()))),
         }
     }
 
+    /// Returns true if the id names a `_ci` collation, with or without new collations.
+    pub(crate) fn is_case_insensitive_id(id: i32) -> bool {
+        Self::from_id(id.min(id.wrapping_neg())).is_ok_and(Self::is_case_insensitive)
+    }
+
+    pub(crate) fn is_case_insensitive(self) -> bool {
+        !self.is_bytewise() && !matches!(self, Self::GbkBin | Self::Gb18030Bin)
+    }
+
     /// Returns the bytes whose order is that of the strings.
     pub(crate) fn sort_key(self, text: &[u8]) -> Cow<'_, [u8]> {
-        match self {
-            Self::Binary | Self::Exact => text.into(),
-            Self::Padded => without_blanks(text).into(),
-            Self::GeneralCi => weights(text).flat_map(u16::to_be_bytes).collect(),
+        let text = self.trim(text);
+        if self.is_bytewise() {
+            return text.into();
         }
+        let mut key = Vec::with_capacity(2 * text.len());
+        valid_prefix(text).chars().for_each(|it| key.extend_from_slice(&self.key_of(it)));
+        key.into()
     }
 
     pub(crate) fn compare(self, one: &[u8], other: &[u8]) -> Ordering {
-        match self {
-            Self::GeneralCi => weights(one).cmp(weights(other)),
-            _ => self.sort_key(one).cmp(&self.sort_key(other)),
+        let (one, other) = (self.trim(one), self.trim(other));
+        if self.is_bytewise() {
+            return one.cmp(other);
         }
+        // Equal characters need no weights.
+        let (one, other) = (valid_prefix(one), valid_prefix(other));
+        let common = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count();
+        let common = one.floor_char_boundary(common);
+        let [one, other] =
+            [one, other].map(|text| text[common..].chars().flat_map(|it| self.key_of(it)));
+        one.cmp(other)
     }
 
-    /// Splits a text into its characters.
-    pub(crate) fn characters(self, text: &[u8], out: &mut Vec<char>) {
-        out.clear();
-        match self == Self::Binary || text.is_ascii() {
-            true => out.extend(text.iter().copied().map(char::from)),
-            false => out.extend(String::from_utf8_lossy(text).chars()),
-        }
-    }
-
+    /// Returns true if two characters match in `LIKE`.
     pub(crate) fn is_same_character(self, one: char, other: char) -> bool {
-        one == other
-            || self == Self::GeneralCi && general_ci::weight(one) == general_ci::weight(other)
+        if one == other || !self.is_case_insensitive() {
+            return one == other;
+        }
+        // Here TiDB tells supplementary characters apart, and those with more than four weights.
+        let key = self.key_of(one);
+        let is_distinct = self == Self::UnicodeCi && (one.max(other) > '\u{FFFF}' || key.len() > 8);
+        !is_distinct && key == self.key_of(other)
+    }
+
+    /// Returns true if a text is its own sort key.
+    fn is_bytewise(self) -> bool {
+        matches!(self, Self::Binary | Self::Exact | Self::Padded)
+    }
+
+    fn trim(self, text: &[u8]) -> &[u8] {
+        match self {
+            Self::Binary | Self::Exact | Self::Unicode9Ci => text,
+            _ => without_trailing_blanks(text),
+        }
+    }
+
+    fn key_of(self, character: char) -> CharacterKey {
+        let number = |weight| gb::bytes_of(weight).collect::<CharacterKey>();
+        match self {
+            Self::Binary | Self::Exact | Self::Padded => {
+                character.encode_utf8(&mut [0; 4]).as_bytes().into()
+            }
+            Self::GeneralCi => general_ci::weight(character).to_be_bytes()[..].into(),
+            Self::UnicodeCi => uca::key_4(character),
+            Self::Unicode9Ci => uca::key_9(character),
+            Self::GbkBin => number(chinese::gbk_bin(character)),
+            Self::GbkChineseCi => number(chinese::gbk_ci(character)),
+            Self::Gb18030Bin => {
+                let mut key = number(gb::encode_gb18030(character));
+                // TiDB's keys of these characters have an extra byte.
+                key.extend(gb::has_moved(character).then_some(0));
+                key
+            }
+            Self::Gb18030ChineseCi => number(chinese::gb18030_ci(character)),
+        }
     }
 }
 
-fn without_blanks(text: &[u8]) -> &[u8] {
+pub(crate) fn without_trailing_blanks(text: &[u8]) -> &[u8] {
     &text[..text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)]
-}
-
-/// Returns the weights up to the first byte that is not UTF-8.
-fn weights(text: &[u8]) -> impl Iterator<Item = u16> {
-    let valid = without_blanks(text).utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    valid.chars().map(general_ci::weight)
 }
 
 #[cfg(test)]
 mod tests {
-    use Ordering::{Equal, Greater, Less};
-
     use super::*;
+    use crate::charset::tests::checksum_of_characters;
+
+    /// Binary, old `utf8mb4_bin`, `utf8mb4_bin`, `general_ci`, `unicode_ci`, `0900_ai_ci`, and
+    /// `_bin` and `_ci` of GBK and of GB18030.
+    const IDS: [i32; 10] = [-63, 46, -46, -45, -224, -255, -87, -28, -249, -248];
 
     #[test]
     fn sort_keys_and_comparisons_agree() {
-        for (one, other, [binary, padded, general]) in [
-            ("a", "a  ", [Less, Equal, Equal]),
-            ("a\t", "a", [Greater, Greater, Greater]),
-            ("Ärger", "arger", [Greater, Greater, Equal]),
-            ("ß", "s", [Greater, Greater, Equal]),
-            ("B", "a", [Less, Less, Greater]),
-            ("😀", "😎", [Less, Less, Equal]),
+        for (one, other, orders) in [
+            ("a", "a  ", "<<===<===="),
+            ("a\t", "a", ">>>>>>>>>>"),
+            ("Ärger", "arger", ">>>===<<>>"),
+            ("ß", "s", ">>>=>><<>>"),
+            ("ß", "ss", ">>><==<<>>"),
+            ("B", "a", "<<<>>><><>"),
+            ("a\u{301}b", "ab", ">>>>==<<>>"),
+            ("😀", "😎", "<<<==<==<<"),
+            ("中", "啊", "<<<<<<>>>>"),
+            ("丂", "啊", "<<<<<<<><>"),
+            ("가", "\u{1100}\u{1161}", ">>>>>=<<>>"),
         ] {
-            for (id, order) in [(-63, binary), (46, binary), (-46, padded), (-45, general)] {
-                let collation = Collation::from_id(id).unwrap();
-                let (one, other) = (one.as_bytes(), other.as_bytes());
-                assert_eq!(collation.compare(one, other), order, "{one:?} {id}");
-                assert_eq!(collation.sort_key(one).cmp(&collation.sort_key(other)), order);
+            for (id, order) in IDS.into_iter().zip(orders.bytes()) {
+                let (collation, order) = (Collation::from_id(id).unwrap(), order.cmp(&b'='));
+                let (left, right) = (one.as_bytes(), other.as_bytes());
+                assert_eq!(collation.compare(left, right), order, "{one} {other} {id}");
+                assert_eq!(collation.sort_key(left).cmp(&collation.sort_key(right)), order);
             }
+        }
+    }
+
+    #[test]
+    fn a_key_ends_at_invalid_utf8() {
+        assert_eq!(*Collation::UnicodeCi.sort_key(b"a\xFFb"), [0x0E, 0x33]);
+        assert!(Collation::UnicodeCi.compare(b"a\xC3", b"A").is_eq());
+    }
+
+    #[test]
+    fn sort_keys_have_the_checksums_of_tidb() {
+        for (collation, checksum) in [
+            (Collation::GeneralCi, 0xB158_C266),
+            (Collation::UnicodeCi, 0x5045_17E3),
+            (Collation::Unicode9Ci, 0x1174_9DFC),
+            (Collation::GbkBin, 0x7E10_885F),
+            (Collation::GbkChineseCi, 0x6599_393F),
+            (Collation::Gb18030Bin, 0x7292_645B),
+            (Collation::Gb18030ChineseCi, 0xA12B_B22A),
+        ] {
+            let key = |it: &str| collation.sort_key(it.as_bytes()).into_owned();
+            assert_eq!(checksum_of_characters(key), checksum, "{collation:?}");
         }
     }
 }

@@ -54,19 +54,26 @@ pub enum Error {
 /// Error codes of MySQL.
 pub(crate) mod code {
     pub(crate) const UNKNOWN: i32 = 1105;
+    pub(crate) const REGEXP: i32 = 1139;
+    pub(crate) const ZLIB_DATA: i32 = 1259;
     pub(crate) const TRUNCATED_WRONG_VALUE: i32 = 1292;
     pub(crate) const UNKNOWN_TIME_ZONE: i32 = 1298;
+    pub(crate) const INVALID_CHARACTER_STRING: i32 = 1300;
+    pub(crate) const PACKET_OVERFLOW: i32 = 1301;
     pub(crate) const DIVISION_BY_ZERO: i32 = 1365;
     pub(crate) const DATA_TOO_LONG: i32 = 1406;
+    pub(crate) const WRONG_VALUE_FOR_TYPE: i32 = 1411;
     pub(crate) const DATETIME_OVERFLOW: i32 = 1441;
     pub(crate) const DEPRECATED_SYNTAX: i32 = 1681;
     pub(crate) const OUT_OF_RANGE: i32 = 1690;
+    pub(crate) const INVALID_LOGARITHM: i32 = 3020;
     pub(crate) const INVALID_JSON_TEXT: i32 = 3140;
     pub(crate) const INVALID_JSON_PATH: i32 = 3143;
     pub(crate) const JSON_PATH_WILDCARD: i32 = 3149;
     pub(crate) const JSON_VACUOUS_PATH: i32 = 3153;
     pub(crate) const JSON_TOO_DEEP: i32 = 3157;
     pub(crate) const JSON_NULL_KEY: i32 = 3158;
+    pub(crate) const CANNOT_CONVERT_STRING: i32 = 3854;
     pub(crate) const INCORRECT_DATETIME: i32 = 8034;
     pub(crate) const JSON_KEY_TOO_LONG: i32 = 8129;
     pub(crate) const SKIPPED_TIMESTAMP: i32 = 8179;

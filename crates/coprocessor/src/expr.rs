@@ -12,12 +12,19 @@ mod cast;
 mod compare;
 mod control;
 mod date;
+#[cfg(test)]
+mod examples;
+mod hash;
 mod json;
 mod kernel;
 mod like;
 mod logic;
+mod math;
+mod regexp;
+mod row;
 mod signature;
 mod string;
+mod uuid;
 mod vector;
 
 use std::borrow::Cow;
@@ -122,8 +129,8 @@ impl Expr {
         if message.tp == COLUMN {
             let position = datum::ordered_int(&message.val)? as usize;
             let stored = input.get(position).ok_or(Error::Malformed("plan: no such column"))?;
-            let collation_id = declared.map_or(stored.collation_id, |it| it.collation_id);
-            let field_type = FieldType { collation_id, ..stored.clone() };
+            let &FieldType { charset, collation_id, .. } = declared.as_ref().unwrap_or(stored);
+            let field_type = FieldType { charset, collation_id, ..stored.clone() };
             return Ok(Self { field_type, node: Node::Column(position) });
         }
         let (value, sql) = constant(message.tp, &message.val)?;

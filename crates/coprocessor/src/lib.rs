@@ -14,6 +14,7 @@
 
 mod analyze;
 mod batch;
+mod charset;
 mod checksum;
 mod codec;
 mod collation;

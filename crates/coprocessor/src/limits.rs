@@ -24,6 +24,10 @@ pub const JSON_DEPTH_MAX: usize = 100;
 pub const JSON_TEXT_DEPTH_MAX: usize = 10_000;
 /// Largest JSON document that a function builds or prints: TiDB's default `max_allowed_packet`.
 pub const JSON_SIZE_MAX: usize = 64 * 1024 * 1024;
+/// Longest regular expression in bytes. Its syntax tree takes a hundred times as much, or more.
+pub const REGEXP_PATTERN_SIZE_MAX: usize = 64 * 1024;
+/// Most bytes of a compiled regular expression: enough for `.{1000}`.
+pub const REGEXP_MEMORY_MAX: usize = 8 * 1024 * 1024;
 /// Most warnings of a response, as in TiKV. Further ones are only counted.
 pub const WARNINGS_MAX: usize = 64;
 /// Most counters of a count-min sketch; TiDB's default has 10,240.

@@ -19,6 +19,8 @@ pub struct FieldType {
     pub decimal: i32,
     #[prost(int32, tag = 5)]
     pub collate: i32,
+    #[prost(bytes = "bytes", tag = 6)]
+    pub charset: Bytes,
     #[prost(bytes = "bytes", repeated, tag = 7)]
     pub elems: Vec<Bytes>,
 }

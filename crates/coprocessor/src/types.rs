@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::charset::Charset;
 use crate::collation::Collation;
 use crate::error::{Error, Result};
 use crate::tipb;
@@ -59,6 +60,7 @@ pub(crate) struct FieldType {
     pub(crate) length: Option<usize>,
     /// Digits after the point, if they are fixed.
     pub(crate) scale: Option<u8>,
+    pub(crate) charset: Charset,
     pub(crate) collation_id: i32,
     /// Names of the values of an enum or a set.
     pub(crate) names: Rc<[Bytes]>,
@@ -81,6 +83,7 @@ impl FieldType {
             is_nullable: true,
             length: None,
             scale: None,
+            charset: Charset::Binary,
             collation_id: 63,
             names: Rc::default(),
         }
@@ -120,6 +123,7 @@ impl FieldType {
             is_nullable: message.flag & NOT_NULL_FLAG == 0,
             length: usize::try_from(message.flen).ok(),
             scale: u8::try_from(message.decimal).ok(),
+            charset: Charset::from_name(&message.charset),
             collation_id: message.collate,
             names: if message.elems.is_empty() { Rc::default() } else { message.elems[..].into() },
         })
@@ -132,6 +136,7 @@ impl FieldType {
             flen: column.column_len,
             decimal: column.decimal,
             collate: column.collation,
+            charset: Bytes::new(),
             elems: column.elems.clone(),
         })
     }

@@ -1,9 +1,11 @@
 //! `LIKE`.
 
 use bytes::Bytes;
+use memchr::memmem::Finder;
 
 use super::EvalType;
 use super::kernel::{Call, Kernel, collect};
+use crate::charset;
 use crate::collation::Collation;
 use crate::column::Element;
 use crate::error::Result;
@@ -17,6 +19,16 @@ enum Token {
     Any,
 }
 
+/// Parsed pattern.
+enum Pattern {
+    /// Bytes around each `%`, for a pattern without `_` in a collation that needs no weights.
+    Parts(Vec<Finder<'static>>),
+    Tokens(Vec<Token>),
+}
+
+/// Most `%` of [`Pattern::Parts`], each of which takes some hundred bytes.
+const PARTS_MAX: usize = 64;
+
 /// Takes the text, the pattern and the escape character.
 pub(super) fn compile(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([EvalType::String, EvalType::String, EvalType::Int])?;
@@ -24,21 +36,77 @@ pub(super) fn compile(call: &mut Call<'_>) -> Result<Kernel> {
     Ok(Box::new(move |columns, rows, _| {
         let (texts, patterns) = (Bytes::values(&columns[0])?, Bytes::values(&columns[1])?);
         let escapes = i64::values(&columns[2])?;
-        let (mut characters, mut tokens, mut parsed) = (Vec::new(), Vec::new(), None);
+        let (mut characters, mut parsed, mut source) = (Vec::new(), Pattern::Tokens(vec![]), None);
         collect(rows, |row| {
             let (Some(text), Some(pattern)) =
                 (texts.get(row), patterns.get(row).zip(escapes.get(row)))
             else {
                 return Ok(None);
             };
-            if parsed.replace(pattern) != Some(pattern) {
-                collation.characters(pattern.0, &mut characters);
-                tokens = parse(&characters, char::from(*pattern.1 as u8));
+            if source.replace(pattern) != Some(pattern) {
+                parsed = Pattern::new(pattern.0, char::from(*pattern.1 as u8), collation);
             }
-            collation.characters(text, &mut characters);
-            Ok(Some(i64::from(matches(&characters, &tokens, collation))))
+            Ok(Some(i64::from(match &parsed {
+                Pattern::Parts(parts) => has_parts(text, parts),
+                Pattern::Tokens(tokens) => {
+                    matches(split(text, collation, &mut characters), tokens, collation)
+                }
+            })))
         })
     }))
+}
+
+impl Pattern {
+    fn new(pattern: &[u8], escape: char, collation: Collation) -> Self {
+        let tokens = parse(split(pattern, collation, &mut Vec::new()), escape);
+        // A literal U+FFFD also matches an invalid byte.
+        let needs_characters = collation.is_case_insensitive()
+            || tokens.contains(&Token::One)
+            || tokens.contains(&Token::Literal(char::REPLACEMENT_CHARACTER));
+        let parts = tokens.split(|token| *token == Token::Any);
+        if needs_characters || parts.clone().count() > PARTS_MAX {
+            return Self::Tokens(tokens);
+        }
+        let finder = |part: &[Token]| {
+            let literals = part.iter().filter_map(|token| match token {
+                Token::Literal(character) => Some(*character),
+                _ => None,
+            });
+            let bytes = match matches_bytes(collation) {
+                true => literals.map(|it| it as u8).collect(),
+                false => String::from_iter(literals).into_bytes(),
+            };
+            Finder::new(&bytes).into_owned()
+        };
+        Self::Parts(parts.map(finder).collect())
+    }
+}
+
+/// Returns true if `_` stands for a byte. In TiDB it also does in `gb18030_bin`.
+fn matches_bytes(collation: Collation) -> bool {
+    matches!(collation, Collation::Binary | Collation::Gb18030Bin)
+}
+
+/// Splits a text into the units that `_` stands for.
+fn split<'a>(text: &[u8], collation: Collation, buffer: &'a mut Vec<char>) -> &'a [char] {
+    buffer.clear();
+    match matches_bytes(collation) || text.is_ascii() {
+        true => buffer.extend(text.iter().copied().map(char::from)),
+        false => buffer.extend(charset::characters(text)),
+    }
+    buffer
+}
+
+/// Returns true if a text has the first and last part at its ends, and the others in between.
+fn has_parts(text: &[u8], parts: &[Finder<'_>]) -> bool {
+    let [first, middle @ .., last] = parts else {
+        return parts.iter().all(|only| only.needle() == text);
+    };
+    let inner = text.strip_prefix(first.needle()).and_then(|it| it.strip_suffix(last.needle()));
+    let after = |rest: &'_ [u8], part: &Finder<'_>| Some(part.find(rest)? + part.needle().len());
+    inner
+        .and_then(|inner| middle.iter().try_fold(inner, |rest, it| Some(&rest[after(rest, it)?..])))
+        .is_some()
 }
 
 fn parse(pattern: &[char], escape: char) -> Vec<Token> {
@@ -73,24 +141,36 @@ fn matches(text: &[char], tokens: &[Token], collation: Collation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::super::examples::{check, check_in};
 
     #[test]
     fn patterns_match_whole_texts() {
-        for (text, pattern, is_match) in [
-            ("", "%", true),
-            ("", "_", false),
-            ("abab", "%ab", true),
-            ("abac", "%a_%b", false),
-            ("ä", "_", true),
-            ("a ", "a", false),
-            ("50%", "50\\%", true),
-            ("500", "50\\%", false),
-            ("a\\", "a\\", true),
-        ] {
-            let [characters, pattern] = [text, pattern].map(|it| Vec::from_iter(it.chars()));
-            let found = matches(&characters, &parse(&pattern, '\\'), Collation::Padded);
-            assert_eq!(found, is_match, "{text} {pattern:?}");
-        }
+        check(&[
+            (4310, "'', '%', 92", "1"),
+            (4310, "'', '_', 92", "0"),
+            (4310, "'abab', '%ab', 92", "1"),
+            (4310, "'aba', 'ab%ba', 92", "0"),
+            (4310, "'xbyaz', '%a%b%', 92", "0"),
+            (4310, "'xäybz', '%ä%%b%', 92", "1"),
+            (4310, "'abac', '%a_%b', 92", "0"),
+            (4310, "'ä', '_', 92", "1"),
+            (4310, "'a ', 'a', 92", "0"),
+            (4310, r"'50%', '50\%', 92", "1"),
+            (4310, r"'500', '50\%', 92", "0"),
+            (4310, r"'a\', 'a\', 92", "1"),
+        ]);
+    }
+
+    #[test]
+    fn collations_compare_single_characters() {
+        check_in("binary", -63, &[(4310, "'ä', '__', 92", "1"), (4310, "'ä', x'C325', 92", "1")]);
+        check_in("gbk", -28, &[(4310, "'中A', '_a', 92", "1")]);
+        let examples = [
+            (4310, "'Ä', 'a', 92", "1"),
+            (4310, "'ß', 'ss', 92", "0"),
+            (4310, "'😀', '😎', 92", "0"),
+        ];
+        check_in("utf8mb4", -224, &examples);
+        check_in("utf8mb4", -255, &examples);
     }
 }

@@ -6,7 +6,9 @@ use super::EvalType::{self, Decimal, Duration, Int, Json, Real, String, Time, Ve
 use super::arithmetic::{self, Operator};
 use super::control::ShortCircuit;
 use super::kernel::{Call, Kernel};
-use super::{cast, compare, control, date, json, like, logic, string, vector};
+use super::{
+    cast, compare, control, date, hash, json, like, logic, math, regexp, string, uuid, vector,
+};
 use crate::error::{Error, Result};
 
 /// Types in the order of most families.
@@ -85,17 +87,11 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         6001..=6151 => date::compile(signature, call),
 
         4310 => like::compile(call),
-        2139 => string::measure(call, |text| crc32fast::hash(text) as usize),
-        4504 => string::md5(call),
-        7001 => string::measure(call, |text| 8 * text.len()),
-        7003 => string::measure(call, |text| text.first().map_or(0, |byte| (*byte).into())),
-        7005 => string::measure(call, |text| string::character_starts(text).count()),
-        7029 | 7065 => string::measure(call, <[u8]>::len),
-        7006 => string::concat(call),
-        7007 => string::concat_with_separator(call),
-        7052 => string::compare(call),
-        7053 | 7054 => string::substring(call, string::Unit::Character),
-        7055 | 7056 => string::substring(call, string::Unit::Byte),
+        4313..=4319 => regexp::compile(signature, call),
+        2139 | 4504..=4510 => hash::compile(signature, call),
+        2105..=2152 => math::compile(signature, call),
+        4569..=4577 => uuid::compile(signature, call),
+        7001..=7072 => string::compile(signature, call),
         _ => Err(unsupported()),
     }
 }

@@ -1,19 +1,74 @@
 //! Functions of strings.
+//!
+//! Those that count in characters turn each byte that is not UTF-8 into U+FFFD, as in TiDB.
+
+use std::ops::Range;
 
 use bytes::Bytes;
-use md5::{Digest, Md5};
+use memchr::memmem;
 
-use super::EvalType;
-use super::kernel::{Call, Kernel, binary, collect, per_row, total};
+use super::EvalType::{self, Int, Real, String};
+use super::kernel::{Call, Kernel, binary, total};
+use super::row::{build, build_if, nullable};
+use super::signature::unsupported;
+use crate::charset::{self, Charset};
+use crate::collation::without_trailing_blanks;
 use crate::column::Element;
-use crate::error::{Error, Result};
-use crate::limits::MEMORY_MAX;
+use crate::error::{Error, Result, code};
+
+/// Longest result of `SPACE`.
+const BLANKS_MAX: i64 = 16 * 1024 * 1024;
+/// Default of `max_allowed_packet`, whose value TiDB does not send.
+const PACKET_SIZE_MAX: i64 = 64 * 1024 * 1024;
 
 /// Unit of positions and lengths.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
+enum Unit {
     Byte,
     Character,
+}
+
+/// Compiles the function with a number of `tipb.ScalarFuncSig`.
+pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
+    match signature {
+        7001 => measure(call, |text| 8 * text.len()),
+        7003 => measure(call, |text| text.first().map_or(0, |byte| (*byte).into())),
+        7005 => measure(call, count_characters),
+        7029 | 7065 => measure(call, <[u8]>::len),
+
+        7026 => part(call, |text| &text[text.iter().take_while(|it| **it == b' ').count()..]),
+        7042 => part(call, without_trailing_blanks),
+        7047 => right(call, Unit::Character),
+        7048 => right(call, Unit::Byte),
+        7053 | 7054 => substring(call, Unit::Character),
+        7055 | 7056 => substring(call, Unit::Byte),
+
+        7006 => concat(call),
+        7007 => concat_with_separator(call),
+        7020 => hex_of_int(call),
+        7021 => hex(call),
+        7044 => replace(call),
+        7045 => reverse(call, Unit::Character),
+        7046 => reverse(call, Unit::Byte),
+        7051 => space(call),
+
+        // Binary strings have no case.
+        7034 | 7064 => part(call, |text| text),
+        7063 => change_case(call, u8::to_ascii_uppercase, Charset::to_upper),
+        7066 => change_case(call, u8::to_ascii_lowercase, Charset::to_lower),
+        7071 => to_binary(call),
+        7072 => from_binary(call),
+
+        7009 => element(call),
+        7013 => field(call, Int, i64::eq),
+        7014 => field(call, Real, f64::eq),
+        7015 => {
+            let collation = call.result.collation()?;
+            field(call, String, move |one: &Bytes, other| collation.compare(one, other).is_eq())
+        }
+        7052 => compare(call),
+        _ => Err(unsupported(signature)),
+    }
 }
 
 /// Returns the positions of the characters of UTF-8. Each invalid byte counts as one.
@@ -24,76 +79,295 @@ pub(super) fn character_starts(text: &[u8]) -> impl Iterator<Item = usize> {
     sizes.scan(0, |end, size| Some(std::mem::replace(end, *end + size)))
 }
 
+fn count_characters(text: &[u8]) -> usize {
+    str::from_utf8(text).map_or_else(|_| character_starts(text).count(), |it| it.chars().count())
+}
+
 pub(super) fn measure(call: &mut Call<'_>, measure: fn(&[u8]) -> usize) -> Result<Kernel> {
-    call.expect([EvalType::String])?;
+    call.expect([String])?;
     Ok(total(move |text: &Bytes| measure(text) as i64))
 }
 
-pub(super) fn md5(call: &mut Call<'_>) -> Result<Kernel> {
-    call.expect([EvalType::String])?;
-    Ok(total(|text: &Bytes| {
-        Bytes::from(format!("{:032x}", u128::from_be_bytes(Md5::digest(text).into())))
+fn part(call: &mut Call<'_>, part: fn(&[u8]) -> &[u8]) -> Result<Kernel> {
+    call.expect([String])?;
+    Ok(total(move |text: &Bytes| text.slice_ref(part(text))))
+}
+
+fn right(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
+    call.expect([String, Int])?;
+    Ok(slice(unit, |count, length, _| count - length.clamp(0, count)..count))
+}
+
+/// Takes a text, a position from 1 or from the end, and perhaps a length. As in TiDB, both
+/// numbers are signed, and the result is empty if their sum overflows.
+fn substring(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
+    call.expect_at_least(2, &[String, Int, Int])?;
+    Ok(slice(unit, |count, position, length| {
+        let start = if position > 0 { position - 1 } else { count + position };
+        let start = if start < 0 { count } else { start.min(count) };
+        start..length.map_or(count, |it| start.wrapping_add(it).clamp(start, count))
+    }))
+}
+
+/// Cuts a range out of a text. It depends on the number of units and on the other arguments.
+fn slice(unit: Unit, range: fn(i64, i64, Option<i64>) -> Range<i64>) -> Kernel {
+    build(move |row, out| {
+        let (text, first, second) = (row.text(0)?, row.int_or(1, 0)?, row.get(2)?.copied());
+        let range = |count: usize| {
+            let Range { start, end } = range(count as i64, first, second);
+            start as usize..end as usize
+        };
+        if unit == Unit::Byte || text.is_ascii() {
+            return out.write(&text[range(text.len())]);
+        }
+        let range = range(count_characters(text));
+        let characters = charset::characters(text).skip(range.start);
+        characters.take(range.len()).try_for_each(|it| out.write_character(it))
+    })
+}
+
+fn concat(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect_all(String)?;
+    Ok(build(|row, out| (0..row.count()).try_for_each(|at| out.write(row.text(at)?))))
+}
+
+/// `CONCAT_WS`, which skips `NULL` after the separator.
+fn concat_with_separator(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect_all(String)?;
+    Ok(build_if(
+        |row, _| Ok(row.get::<Bytes>(0)?.is_some()),
+        |row, out| {
+            let mut separator = &[][..];
+            for position in 1..row.count() {
+                let Some(part) = row.get::<Bytes>(position)? else { continue };
+                out.write(separator)?;
+                out.write(part)?;
+                separator = row.text(0)?;
+            }
+            Ok(())
+        },
+    ))
+}
+
+fn hex_of_int(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([Int])?;
+    Ok(total(|bits: &i64| Bytes::from(format!("{bits:X}"))))
+}
+
+fn hex(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([String])?;
+    Ok(build(|row, out| out.write_hex(row.text(0)?, b"0123456789ABCDEF")))
+}
+
+/// Replaces bytes, whatever the collation.
+fn replace(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([String; 3])?;
+    Ok(build(|row, out| {
+        let (mut rest, old, new) = (&row.text(0)?[..], row.text(1)?, row.text(2)?);
+        while let Some(position) = memmem::find(rest, old).filter(|_| !old.is_empty()) {
+            out.write(&rest[..position])?;
+            out.write(new)?;
+            rest = &rest[position + old.len()..];
+        }
+        out.write(rest)
+    }))
+}
+
+fn reverse(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
+    call.expect([String])?;
+    Ok(build(move |row, out| {
+        let text = row.text(0)?;
+        if unit == Unit::Character && !text.is_ascii() {
+            let text = charset::repaired(text, char::REPLACEMENT_CHARACTER);
+            return text.chars().rev().try_for_each(|it| out.write_character(it));
+        }
+        out.grow(text.len())?.iter_mut().zip(text.iter().rev()).for_each(|(to, it)| *to = *it);
+        Ok(())
+    }))
+}
+
+fn space(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([Int])?;
+    Ok(build_if(
+        |row, context| {
+            let Some(&count) = row.get::<i64>(0)? else { return Ok(false) };
+            if count > PACKET_SIZE_MAX {
+                let message = format!(
+                    "Result of space() was larger than max_allowed_packet ({PACKET_SIZE_MAX}) - \
+                     truncated"
+                );
+                context.truncated(code::PACKET_OVERFLOW, message)?;
+            }
+            Ok(count <= BLANKS_MAX)
+        },
+        |row, out| out.grow(row.int_or(0, 0)?.max(0) as usize).map(|blanks| blanks.fill(b' ')),
+    ))
+}
+
+fn change_case(
+    call: &mut Call<'_>,
+    of_ascii: impl Fn(&u8) -> u8 + 'static,
+    of_character: fn(Charset, char) -> char,
+) -> Result<Kernel> {
+    let [charset] = call.expect([String])?.map(|it| it.charset);
+    Ok(build(move |row, out| {
+        let text = row.text(0)?;
+        if !text.is_ascii() {
+            let mut changed = charset::characters(text).map(|it| of_character(charset, it));
+            return changed.try_for_each(|it| out.write_character(it));
+        }
+        out.grow(text.len())?.iter_mut().zip(text).for_each(|(to, byte)| *to = of_ascii(byte));
+        Ok(())
+    }))
+}
+
+/// Converts a text to the bytes of its character set.
+fn to_binary(call: &mut Call<'_>) -> Result<Kernel> {
+    let [charset] = call.expect([String])?.map(|it| it.charset);
+    Ok(build(move |row, out| {
+        out.write(&charset.encode(row.text(0)?).map_err(|character| {
+            let utf8 = character.to_string().bytes().fold(0, |all, it| all << 8 | u32::from(it));
+            let message = format!("Invalid {} character string: '{utf8:X}'", charset.name());
+            Error::sql(code::INVALID_CHARACTER_STRING, message)
+        })?)
+    }))
+}
+
+/// Reads bytes as text in the character set of the result.
+fn from_binary(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([String])?;
+    let charset = call.result.charset;
+    Ok(build(move |row, out| {
+        let bytes = row.text(0)?;
+        out.write(&charset.decode(bytes).ok_or_else(|| cannot_convert(bytes, charset))?)
+    }))
+}
+
+fn cannot_convert(bytes: &[u8], to: Charset) -> Error {
+    const SHOWN_MAX: usize = 6;
+    let shown = bytes.iter().take(SHOWN_MAX).map(|byte| match byte {
+        b' '..=b'~' => char::from(*byte).to_string(),
+        0x7F => "".to_owned(),
+        _ => format!("\\x{byte:02X}"),
+    });
+    let (shown, to) = (std::string::String::from_iter(shown), to.name());
+    let more = if bytes.len() > SHOWN_MAX { "..." } else { "" };
+    let message = format!("Cannot convert string '{shown}{more}' from binary to {to}");
+    Error::sql(code::CANNOT_CONVERT_STRING, message)
+}
+
+/// `ELT`: the argument at the position that the first one names.
+fn element(call: &mut Call<'_>) -> Result<Kernel> {
+    call.require(!call.arguments.is_empty())?;
+    call.convert(|at, it| it.into_type(if at == 0 { Int } else { String }))?;
+    Ok(nullable(|row, _| match row.int_or(0, 0)? {
+        position @ 1.. => Ok(row.get::<Bytes>(position as usize)?.cloned()),
+        _ => Ok(None),
+    }))
+}
+
+/// `FIELD`: the position of the first argument among the others, or 0.
+fn field<T: Element>(
+    call: &mut Call<'_>,
+    of: EvalType,
+    is_equal: impl Fn(&T, &T) -> bool + 'static,
+) -> Result<Kernel> {
+    call.expect_all(of)?;
+    Ok(nullable(move |row, _| {
+        let Some(wanted) = row.get(0)? else { return Ok(Some(0)) };
+        for position in 1..row.count() {
+            if row.get(position)?.is_some_and(|it| is_equal(wanted, it)) {
+                return Ok(Some(position as i64));
+            }
+        }
+        Ok(Some(0))
     }))
 }
 
 /// `STRCMP`.
-pub(super) fn compare(call: &mut Call<'_>) -> Result<Kernel> {
-    call.expect([EvalType::String; 2])?;
+fn compare(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([String; 2])?;
     let collation = call.result.collation()?;
     Ok(binary(move |left: &Bytes, right, _| Ok(Some(collation.compare(left, right) as i64))))
 }
 
-pub(super) fn concat(call: &mut Call<'_>) -> Result<Kernel> {
-    join(call, |parts| Some((&[], parts.iter().copied().collect::<Option<_>>()?)))
-}
+#[cfg(test)]
+mod tests {
+    use super::super::examples::{Example, check, check_in, evaluate};
 
-/// `CONCAT_WS`, which skips `NULL` after the separator.
-pub(super) fn concat_with_separator(call: &mut Call<'_>) -> Result<Kernel> {
-    join(call, |parts| Some((parts[0]?, parts[1..].iter().copied().flatten().collect())))
-}
+    #[test]
+    fn parts_count_characters_or_bytes() {
+        check(&[
+            (7054, "'häuser', 2, 2", "'äu'"),
+            (7056, "'häuser', 2, 2", "'ä'"),
+            (7053, "'häuser', -5", "'äuser'"),
+            (7053, "'häuser', -7", "''"),
+            (7053, "'häuser', 0", "''"),
+            (7054, "'abc', 2, -9223372036854775808", "''"),
+            (7053, "x'61FF', 2", "'\u{FFFD}'"),
+            (7047, "'süß', 2", "'üß'"),
+            (7048, "'süß', 2", "'ß'"),
+            (7047, "'abc', -1", "''"),
+            (7045, "'a😀ü'", "'ü😀a'"),
+            (7046, "'aü'", "x'BCC361'"),
+            (7026, "'  \ta '", "'\ta '"),
+            (7042, "' a\t  '", "' a\t'"),
+            (7005, "x'F09F98C3A4'", "4"),
+        ]);
+    }
 
-/// Function that returns the separator and the parts of a result.
-type JoinRule = for<'a> fn(&[Option<&'a [u8]>]) -> Option<(&'a [u8], Vec<&'a [u8]>)>;
+    #[test]
+    fn null_has_its_own_rule_in_some_functions() {
+        check(&[
+            (7006, "'a', NULL", "NULL"),
+            (7007, "'-', NULL, '', NULL, 'b'", "'-b'"),
+            (7007, "NULL, 'a'", "NULL"),
+            (7009, "2, NULL, 'b'", "'b'"),
+            (7009, "3, 'a', 'b'", "NULL"),
+            (7009, "0, 'a'", "NULL"),
+            (7013, "NULL, NULL", "0"),
+            (7013, "7, NULL, 7, 7", "2"),
+            (7015, "'a', 'A', 'a '", "2"),
+        ]);
+    }
 
-fn join(call: &mut Call<'_>, rule: JoinRule) -> Result<Kernel> {
-    call.expect_all(EvalType::String)?;
-    Ok(Box::new(move |columns, rows, _| {
-        let columns = columns.iter().map(|it| Bytes::values(it)).collect::<Result<Vec<_>>>()?;
-        let mut size = 0;
-        collect(rows, |row| {
-            let parts = Vec::from_iter(columns.iter().map(|it| it.get(row).map(|part| &part[..])));
-            let Some((separator, parts)) = rule(&parts) else { return Ok(None) };
-            size += parts.iter().map(|part| part.len() + separator.len()).sum::<usize>();
-            if size > MEMORY_MAX {
-                return Err(Error::TooLarge { what: "result of CONCAT", limit: MEMORY_MAX });
-            }
-            Ok(Some(Bytes::from(parts.join(separator))))
-        })
-    }))
-}
+    #[test]
+    fn new_strings_are_built() {
+        check(&[
+            (7044, "'aaaAa', 'aa', 'b'", "'baAa'"),
+            (7044, "'abc', '', 'x'", "'abc'"),
+            (7020, "-1", "'FFFFFFFFFFFFFFFF'"),
+            (7021, "x'000AFF'", "'000AFF'"),
+            (7051, "-1", "''"),
+            (7051, "16777217", "NULL"),
+            (7063, "'straße é'", "'STRAßE É'"),
+            (7066, "'İSTANBUL Σ'", "'istanbul σ'"),
+            (7064, "'a'", "'a'"),
+        ]);
+    }
 
-/// Takes a text, a position from 1 or from the end, and perhaps a length. As in TiDB, both
-/// numbers are signed.
-pub(super) fn substring(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
-    call.require((2..=3).contains(&call.arguments.len()))?;
-    call.convert(|at, it| it.into_type(if at == 0 { EvalType::String } else { EvalType::Int }))?;
-    Ok(per_row(move |columns, row, _| {
-        let number = |at: usize| match columns.get(at) {
-            Some(column) => i64::values(column).map(|it| it.get(row).copied().map(i128::from)),
-            None => Ok(Some(u64::MAX.into())),
-        };
-        let text = Bytes::values(&columns[0])?.get(row);
-        let (Some(text), Some(position), Some(length)) = (text, number(1)?, number(2)?) else {
-            return Ok(None);
-        };
-        let is_plain = unit == Unit::Byte || text.is_ascii();
-        let count = if is_plain { text.len() } else { character_starts(text).count() } as i128;
-        let first = if position > 0 { position - 1 } else { count + position };
-        let first = if first < 0 { count } else { first.min(count) };
-        let [start, end] = [first, (first + length.max(0)).min(count)].map(|at| match is_plain {
-            true => at as usize,
-            false => character_starts(text).nth(at as usize).unwrap_or(text.len()),
-        });
-        Ok(Some(text.slice(start..end)))
-    }))
+    #[test]
+    fn gbk_is_converted() {
+        let examples: &[Example] = &[
+            (7063, "'éë'", "'éË'"),
+            (7071, "'a中'", "x'61D6D0'"),
+            (7071, "'€'", "1300: Invalid gbk character string: 'E282AC'"),
+            (7072, "x'D2BB'", "'一'"),
+            (7072, "x'3FFF'", r"3854: Cannot convert string '?\xFF' from binary to gbk"),
+            (
+                7072,
+                "x'FF7F7F7F7F7F7F'",
+                r"3854: Cannot convert string '\xFF...' from binary to gbk",
+            ),
+        ];
+        check_in("gbk", -28, examples);
+    }
+
+    #[test]
+    fn a_result_is_refused_before_it_exceeds_the_memory() {
+        let (text, refusal) = ("a".repeat(4096), "the result of a function");
+        let result =
+            evaluate(7044, &format!("'{text}', 'a', '{}'", text.repeat(17)), ("utf8mb4", -46));
+        assert!(result.starts_with(refusal), "{}", &result[..30]);
+    }
 }

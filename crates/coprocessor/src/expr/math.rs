@@ -1,0 +1,278 @@
+//! Functions of mathematics.
+//!
+//! TiDB may compute the same function itself, for a constant or in another plan. Logarithms and
+//! whole powers equal its results bit for bit. `EXP`, other powers and trigonometry come from
+//! `libm`, which is the same on all platforms but may differ from Go in the last digits.
+
+use std::cmp::Ordering;
+use std::f64::consts::{LOG2_E, LOG10_E, PI};
+use std::fmt::Arguments;
+
+use bytes::Bytes;
+
+use super::EvalType::{self, Int, Real};
+use super::kernel::{Call, Kernel, binary, per_row, total, unary};
+use super::row::{nullable, strict};
+use super::signature::unsupported;
+use crate::charset::valid_prefix;
+use crate::context::Context;
+use crate::decimal::Decimal;
+use crate::error::{Error, Result, code};
+use crate::types::{narrow, widen};
+
+/// Compiles the function with a number of `tipb.ScalarFuncSig`.
+pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
+    match signature {
+        // `CEIL`, `FLOOR` and `ROUND`.
+        2105 | 2110 => int_as_decimal(call),
+        2106 | 2111 | 2122 => call.expect([Int]).map(|_| total(|int: &i64| *int)),
+        2107 => decimal_as_int(call, ceiling),
+        2112 => decimal_as_int(call, floor),
+        2108 => of_decimal(call, ceiling),
+        2113 => of_decimal(call, floor),
+        2123 => of_decimal(call, |it| Ok(it.round(0))),
+        2109 => of_real(call, f64::ceil),
+        2114 => of_real(call, f64::floor),
+        2121 => of_real(call, f64::round_ties_even),
+
+        2131 => logarithm(call, libm::log),
+        2132 => logarithm_to_base(call),
+        2133 => logarithm(call, log2),
+        2134 => logarithm(call, |it| libm::log(it) * LOG10_E),
+        2137 => power(call),
+        2141 => of_real(call, f64::sqrt),
+        2149 => overflowing(call, "exp", libm::exp),
+
+        2142 => of_real(call, libm::acos),
+        2143 => of_real(call, libm::asin),
+        2144 => of_real(call, libm::atan),
+        2145 => call.expect([Real; 2]).map(|_| binary(|y, x, _| Ok(Some(libm::atan2(*y, *x))))),
+        2146 => of_real(call, libm::cos),
+        2147 => overflowing(call, "cot", |it| 1.0 / libm::tan(it)),
+        2148 => overflowing(call, "degrees", |it| it * 180.0 / PI),
+        2150 => call.expect([]).map(|_| per_row(|_, _, _| Ok(Some(PI)))),
+        2151 => of_real(call, |it| it * (PI / 180.0)),
+        2152 => of_real(call, libm::sin),
+
+        2136 => first_random(call),
+        2138 => convert_base(call),
+        2140 => call.expect([Real]).map(|_| total(sign)),
+        _ => Err(unsupported(signature)),
+    }
+}
+
+fn int_as_decimal(call: &mut Call<'_>) -> Result<Kernel> {
+    let [is_unsigned] = call.expect([Int])?.map(|it| it.is_unsigned);
+    Ok(total(move |bits: &i64| Decimal::from(widen(*bits, is_unsigned))))
+}
+
+fn of_decimal(call: &mut Call<'_>, round: fn(&Decimal) -> Result<Decimal>) -> Result<Kernel> {
+    call.expect([EvalType::Decimal])?;
+    Ok(unary(move |decimal, _| round(decimal).map(Some)))
+}
+
+fn decimal_as_int(call: &mut Call<'_>, round: fn(&Decimal) -> Result<Decimal>) -> Result<Kernel> {
+    call.expect([EvalType::Decimal])?;
+    Ok(unary(move |decimal, _| {
+        let int = narrow(round(decimal)?.to_i128(), false);
+        int.map(Some).ok_or_else(|| Error::out_of_range("BIGINT", decimal))
+    }))
+}
+
+fn ceiling(decimal: &Decimal) -> Result<Decimal> {
+    round_towards(decimal, Ordering::Greater)
+}
+
+fn floor(decimal: &Decimal) -> Result<Decimal> {
+    round_towards(decimal, Ordering::Less)
+}
+
+/// Returns the nearest integer that is equal to a decimal or on this side of it.
+fn round_towards(decimal: &Decimal, side: Ordering) -> Result<Decimal> {
+    let nearest = decimal.round(0);
+    if decimal.cmp(&nearest) != side {
+        return Ok(nearest);
+    }
+    nearest.add(&Decimal::from(side as i128)).ok_or_else(|| Error::out_of_range("DECIMAL", decimal))
+}
+
+/// Applies a function whose result is `NULL` outside of its domain.
+fn of_real(call: &mut Call<'_>, function: fn(f64) -> f64) -> Result<Kernel> {
+    call.expect([Real])?;
+    Ok(unary(move |real: &f64, _| Ok(Some(function(*real)).filter(|it| !it.is_nan()))))
+}
+
+fn overflowing(call: &mut Call<'_>, name: &'static str, of: fn(f64) -> f64) -> Result<Kernel> {
+    call.expect([Real])?;
+    Ok(unary(move |real: &f64, _| finite(of(*real), format_args!("{name}({real})"))))
+}
+
+fn finite(result: f64, call: Arguments<'_>) -> Result<Option<f64>> {
+    if result.is_finite() { Ok(Some(result)) } else { Err(Error::out_of_range("DOUBLE", call)) }
+}
+
+fn sign(real: &f64) -> i64 {
+    real.partial_cmp(&0.0).map_or(0, |order| order as i64)
+}
+
+fn logarithm(call: &mut Call<'_>, function: fn(f64) -> f64) -> Result<Kernel> {
+    call.expect([Real])?;
+    Ok(unary(move |real: &f64, context| match *real > 0.0 {
+        true => Ok(Some(function(*real))),
+        false => no_logarithm(context),
+    }))
+}
+
+fn logarithm_to_base(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([Real; 2])?;
+    Ok(binary(|base: &f64, real, context| match *base > 0.0 && *base != 1.0 && *real > 0.0 {
+        true => Ok(Some(libm::log(*real) / libm::log(*base))),
+        false => no_logarithm(context),
+    }))
+}
+
+fn no_logarithm(context: &mut Context) -> Result<Option<f64>> {
+    context.warn(code::INVALID_LOGARITHM, "Invalid argument for logarithm".to_owned());
+    Ok(None)
+}
+
+fn log2(real: f64) -> f64 {
+    let (mantissa, exponent) = libm::frexp(real);
+    libm::log(mantissa) * LOG2_E + f64::from(exponent)
+}
+
+fn power(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([Real; 2])?;
+    Ok(binary(|base: &f64, exponent, _| {
+        let result = whole_power(*base, *exponent).unwrap_or_else(|| libm::pow(*base, *exponent));
+        finite(result, format_args!("pow({base}, {exponent})"))
+    }))
+}
+
+/// Computes a power by squaring, which rounds as in Go. `None` unless the exponent is whole and
+/// the result far from the limits of the type.
+fn whole_power(base: f64, exponent: f64) -> Option<f64> {
+    let count = exponent.abs() as u64;
+    if count as f64 != exponent.abs() {
+        return None;
+    }
+    let squares = std::iter::successors(Some(base), |square| Some(square * square));
+    let factors = (0..u64::BITS - count.leading_zeros()).zip(squares);
+    let product: f64 = factors.filter(|(bit, _)| count >> bit & 1 == 1).map(|it| it.1).product();
+    product.is_normal().then_some(if exponent < 0.0 { 1.0 / product } else { product })
+}
+
+/// `RAND` with a seed that is not constant: the first number of MySQL's generator.
+fn first_random(call: &mut Call<'_>) -> Result<Kernel> {
+    const MODULUS: u32 = (1 << 30) - 1;
+    call.expect([Int])?;
+    Ok(nullable(|row, _| {
+        let seed = row.int_or(0, 0)? as u32;
+        let one = seed.wrapping_mul(0x1_0001).wrapping_add(55_555_555) % MODULUS;
+        let other = seed.wrapping_mul(0x1000_0001) % MODULUS;
+        Ok(Some(f64::from((3 * one + other) % MODULUS) / f64::from(MODULUS)))
+    }))
+}
+
+/// `CONV`. Numbers have 64 bits, and a negative base makes them signed.
+fn convert_base(call: &mut Call<'_>) -> Result<Kernel> {
+    call.expect([EvalType::String, Int, Int])?;
+    Ok(strict(|row, _| {
+        let (from, to) = (row.int_or(1, 0)?, row.int_or(2, 0)?);
+        let [from_radix @ 2..=36, to_radix @ 2..=36] = [from, to].map(i64::unsigned_abs) else {
+            return Ok(None);
+        };
+        let number = parse_prefix(row.text(0)?, from_radix as u32)?;
+        let bits = if from < 0 { number.clamp(i64::MIN.into(), i64::MAX.into()) } else { number };
+        Ok(Some(format_in(widen(bits as i64, to > 0), to_radix)))
+    }))
+}
+
+/// Parses the sign and the digits at the start of a text.
+fn parse_prefix(text: &[u8], radix: u32) -> Result<i128> {
+    let text = valid_prefix(text).trim_start();
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let digits = unsigned.split(|it: char| !it.is_digit(radix)).next().unwrap_or_default();
+    match u64::from_str_radix(digits, radix).map(i128::from) {
+        Ok(magnitude) => Ok(if text.starts_with('-') { -magnitude } else { magnitude }),
+        Err(_) if digits.is_empty() => Ok(0),
+        Err(_) => Err(Error::out_of_range("BIGINT UNSIGNED", digits)),
+    }
+}
+
+fn format_in(number: i128, radix: u64) -> Bytes {
+    const DIGITS: &[u8; 36] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let magnitude = number.unsigned_abs() as u64;
+    let quotients = std::iter::successors(Some(magnitude), |it| (*it >= radix).then(|| it / radix));
+    let mut text = Vec::from_iter(quotients.map(|it| DIGITS[(it % radix) as usize]));
+    text.extend((number < 0).then_some(b'-'));
+    text.reverse();
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::examples::check;
+
+    #[test]
+    fn decimals_round_away_from_zero_and_reals_to_even() {
+        check(&[
+            (2123, "-2.5", "-3"),
+            (2121, "-2.5e0", "-2e0"),
+            (2107, "1.001", "2"),
+            (2107, "-1.999", "-1"),
+            (2108, "-0.7", "0"),
+            (2108, "99999999999999999999.1", "100000000000000000000"),
+            (2112, "-1.001", "-2"),
+            (2113, "3.000", "3"),
+            (2113, "2.999", "2"),
+        ]);
+    }
+
+    #[test]
+    fn arguments_outside_of_the_domain_are_null_or_an_error() {
+        check(&[
+            (2131, "0e0", "NULL (3020)"),
+            (2132, "1e0, 5e0", "NULL (3020)"),
+            (2141, "-1e0", "NULL"),
+            (2142, "1.1e0", "NULL"),
+            (2147, "0e0", "1690: DOUBLE value is out of range in 'cot(0)'"),
+            (2149, "7.1e2", "1690: DOUBLE value is out of range in 'exp(710)'"),
+            (2137, "-8e0, 5e-1", "1690: DOUBLE value is out of range in 'pow(-8, 0.5)'"),
+            (2137, "0e0, -1e0", "1690: DOUBLE value is out of range in 'pow(0, -1)'"),
+        ]);
+    }
+
+    #[test]
+    fn results_have_the_last_digits_of_tidb() {
+        check(&[
+            (2134, "1e15", "1.4999999999999998e1"),
+            (2133, "3e0", "1.5849625007211563e0"),
+            (2133, "1e0", "0e0"),
+            (2133, "1.024e3", "1e1"),
+            (2137, "1.1e0, 1e1", "2.593742460100002e0"),
+            (2137, "2e0, -1.074e3", "5e-324"),
+            (2136, "1", "4.0540353712197724e-1"),
+            (2136, "NULL", "1.5522042769493574e-1"),
+            (2140, "-0e0", "0"),
+        ]);
+    }
+
+    #[test]
+    fn bases_are_converted_in_64_bits() {
+        check(&[
+            (2138, "' 6eZ', 18, 8", "'172'"),
+            (2138, "'-17', 10, -18", "'-H'"),
+            (2138, "'-1', 10, 16", "'FFFFFFFFFFFFFFFF'"),
+            (2138, "'FFFFFFFFFFFFFFFF', -16, 16", "'7FFFFFFFFFFFFFFF'"),
+            (2138, "'8000000000000000', 16, -16", "'-8000000000000000'"),
+            (2138, "'-x', 10, 2", "'0'"),
+            (2138, "'1', -9223372036854775808, 2", "NULL"),
+            (
+                2138,
+                "'zzzzzzzzzzzzz', 36, 2",
+                "1690: BIGINT UNSIGNED value is out of range in 'zzzzzzzzzzzzz'",
+            ),
+        ]);
+    }
+}
