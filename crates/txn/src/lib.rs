@@ -63,7 +63,7 @@
 //!
 //! **[Rollback](mod@rollback)**, **[heartbeat](mod@heartbeat)**, **[scan lock](mod@scan_lock)** and
 //! **[cleanup](mod@cleanup)** support these, and **[gc]** finds versions that no read needs any
-//! more.
+//! more. An **[import]** writes committed versions without a transaction.
 //!
 //! # The records
 //!
@@ -118,6 +118,7 @@ pub mod lock;
 mod record;
 pub mod write;
 
+mod changed_keys;
 pub mod classify;
 mod cursor;
 mod long_values;
@@ -135,8 +136,10 @@ pub mod check_secondaries;
 pub mod check_status;
 pub mod cleanup;
 pub mod commit;
+pub mod duplicates;
 pub mod get;
 pub mod heartbeat;
+pub mod import;
 pub mod mvcc_info;
 pub mod pessimistic_lock;
 pub mod prewrite;
@@ -156,8 +159,10 @@ pub use check_secondaries::check_secondaries;
 pub use check_status::check_status;
 pub use cleanup::cleanup;
 pub use commit::commit;
+pub use duplicates::{Duplicate, FindDuplicates, FoundDuplicates, find_duplicates};
 pub use get::get;
 pub use heartbeat::heartbeat;
+pub use import::{WriteVersions, write_versions};
 pub use kiva_api::store::{
     AssertionLevel, BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus,
     Cleanup, Commit, CommitMode, Get, Heartbeat, LockedKey, Mutation, MutationOp, Pair,

@@ -37,6 +37,12 @@ pub const GC_RECORDS_MAX: usize = 1_024;
 /// some milliseconds.
 pub const GC_BYTES_MAX: usize = 1024 * 1024;
 
+/// Most write records that one page of a search for changed keys examines, in some milliseconds.
+pub const PAGE_RECORDS_MAX: usize = 16 * 1024;
+
+/// Bytes of keys and values after which such a page is full.
+pub const PAGE_BYTES_MAX: usize = 256 * 1024;
+
 /// Most write records that an administrator is shown of a key. With long values they fill a
 /// response, and mostly the newest ones matter.
 pub const MVCC_INFO_RECORDS_MAX: usize = 100;

@@ -1,0 +1,58 @@
+//! Import: writes committed versions directly, without locks and without a conflict check.
+//!
+//! The client guarantees that no transaction uses the keys meanwhile: TiDB fills an index that is
+//! not public yet, or an empty table. The batch depends on the request alone, so a repetition writes
+//! the same records again.
+
+use bytes::Bytes;
+use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_engine::WriteBatch;
+
+use crate::limits::SHORT_VALUE_SIZE_MAX;
+use crate::record::ValueFamily;
+use crate::requirements::Requirements;
+use crate::write::{Write, WriteKind};
+use crate::writer::MvccWriter;
+
+/// Request to write a committed version of each key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteVersions {
+    /// Start timestamp of the records.
+    pub start_ts: Timestamp,
+    /// Commit timestamp of the records.
+    pub commit_ts: Timestamp,
+    /// Keys in ascending order, each with its value, or `None` for a delete.
+    pub pairs: Vec<(Key, Option<Bytes>)>,
+}
+
+impl Requirements for WriteVersions {
+    fn keys(&self) -> Vec<EncodedKey> {
+        self.pairs.iter().map(|(key, _)| key.encode()).collect()
+    }
+}
+
+/// Returns the batch with the versions.
+pub fn write_versions(request: &WriteVersions) -> WriteBatch {
+    let WriteVersions { start_ts, commit_ts, ref pairs } = *request;
+    let mut writer = MvccWriter::new();
+    for (key, value) in pairs {
+        let key = key.encode();
+        let (kind, short_value, value_family) = match value {
+            None => (WriteKind::Delete, None, ValueFamily::default()),
+            Some(value) if value.len() <= SHORT_VALUE_SIZE_MAX => {
+                (WriteKind::Put, Some(value.clone()), ValueFamily::default())
+            }
+            Some(value) => (WriteKind::Put, None, writer.put_value(&key, start_ts, value)),
+        };
+        let write = Write {
+            kind,
+            start_ts,
+            short_value,
+            value_family,
+            has_overlapped_rollback: false,
+            is_protected: false,
+        };
+        writer.put_write(&key, commit_ts, &write);
+    }
+    writer.into_batch()
+}
