@@ -42,6 +42,9 @@ pub enum Failure {
     /// A raw key or value is corrupt.
     #[error("corrupt raw record: {0}")]
     Raw(#[from] DecodeError),
+    /// The temporary file of an upload failed.
+    #[error("the file of an upload failed: {0}")]
+    Upload(std::io::Error),
 }
 
 impl From<ProposalError> for Error {
@@ -168,6 +171,9 @@ pub enum Refusal {
     /// The range is unbounded, which is too dangerous for this request.
     #[error("an unbounded range cannot be destroyed: specify both bounds")]
     OpenRange,
+    /// The upload of an import breaks a rule.
+    #[error("invalid upload: {0}")]
+    Upload(&'static str),
     /// The checksum algorithm is not supported.
     #[error("unknown checksum algorithm {0}: only 0, CRC-64/XZ, is served")]
     UnknownChecksum(i32),

@@ -217,6 +217,15 @@ impl Executor {
         &self.shared.latches
     }
 
+    /// Runs the checks of a write command that need no data.
+    pub(crate) fn check_write(
+        &self,
+        ctx: &CommandContext,
+        command: &impl Command,
+    ) -> Result<Replica, Error> {
+        self.shared.check_access(ctx, Access::Write, false, command)
+    }
+
     /// Executes a read command.
     pub async fn read<C: ReadCommand>(
         &self,

@@ -12,6 +12,7 @@
 //! | [`api_check`] | checks of API version and key prefix |
 //! | [`raw`] | raw commands, and the format of raw values |
 //! | [`txn`] | transactional commands |
+//! | [`import`] | bulk import |
 //! | [`latch`] | latches |
 //! | `lock_wait` | queues for locks, deadlock detection within the store |
 //! | `memory_locks` | in-memory pessimistic locks |
@@ -51,6 +52,7 @@ pub mod error;
 pub mod executor;
 pub mod future_ts;
 pub mod gc;
+pub mod import;
 pub mod latch;
 pub mod limits;
 mod lock_wait;

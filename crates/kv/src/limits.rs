@@ -121,6 +121,28 @@ pub const PRIMARY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// First retry delay of such a check, doubled each time.
 pub(crate) const PRIMARY_RETRY_DELAY: Duration = Duration::from_millis(2);
 
+/// Most pairs of an import in one log entry. Their batch is built on the thread of a connection, in
+/// about a millisecond.
+pub(crate) const IMPORT_CHUNK_PAIRS: usize = 4 * 1024;
+
+/// Bytes of keys and values at which such an entry ends as well. An upload buffers this much.
+pub(crate) const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
+
+/// Most uploads of a store, each with an open file. TiDB has two for each thread of an import.
+pub const UPLOADS_MAX: usize = 256;
+
+/// Most bytes of all uploads of a store. TiDB sends up to 1 GiB at a time, mostly a tenth of that.
+pub const UPLOAD_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
+
+/// Time after which an unused upload counts as abandoned. TiDB pauses for up to 30 seconds.
+pub const UPLOAD_IDLE_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// Longest wait of an import for the leader of a new region, or for the end of an overload.
+pub(crate) const INGEST_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Pause between two attempts during such a wait.
+pub(crate) const INGEST_RETRY_DELAY: Duration = Duration::from_millis(10);
+
 /// Rejects a value above the limit.
 pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
     let size = value.len();
@@ -128,6 +150,9 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
 }
 
 const _: () = assert!(2 * DELETE_RANGE_BYTES_MAX < ENTRY_SIZE_MAX);
+// A pair is stored with its key twice, and with less than 100 other bytes.
+const _: () =
+    assert!(3 * IMPORT_CHUNK_BYTES + 100 * IMPORT_CHUNK_PAIRS + VALUE_SIZE_MAX < ENTRY_SIZE_MAX);
 const _: () = assert!(MEMORY_LOCK_BYTES_MAX < ENTRY_SIZE_MAX / 2);
 const _: () = assert!(VALUE_SIZE_MAX + 2 * KEY_SIZE_MAX < ENTRY_SIZE_MAX);
 // The memcomparable encoding turns eight bytes into nine, and a timestamp adds eight.

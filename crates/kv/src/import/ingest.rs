@@ -1,0 +1,99 @@
+//! Ingestion of an upload: one log entry per chunk, across the splits that it causes.
+//!
+//! An upload may be larger than a region, which then splits while it is filled. The new regions
+//! elect their peers on this store, so the ingestion goes on there. Otherwise the client would send
+//! everything again after each split.
+
+use kiva_base::{Key, RegionError};
+use kiva_txn::WriteVersions;
+
+use super::upload::UploadFile;
+use crate::command::CommandContext;
+use crate::error::Error;
+use crate::executor::Executor;
+use crate::limits::{INGEST_RETRY_DELAY, INGEST_WAIT_MAX};
+
+/// Writes all pairs of the file, which must lie in the region of `ctx`.
+pub(super) async fn ingest(
+    executor: &Executor,
+    mut ctx: CommandContext,
+    file: &UploadFile,
+) -> Result<(), Error> {
+    // Keys ascend, so the first and the last chunk show the range before anything is written.
+    for &chunk in file.chunks().first().into_iter().chain(file.chunks().last()) {
+        executor.check_write(&ctx, &file.read(executor, chunk).await?)?;
+    }
+    for &chunk in file.chunks() {
+        let versions = file.read(executor, chunk).await?;
+        write_chunk(executor, &mut ctx, versions).await?;
+    }
+    Ok(())
+}
+
+/// Writes the versions to the regions that have their keys now, and leaves the last one in `ctx`.
+async fn write_chunk(
+    executor: &Executor,
+    ctx: &mut CommandContext,
+    mut versions: WriteVersions,
+) -> Result<(), Error> {
+    let give_up = executor.clock().now() + INGEST_WAIT_MAX;
+    while let Some((first, _)) = versions.pairs.first() {
+        let error = match write_prefix(executor, ctx, &versions).await {
+            Ok(written) => {
+                versions.pairs.drain(..written);
+                continue;
+            }
+            Err(Error::Region(error)) => error,
+            Err(other) => return Err(other),
+        };
+        if !is_transient(&error) || executor.clock().now() >= give_up {
+            return Err(error.into());
+        }
+        if !reroute(executor, ctx, first) {
+            executor.clock().sleep(INGEST_RETRY_DELAY).await;
+        }
+    }
+    Ok(())
+}
+
+/// Writes the first versions, as far as the region of `ctx` reaches. Returns their number.
+async fn write_prefix(
+    executor: &Executor,
+    ctx: &CommandContext,
+    versions: &WriteVersions,
+) -> Result<usize, Error> {
+    let replica = executor.router().replica(&ctx.request_context(false))?;
+    let is_inside = |(key, _): &(Key, _)| replica.region().contains(key.encode().as_bytes());
+    // If the first key is outside, the write fails with the error for that.
+    let count = match versions.pairs.first().is_some_and(is_inside) {
+        true => versions.pairs.partition_point(is_inside),
+        false => versions.pairs.len(),
+    };
+    let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
+    executor.write(ctx, prefix).await?;
+    Ok(count)
+}
+
+/// Returns true for errors that a split or a moment of overload causes.
+fn is_transient(error: &RegionError) -> bool {
+    matches!(
+        error,
+        RegionError::EpochNotMatch { .. }
+            | RegionError::KeyNotInRegion { .. }
+            | RegionError::NotLeader { leader: None, .. }
+            | RegionError::ServerIsBusy { .. }
+    )
+}
+
+/// Points `ctx` at the local peer that has the key. Returns false if that changes nothing.
+fn reroute(executor: &Executor, ctx: &mut CommandContext, key: &Key) -> bool {
+    let key = key.encode();
+    let peers = executor.router().regions().into_iter();
+    let candidates =
+        peers.filter(|it| !it.region.peers.is_empty() && it.region.contains(key.as_bytes()));
+    let Some(info) = candidates.max_by_key(|it| it.region.epoch.version) else { return false };
+    let (region, epoch) = (info.region.id.get(), Some(info.region.epoch));
+    let has_changed = (region, epoch) != (ctx.region, ctx.epoch);
+    (ctx.region, ctx.epoch, ctx.peer, ctx.term) = (region, epoch, info.peer.id.get(), 0);
+    has_changed
+}

@@ -1,0 +1,188 @@
+//! Uploads: pairs on their way into a temporary file, in chunks that fit a log entry.
+
+use std::fs::File;
+use std::io;
+use std::mem;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use kiva_base::{Key, RegionError, Timestamp, codec};
+use kiva_engine::{Cf, Op, WriteBatch, ops_of};
+use kiva_txn::WriteVersions;
+
+use super::{UploadId, Usage};
+use crate::error::{Error, Failure, Refusal};
+use crate::executor::Executor;
+use crate::limits::{
+    IMPORT_CHUNK_BYTES, IMPORT_CHUNK_PAIRS, KEY_SIZE_MAX, UPLOADS_MAX, check_value,
+};
+
+/// Upload in progress. Dropping it frees its space.
+pub struct Upload {
+    id: UploadId,
+    executor: Executor,
+    file: UploadFile,
+    /// Pairs that are not in the file yet. The batch serves as their encoding, and is never applied.
+    buffer: WriteBatch,
+    /// Greatest key so far.
+    last_key: Option<Key>,
+}
+
+/// File of an upload, counted against the limits of the store while it exists.
+pub(super) struct UploadFile {
+    file: Arc<File>,
+    usage: Arc<Usage>,
+    size: u64,
+    /// Commit timestamp of all pairs; zero before the first.
+    commit_ts: Timestamp,
+    chunks: Vec<Chunk>,
+}
+
+/// Place of some pairs in the file.
+#[derive(Clone, Copy)]
+pub(super) struct Chunk {
+    offset: u64,
+    size: usize,
+    checksum: u32,
+}
+
+impl Upload {
+    pub(super) fn new(id: UploadId, executor: Executor, file: UploadFile) -> Self {
+        Self { id, executor, file, buffer: WriteBatch::new(), last_key: None }
+    }
+
+    /// Adds keys with their values, or `None` for a delete. Keys must ascend, and all pairs of an
+    /// upload have the same timestamp.
+    pub async fn append(
+        &mut self,
+        commit_ts: Timestamp,
+        pairs: impl IntoIterator<Item = (Key, Option<Bytes>)>,
+    ) -> Result<(), Error> {
+        let earlier = mem::replace(&mut self.file.commit_ts, commit_ts);
+        if commit_ts.is_zero() || !earlier.is_zero() && earlier != commit_ts {
+            return Err(Refusal::Upload("all its pairs need one commit timestamp above zero"))?;
+        }
+        if earlier.is_zero() {
+            self.executor.concurrency_manager().future_ts().check(commit_ts).await?;
+        }
+        for (key, value) in pairs {
+            self.push(key, value)?;
+            if self.buffer.len() >= IMPORT_CHUNK_PAIRS || self.buffer.size() >= IMPORT_CHUNK_BYTES {
+                self.flush().await?;
+            }
+        }
+        // A copy, because the key would keep its whole message in memory.
+        self.last_key = self.last_key.take().map(|key| Key(Bytes::copy_from_slice(key.as_bytes())));
+        Ok(())
+    }
+
+    fn push(&mut self, key: Key, value: Option<Bytes>) -> Result<(), Refusal> {
+        let size = codec::encoded_len(key.as_bytes().len());
+        if size > KEY_SIZE_MAX {
+            return Err(Refusal::KeyTooLarge { size });
+        }
+        if self.last_key.as_ref().is_some_and(|last| *last >= key) {
+            return Err(Refusal::Upload("its keys must be in ascending order, each once"));
+        }
+        match value {
+            Some(value) => {
+                check_value(&value)?;
+                self.buffer.put(Cf::Default, key.as_bytes(), &value);
+            }
+            None => self.buffer.delete(Cf::Default, key.as_bytes()),
+        }
+        self.last_key = Some(key);
+        Ok(())
+    }
+
+    /// Writes the buffer as a chunk.
+    async fn flush(&mut self) -> Result<(), Error> {
+        self.executor.router().check_disk_space()?;
+        let pairs = mem::take(&mut self.buffer);
+        let offset = self.file.reserve(pairs.size())?;
+        let file = self.file.file.clone();
+        let write = move || {
+            let bytes = pairs.as_bytes();
+            file.write_all_at(bytes, offset)?;
+            Ok(Chunk { offset, size: bytes.len(), checksum: crc32fast::hash(bytes) })
+        };
+        let chunk = self.executor.run_blocking(write).await?.map_err(Failure::Upload)?;
+        self.file.chunks.push(chunk);
+        Ok(())
+    }
+
+    pub(super) async fn finish(mut self) -> Result<(UploadId, UploadFile), Error> {
+        if !self.buffer.is_empty() {
+            self.flush().await?;
+        }
+        Ok((self.id, self.file))
+    }
+}
+
+impl UploadFile {
+    pub(super) fn new(file: File, usage: Arc<Usage>) -> Result<Self, RegionError> {
+        let others = usage.files.fetch_add(1, Ordering::Relaxed);
+        let (file, commit_ts) = (Arc::new(file), Timestamp::ZERO);
+        let file = Self { file, usage, size: 0, commit_ts, chunks: Vec::new() };
+        if others >= UPLOADS_MAX {
+            return Err(RegionError::ServerIsBusy { reason: format!("{others} uploads are open") });
+        }
+        Ok(file)
+    }
+
+    /// Counts more bytes at the end of the file, and returns their offset.
+    fn reserve(&mut self, size: usize) -> Result<u64, RegionError> {
+        let (offset, size) = (self.size, size as u64);
+        self.size += size;
+        let total = self.usage.bytes.fetch_add(size, Ordering::Relaxed) + size;
+        if total > self.usage.bytes_max {
+            let reason = format!("uploads take more than {} bytes", self.usage.bytes_max);
+            return Err(RegionError::ServerIsBusy { reason });
+        }
+        Ok(offset)
+    }
+
+    /// Returns the chunks in key order. None is empty.
+    pub(super) fn chunks(&self) -> &[Chunk] {
+        &self.chunks
+    }
+
+    /// Reads the versions of a chunk.
+    pub(super) async fn read(
+        &self,
+        executor: &Executor,
+        chunk: Chunk,
+    ) -> Result<WriteVersions, Error> {
+        let file = self.file.clone();
+        let pairs = executor.run_blocking(move || read_pairs(&file, chunk)).await?;
+        let pairs = pairs.map_err(Failure::Upload)?;
+        Ok(WriteVersions { start_ts: self.commit_ts, commit_ts: self.commit_ts, pairs })
+    }
+}
+
+impl Drop for UploadFile {
+    fn drop(&mut self) {
+        self.usage.files.fetch_sub(1, Ordering::Relaxed);
+        self.usage.bytes.fetch_sub(self.size, Ordering::Relaxed);
+    }
+}
+
+fn read_pairs(file: &File, chunk: Chunk) -> io::Result<Vec<(Key, Option<Bytes>)>> {
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a chunk is damaged");
+    let mut bytes = vec![0; chunk.size];
+    file.read_exact_at(&mut bytes, chunk.offset)?;
+    if crc32fast::hash(&bytes) != chunk.checksum {
+        return Err(damaged());
+    }
+    let bytes = Bytes::from(bytes);
+    let pair = |op| match op {
+        Ok(Op::Put { key, value, .. }) => {
+            Ok((Key(bytes.slice_ref(key)), Some(bytes.slice_ref(value))))
+        }
+        Ok(Op::Delete { key, .. }) => Ok((Key(bytes.slice_ref(key)), None)),
+        Ok(Op::DeleteRange { .. }) | Err(_) => Err(damaged()),
+    };
+    ops_of(&bytes).map(pair).collect()
+}
