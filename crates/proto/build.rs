@@ -9,9 +9,10 @@ use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::MethodDescriptorProto;
 
 /// Root files of the compilation. They import all other files.
-const ROOTS: [&str; 11] = [
+const ROOTS: [&str; 12] = [
     "echopb.proto",
     "etcdserverpb/watch.proto",
+    "import_sstpb.proto",
     "kivaetcdpb.proto",
     "v3electionpb.proto",
     "v3lockpb.proto",

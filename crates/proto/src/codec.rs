@@ -84,7 +84,7 @@ impl<'a> Iterator for MessageFields<'a> {
 }
 
 /// Rejects a request with too many fields.
-pub(crate) fn check(request: &[u8]) -> Result<(), Status> {
+pub fn check(request: &[u8]) -> Result<(), Status> {
     if request.len() <= FIELDS_MAX * FIELD_SIZE_MIN {
         return Ok(());
     }

@@ -9,6 +9,7 @@
 //!  tikvpb       service of a store, and batches of commands
 //!  kvrpcpb      requests and responses of all commands, and key errors
 //!  coprocessor  pushed-down reads
+//!  import_sstpb bulk import
 //!  errorpb      region errors
 //!  pdpb         service of the scheduler
 //!  keyspacepb   keyspaces
@@ -103,6 +104,12 @@ pub mod errorpb {
 #[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
+}
+
+/// Bulk import.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod import_sstpb {
+    tonic::include_proto!("import_sstpb");
 }
 
 /// Keyspaces.

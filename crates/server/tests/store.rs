@@ -1,6 +1,8 @@
 //! Service of a store over real sockets: errors, batch streams, clean stop.
 
 mod cluster;
+#[path = "store/import.rs"]
+mod import;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `context` | target region and flags of a request |
 //! | `raw`, `txn`, `large_txn`, `coprocessor`, `region`, `debug` | the methods |
+//! | `import` | service for bulk imports |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
 //! | `errors` | conversion of errors to protobuf |
 //! | `value_limit` | refusal of values that the client could not read back |
@@ -22,6 +23,7 @@ mod coprocessor;
 mod debug;
 mod errors;
 mod frames;
+mod import;
 mod large_txn;
 mod raw;
 mod region;

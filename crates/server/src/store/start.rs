@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use axum::routing::get;
-use futures_util::future::join5;
+use futures_util::future::{join, join5};
 use kiva_base::{Clock, ClusterId};
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
-use kiva_kv::limits::RESPONSE_SIZE_MAX;
+use kiva_kv::import::Importer;
+use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
 use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
@@ -86,6 +87,7 @@ pub(super) struct RegisteredStore {
 pub(super) struct StoreReplicas {
     pub(super) running: RunningReplicas,
     executor: Executor,
+    importer: Importer,
     /// Reports of the loops to the scheduler.
     reports: ReportReceiver,
     /// Raft tick of the loops.
@@ -232,7 +234,9 @@ impl<'a> StoreStart<'a> {
             placement,
         };
         let running = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
-        Ok(StoreReplicas { running, executor, reports, tick: options.tick })
+        let importer =
+            Importer::new(executor.clone(), self.config.data_dir.clone(), UPLOAD_BYTES_MAX);
+        Ok(StoreReplicas { running, executor, importer, reports, tick: options.tick })
     }
 
     fn open_log(&self) -> Result<kiva_raftlog::OpenedLog, StoreStartError> {
@@ -263,7 +267,7 @@ impl<'a> StoreStart<'a> {
         ident: StoreIdent,
         replicas: &StoreReplicas,
     ) -> Result<RunningServer, StoreStartError> {
-        let StoreReplicas { running, executor, .. } = replicas;
+        let StoreReplicas { running, executor, importer, .. } = replicas;
         let StoreIdent { cluster, store, api } = ident;
         let health = {
             let (router, log) = (running.router.clone(), running.log.clone());
@@ -275,6 +279,7 @@ impl<'a> StoreStart<'a> {
         let peers = running.network.service(running.snapshots.clone(), stop.clone());
         let local = LocalStore { cluster, store };
         let replicas = ReplicasService::new(local, api, running.router.clone());
+        let importer = importer.clone();
         let inline_runner = running.threads.inline_runner();
         let make = move || {
             let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
@@ -285,7 +290,9 @@ impl<'a> StoreStart<'a> {
                 StoreService::new(cluster, executor.clone(), health.clone(), wakeups, stop);
             let (reporter, health_service) = tonic_health::server::health_reporter();
             drop(reporter);
+            let import = service.import_server(importer.clone());
             let grpc = Routes::new(service.into_server())
+                .add_service(import)
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())
                 .add_service(health_service);
@@ -331,7 +338,7 @@ impl<'a> StoreStart<'a> {
         replicas: StoreReplicas,
     ) -> RunningReplicas {
         let RegisteredStore { ident, info, scheduler, .. } = store;
-        let StoreReplicas { running, executor, reports, .. } = replicas;
+        let StoreReplicas { running, executor, importer, reports, .. } = replicas;
         let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
         let (schedulers, shutdown) = (self.schedulers.clone(), &self.shutdown);
         let reachability_check = {
@@ -340,6 +347,7 @@ impl<'a> StoreStart<'a> {
             async move { warn_if_unreachable(&dialer, &advertised, &others).await }
         };
         let gc = scheduler_client::run_gc(scheduler.clone(), executor.clone(), shutdown.clone());
+        let gc = join(gc, remove_abandoned_uploads(importer, self.clock.clone(), shutdown.clone()));
         let orphans = scheduler_client::resolve_orphan_locks(
             scheduler.clone(),
             self.dialer.clone(),
@@ -366,7 +374,8 @@ impl<'a> StoreStart<'a> {
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
         background.spawn(async {
-            ((), (), (), (), ()) = join5(reports, deadlocks, gc, orphans, reachability_check).await;
+            ((), (), ((), ()), (), ()) =
+                join5(reports, deadlocks, gc, orphans, reachability_check).await;
         });
         background.block_on(leaders);
         running
@@ -381,6 +390,17 @@ async fn wait_for_leaders(router: Router, clock: Arc<dyn Clock>) {
     let is_open = |info: &Arc<PeerInfo>| info.region.peers.len() == 1 && !info.is_serving;
     while router.regions().iter().any(is_open) && clock.now() < give_up {
         clock.sleep(ELECTION_POLL_INTERVAL).await;
+    }
+}
+
+/// Looks for abandoned uploads until the shutdown.
+async fn remove_abandoned_uploads(importer: Importer, clock: Arc<dyn Clock>, mut stop: Shutdown) {
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.requested() => return,
+            () = clock.sleep(UPLOAD_IDLE_MAX / 5) => importer.remove_abandoned().await,
+        }
     }
 }
 

@@ -19,13 +19,21 @@ pub(super) fn to_response<R: StoreResponse>(result: Result<R, Error>) -> Result<
         Err(Error::Region(error)) => response.set_region_error(encode_region_error(R::MODE, error)),
         Err(Error::Refused(refusal)) => response.refuse(refusal.to_string()),
         // A status instead of a region error, which clients would read as "not executed".
-        Err(error @ Error::Unknown) => return Err(Status::unavailable(error.to_string())),
-        Err(Error::Failed(failure)) => {
-            tracing::error!(error = %failure, "command failed to read its data");
-            return Err(Status::internal(failure.to_string()));
-        }
+        Err(error @ (Error::Unknown | Error::Failed(_))) => return Err(to_status(&error)),
     }
     Ok(response)
+}
+
+/// Converts an error for which the response has no field.
+pub(super) fn to_status(error: &Error) -> Status {
+    match error {
+        Error::Region(_) | Error::Unknown => Status::unavailable(error.to_string()),
+        Error::Refused(_) => Status::invalid_argument(error.to_string()),
+        Error::Failed(failure) => {
+            tracing::error!(error = %failure, "command failed to read its data");
+            Status::internal(failure.to_string())
+        }
+    }
 }
 
 /// Converts a gRPC status into a response: on a batch stream, a status would end the stream for all
