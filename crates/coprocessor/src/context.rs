@@ -12,6 +12,7 @@ const IN_INSERT: u64 = 8;
 const IN_UPDATE_OR_DELETE: u64 = 16;
 const OVERFLOW_AS_WARNING: u64 = 64;
 const IGNORE_ZERO_IN_DATE: u64 = 128;
+const DIVISION_BY_ZERO_AS_WARNING: u64 = 256;
 
 /// State that all expressions of a request share.
 pub(crate) struct Context {
@@ -76,6 +77,7 @@ impl Context {
                 self.warn(code, message);
                 Ok(())
             }
+            Error::Sql { .. } if self.flags & IGNORE_TRUNCATION != 0 => Ok(()),
             other => Err(other),
         }
     }
@@ -85,11 +87,24 @@ impl Context {
         self.flags & IGNORE_ZERO_IN_DATE != 0
     }
 
-    /// Reports a division by zero, and returns its result.
+    /// Like [`Self::overflowed`], but the warning is that of [`Self::incorrect`].
+    pub(crate) fn clamped(&mut self, error: Error, name: &str, text: &[u8]) -> Result<()> {
+        self.incorrect(name, text).map_err(|_| error)
+    }
+
+    /// Returns true in an `INSERT`, where a negative number does not wrap to an unsigned one.
+    pub(crate) fn is_insert(&self) -> bool {
+        self.flags & IN_INSERT != 0
+    }
+
+    /// Reports a division by zero, and returns its result. A strict write fails instead.
     pub(crate) fn divided_by_zero<T>(&mut self) -> Result<Option<T>> {
-        if self.flags & (IN_INSERT | IN_UPDATE_OR_DELETE) == 0 {
-            self.warn(code::DIVISION_BY_ZERO, "Division by 0".to_owned());
+        let (code, message) = (code::DIVISION_BY_ZERO, "Division by 0".to_owned());
+        let writes = self.flags & (IN_INSERT | IN_UPDATE_OR_DELETE) != 0;
+        if writes && self.flags & DIVISION_BY_ZERO_AS_WARNING == 0 {
+            return Err(Error::Sql { code, message });
         }
+        self.warn(code, message);
         Ok(None)
     }
 

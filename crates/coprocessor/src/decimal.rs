@@ -15,6 +15,8 @@ use dashu_int::{IBig, Sign, UBig};
 
 const WORD_DIGITS: usize = 9;
 const WORDS_MAX: usize = 9;
+/// Most digits of a value.
+pub(crate) const DIGITS_MAX: usize = WORD_DIGITS * WORDS_MAX;
 /// Most digits of the fraction of a column or a result.
 pub(crate) const SCALE_MAX: u8 = 30;
 
@@ -50,12 +52,12 @@ impl Decimal {
     pub(crate) fn parse(number: &str) -> Option<Self> {
         let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let (is_negative, digits_max) = (whole.starts_with('-'), WORD_DIGITS * WORDS_MAX);
+        let is_negative = whole.starts_with('-');
         let whole = whole.trim_start_matches(['+', '-', '0']);
-        if whole.len() > digits_max {
+        if whole.len() > DIGITS_MAX {
             return None;
         }
-        let fraction = &fraction[..fraction.len().min(digits_max)];
+        let fraction = &fraction[..fraction.len().min(DIGITS_MAX)];
         let digits: IBig = format!("0{whole}{fraction}").parse().ok()?;
         let unscaled = if is_negative { -digits } else { digits };
         // Saturates, and beyond these bounds every result is zero or too large.
@@ -86,18 +88,53 @@ impl Decimal {
     }
 
     pub(crate) fn multiply(&self, other: &Self) -> Option<Self> {
-        let (scale, shown) = (self.scale + other.scale, (self.shown + other.shown).min(SCALE_MAX));
-        let product = Self { unscaled: &self.unscaled * &other.unscaled, scale, shown };
+        let (left, right) = self.shortened_factors(other)?;
+        let (scale, shown) = (left.scale + right.scale, (self.shown + other.shown).min(SCALE_MAX));
+        let product = Self { unscaled: &left.unscaled * &right.unscaled, scale, shown };
         product.cut(SCALE_MAX + 1).fit()
+    }
+
+    /// Drops the words of the fractions for which MySQL has no room in the product.
+    fn shortened_factors<'a>(&'a self, other: &'a Self) -> Option<(Cow<'a, Self>, Cow<'a, Self>)> {
+        let [own, others] = [self, other].map(|it| usize::from(it.scale).div_ceil(WORD_DIGITS));
+        // Each factor has at most three words before the point.
+        let is_short =
+            own + others <= 3 && [self, other].iter().all(|it| it.unscaled.bit_len() < 89);
+        let whole = || (self.integer_digits() + other.integer_digits()).div_ceil(WORD_DIGITS);
+        let excess = match is_short {
+            true => 0,
+            false => (own + others).saturating_sub(WORDS_MAX.checked_sub(whole())?),
+        };
+        if excess == 0 {
+            return Some((Cow::Borrowed(self), Cow::Borrowed(other)));
+        }
+        let from_own =
+            if own <= others { (excess / 2).min(own) } else { excess - (excess / 2).min(others) };
+        let shorten = |it: &Self, words: usize| it.clone().cut((words * WORD_DIGITS) as u8);
+        let left = shorten(self, own - from_own);
+        Some((Cow::Owned(left), Cow::Owned(shorten(other, others + from_own - excess))))
     }
 
     /// Divides by a number other than zero. The quotient shows `more` digits than the dividend.
     pub(crate) fn divide(&self, other: &Self, more: u8) -> Option<Self> {
+        if self.is_zero() {
+            return Some(Self::new(IBig::ZERO, (self.shown + more).min(SCALE_MAX)));
+        }
+        let scale = self.quotient_scale(other, more);
+        let exponent = scale + usize::from(other.scale) - usize::from(self.scale);
+        let unscaled = &self.unscaled * power_of_ten(exponent) / &other.unscaled;
+        Self { unscaled, scale: scale as u8, shown: (self.shown + more).min(SCALE_MAX) }.fit()
+    }
+
+    /// Returns true if a result of [`Self::divide`] had no room for all digits of its fraction.
+    pub(crate) fn is_cut_quotient(&self, dividend: &Self, divisor: &Self, more: u8) -> bool {
+        !dividend.is_zero() && usize::from(self.scale) < dividend.quotient_scale(divisor, more)
+    }
+
+    fn quotient_scale(&self, other: &Self, more: u8) -> usize {
         let [own, others] = [self.scale, other.scale].map(usize::from);
         let whole_words = own.next_multiple_of(WORD_DIGITS) + others.next_multiple_of(WORD_DIGITS);
-        let scale = whole_words.max(own + others + usize::from(more)).next_multiple_of(WORD_DIGITS);
-        let unscaled = &self.unscaled * power_of_ten(scale + others - own) / &other.unscaled;
-        Self { unscaled, scale: scale as u8, shown: (self.shown + more).min(SCALE_MAX) }.fit()
+        whole_words.max(own + others + usize::from(more)).next_multiple_of(WORD_DIGITS)
     }
 
     /// Divides by a number other than zero. Returns the whole quotient and the remainder.
@@ -115,6 +152,24 @@ impl Decimal {
         let unit = power_of_ten((self.scale - scale).into());
         let half = &unit / IBig::from(2) * self.unscaled.signum();
         Self::new((&self.unscaled + half) / unit, scale)
+    }
+
+    /// Like [`Self::round`], but a value with that scale stays as it is shown.
+    pub(crate) fn rescale(&self, scale: u8) -> Self {
+        if scale == self.scale { self.clone() } else { self.round(scale) }
+    }
+
+    /// Appends zeros, as far as they fit, if the value has fewer digits after the point.
+    pub(crate) fn padded(self, scale: u8) -> Self {
+        match scale > self.scale {
+            true => self.round(scale).fit().unwrap_or(self),
+            false => self,
+        }
+    }
+
+    /// Returns the value that shows the hidden digits of a quotient, too.
+    pub(crate) fn with_all_digits(&self) -> Self {
+        Self::new(self.unscaled.clone(), self.scale)
     }
 
     /// Rounds to an integer, and saturates.

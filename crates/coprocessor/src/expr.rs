@@ -36,7 +36,7 @@ use crate::batch::Batch;
 use crate::codec::datum;
 use crate::column::{Column, Value};
 use crate::context::Context;
-use crate::decimal::Decimal;
+use crate::decimal::{Decimal, SCALE_MAX};
 use crate::error::{Error, Result};
 use crate::limits::EXPRESSION_DEPTH_MAX;
 use crate::tipb;
@@ -139,6 +139,10 @@ impl Expr {
         let fits = |it: &FieldType| value == Value::Null || EvalType::of(it) == EvalType::of(&own);
         let mut field_type = declared.filter(fits).unwrap_or(own);
         field_type.is_unsigned |= matches!(message.tp, 2 | 101);
+        let value = match (value, field_type.scale) {
+            (Value::Decimal(it), Some(scale)) => Value::Decimal(it.padded(scale.min(SCALE_MAX))),
+            (other, _) => other,
+        };
         Self::constant(field_type, value)
     }
 

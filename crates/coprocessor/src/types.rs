@@ -124,7 +124,11 @@ impl FieldType {
             length: usize::try_from(message.flen).ok(),
             scale: u8::try_from(message.decimal).ok(),
             charset: Charset::from_name(&message.charset),
-            collation_id: message.collate,
+            // A cast to `BINARY` carries the collation of the connection.
+            collation_id: match (sql, &message.charset[..]) {
+                (SqlType::Char | SqlType::Text, b"binary") => 63,
+                _ => message.collate,
+            },
             names: if message.elems.is_empty() { Rc::default() } else { message.elems[..].into() },
         })
     }

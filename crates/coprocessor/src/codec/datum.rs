@@ -61,7 +61,7 @@ fn split(input: &[u8]) -> Result<(u8, &[u8], &[u8])> {
             usize::try_from(unzigzag(size)).map_err(|_| MALFORMED)?
         }
         ORDERED_INT | ORDERED_UINT | REAL | DURATION => 8,
-        DECIMAL => Decimal::decode(body)?.1,
+        DECIMAL => Decimal::stored_size(body)?,
         INT | UINT => body.len() - decode_varint(body)?.1.len(),
         JSON => body.len() - Json::split(body)?.1.len(),
         VECTOR => 4 + 4 * little_endian(body)?,

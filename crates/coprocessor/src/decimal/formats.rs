@@ -1,13 +1,17 @@
 //! Decimals as bytes: stored, in a chunk, and as a sort key.
 
-use dashu_int::IBig;
+use dashu_int::ops::{DivRemAssign, UnsignedAbs};
+use dashu_int::{IBig, Sign, UBig};
 
-use super::{Decimal, SCALE_MAX, WORD_DIGITS, WORDS_MAX};
+use super::{DIGITS_MAX, Decimal, SCALE_MAX, WORD_DIGITS, WORDS_MAX, power_of_ten};
 use crate::error::{Error, Result};
 use crate::sort_key::invert;
 
 /// Bytes of a stored group of so many digits.
 const GROUP_SIZES: [usize; WORD_DIGITS + 1] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
+
+const WORD: u32 = 1_000_000_000;
+const MALFORMED: Error = Error::Malformed("decimal");
 
 /// Returns the number of digits of each stored group. The short ones are at the outer ends.
 fn groups(whole: usize, fraction: usize) -> impl Iterator<Item = usize> {
@@ -16,48 +20,105 @@ fn groups(whole: usize, fraction: usize) -> impl Iterator<Item = usize> {
     all.filter(|digits| *digits > 0)
 }
 
-fn number(digits: &[u8]) -> u32 {
-    digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0'))
+/// Returns the numbers of digits before and after the point, and the bytes of the digits.
+fn split_stored(stored: &[u8]) -> Result<(usize, u8, &[u8])> {
+    let [precision, scale, bytes @ ..] = stored else { return Err(MALFORMED) };
+    let whole = usize::from(precision.checked_sub(*scale).ok_or(MALFORMED)?);
+    if !(1..=DIGITS_MAX).contains(&usize::from(*precision)) {
+        return Err(MALFORMED);
+    }
+    let size = |digits: usize| 4 * (digits / WORD_DIGITS) + GROUP_SIZES[digits % WORD_DIGITS];
+    Ok((whole, *scale, bytes.get(..size(whole) + size((*scale).into())).ok_or(MALFORMED)?))
+}
+
+/// Magnitude in words of nine digits, with the point between two words.
+struct Words {
+    /// The least significant first. Twice as many as a value has, for one that was padded.
+    words: [u32; 2 * WORDS_MAX + 1],
+    /// Number of the words after the point, and of all without leading zeros before it.
+    fraction: usize,
+    count: usize,
+}
+
+impl Words {
+    fn of(decimal: &Decimal) -> Self {
+        let fraction = usize::from(decimal.scale).div_ceil(WORD_DIGITS);
+        let padding = power_of_ten(fraction * WORD_DIGITS - usize::from(decimal.scale));
+        let mut rest = (&decimal.unscaled * padding).unsigned_abs();
+        let (mut words, mut count) = ([0; 2 * WORDS_MAX + 1], 0);
+        while count < words.len() && !rest.is_zero() {
+            words[count] = rest.div_rem_assign(WORD);
+            count += 1;
+        }
+        Self { words, fraction, count: count.max(fraction) }
+    }
+
+    /// Returns the words, the most significant first.
+    fn iter(&self) -> impl Iterator<Item = u32> {
+        self.words[..self.count].iter().rev().copied()
+    }
+
+    fn whole_digits(&self) -> usize {
+        match self.words[self.fraction..self.count] {
+            [] => 0,
+            [ref others @ .., first] => others.len() * WORD_DIGITS + first.ilog10() as usize + 1,
+        }
+    }
+
+    /// Puts a zero before the point of a fraction, if there is a word left for it.
+    fn with_whole_digit(mut self) -> (usize, Self) {
+        let digits = self.whole_digits();
+        if digits > 0 || self.count >= WORDS_MAX {
+            return (digits, self);
+        }
+        self.count += 1;
+        (1, self)
+    }
 }
 
 impl Decimal {
+    /// Returns the size of the precision, scale and digits at the start of `stored`.
+    pub(crate) fn stored_size(stored: &[u8]) -> Result<usize> {
+        Ok(2 + split_stored(stored)?.2.len())
+    }
+
     /// Decodes precision, scale and digits at the start of `stored`. Returns their size, too.
     pub(crate) fn decode(stored: &[u8]) -> Result<(Self, usize)> {
-        const MALFORMED: Error = Error::Malformed("decimal");
-        let [precision, scale, bytes @ ..] = stored else { return Err(MALFORMED) };
-        let whole = usize::from(precision.checked_sub(*scale).ok_or(MALFORMED)?);
-        if usize::from(*precision) > WORD_DIGITS * WORDS_MAX {
-            return Err(MALFORMED);
-        }
-        let is_negative = bytes.first().ok_or(MALFORMED)? & 0x80 == 0;
-        let (mut unscaled, mut size) = (IBig::ZERO, 0);
-        for digits in groups(whole, (*scale).into()) {
-            let mut group = 0_u32;
-            for byte in bytes.get(size..size + GROUP_SIZES[digits]).ok_or(MALFORMED)? {
-                let byte = if size == 0 { byte ^ 0x80 } else { *byte };
-                group = group << 8 | u32::from(if is_negative { !byte } else { byte });
-                size += 1;
-            }
-            unscaled = unscaled * 10_u32.pow(digits as u32) + group;
-        }
-        let decimal = Self::new(if is_negative { -unscaled } else { unscaled }, *scale);
-        Ok((decimal.fit().ok_or(MALFORMED)?, 2 + size))
+        let (whole, scale, bytes) = split_stored(stored)?;
+        let (sign, mask) =
+            if bytes[0] < 0x80 { (Sign::Negative, 0xFF) } else { (Sign::Positive, 0) };
+        let mut unmasked = bytes.iter().zip(0..).map(|(byte, at)| match at {
+            0 => byte ^ mask ^ 0x80,
+            _ => byte ^ mask,
+        });
+        let groups = groups(whole, scale.into()).map(|digits| {
+            let bytes = unmasked.by_ref().take(GROUP_SIZES[digits]);
+            (10_u32.pow(digits as u32), bytes.fold(0, |group, byte| group << 8 | u32::from(byte)))
+        });
+        // Twelve bytes have at most 27 digits, so even a damaged group leaves room in 128 bits.
+        let magnitude = match bytes.len() {
+            ..=12 => groups
+                .fold(0, |all: u128, (unit, group)| all * u128::from(unit) + u128::from(group))
+                .into(),
+            _ => groups.fold(UBig::ZERO, |all, (unit, group)| all * unit + group),
+        };
+        let decimal = Self::new(IBig::from_parts(sign, magnitude), scale);
+        Ok((decimal.fit().ok_or(MALFORMED)?, 2 + bytes.len()))
     }
 
     /// Appends the stored form with as few digits as the value needs.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let cut = self.clone().cut(SCALE_MAX);
-        let (mut whole, fraction) = cut.digits();
-        if whole.is_empty() && fraction.is_empty() {
-            whole.push('0');
-        }
-        out.extend([(whole.len() + fraction.len()) as u8, cut.scale]);
-        let (start, all) = (out.len(), [whole.as_bytes(), fraction.as_bytes()].concat());
-        let mut rest = &all[..];
-        for digits in groups(whole.len(), fraction.len()) {
-            let group = number(&rest[..digits]).to_be_bytes();
-            out.extend(&group[4 - GROUP_SIZES[digits]..]);
-            rest = &rest[digits..];
+        let (words, scale) = (Words::of(&cut), usize::from(cut.scale));
+        let (whole, words) =
+            if scale == 0 { words.with_whole_digit() } else { (words.whole_digits(), words) };
+        out.extend([(whole + scale) as u8, cut.scale]);
+        let start = out.len();
+        for ((digits, word), position) in groups(whole, scale).zip(words.iter()).zip(0..) {
+            let is_fraction = position >= words.count - words.fraction;
+            let padding = if is_fraction { WORD_DIGITS - digits } else { 0 };
+            let group = word / 10_u32.pow(padding as u32);
+            out.extend(&group.to_be_bytes()[4 - GROUP_SIZES[digits]..]);
         }
         if cut.is_negative() {
             invert(&mut out[start..]);
@@ -67,30 +128,26 @@ impl Decimal {
 
     /// Returns the form in which TiDB holds a decimal in memory.
     pub(crate) fn to_chunk(&self) -> [u8; 40] {
-        let (mut whole, mut fraction) = self.digits();
-        if whole.is_empty() && fraction.len() <= WORD_DIGITS * (WORDS_MAX - 1) {
-            whole.push('0');
-        }
+        let (whole, words) = Words::of(self).with_whole_digit();
         let mut chunk = [0; 40];
-        let head = [whole.len() as u8, self.scale, self.shown, self.is_negative().into()];
+        let head = [whole as u8, self.scale, self.shown, self.is_negative().into()];
         chunk[..4].copy_from_slice(&head);
-        while !fraction.len().is_multiple_of(WORD_DIGITS) {
-            fraction.push('0');
-        }
-        let words = whole.as_bytes().rchunks(WORD_DIGITS).rev();
-        let words = words.chain(fraction.as_bytes().chunks(WORD_DIGITS));
-        for (place, word) in chunk[4..].chunks_mut(4).zip(words) {
-            place.copy_from_slice(&number(word).to_le_bytes());
+        for (place, word) in chunk[4..].chunks_mut(4).zip(words.iter()) {
+            place.copy_from_slice(&word.to_le_bytes());
         }
         chunk
     }
 
     /// Appends bytes that compare like the value, whatever its scale.
     pub(crate) fn append_sort_key(&self, key: &mut Vec<u8>) {
-        let (whole, fraction) = self.digits();
-        let start = key.len();
-        key.extend([0x80, whole.len() as u8]);
-        key.extend(whole.bytes().chain(fraction.trim_end_matches('0').bytes()).chain([0]));
+        let (words, start) = (Words::of(self), key.len());
+        let zeros = words.words[..words.fraction].iter().take_while(|word| **word == 0).count();
+        key.extend([0x80, (words.count - words.fraction) as u8]);
+        // The highest bit, which no word uses, puts each word after the end of a shorter key.
+        for word in words.iter().take(words.count - zeros) {
+            key.extend((word | 1 << 31).to_be_bytes());
+        }
+        key.push(0);
         if self.is_negative() {
             invert(&mut key[start..]);
         }

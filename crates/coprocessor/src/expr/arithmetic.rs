@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use super::EvalType;
 use super::kernel::{Call, Kernel, binary, total, unary};
-use crate::decimal::Decimal;
+use crate::context::Context;
+use crate::decimal::{Decimal, SCALE_MAX};
 use crate::error::{Error, Result};
 use crate::types::{narrow, widen};
 
@@ -33,8 +34,12 @@ fn int_name(is_unsigned: bool) -> &'static str {
 }
 
 pub(super) fn int(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
-    let [is_left_unsigned, is_right_unsigned] =
-        call.expect([EvalType::Int; 2])?.map(|it| it.is_unsigned);
+    let mut are_unsigned = call.expect([EvalType::Int; 2])?.map(|it| it.is_unsigned);
+    // As in TiDB, a negative factor wraps if the other one is unsigned.
+    if operator == Operator::Multiply && are_unsigned.contains(&true) {
+        are_unsigned = [true; 2];
+    }
+    let [is_left_unsigned, is_right_unsigned] = are_unsigned;
     // The result type has the effect of `NO_UNSIGNED_SUBTRACTION`.
     let is_unsigned = match operator {
         Operator::Minus => call.result.is_unsigned,
@@ -51,7 +56,12 @@ pub(super) fn int(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
             Operator::Divide => left / right,
             Operator::Modulo => left % right,
         };
-        let overflow = || operator.overflow(int_name(is_unsigned), left, right);
+        let overflow = || match operator {
+            Operator::Divide => {
+                Error::out_of_range(int_name(is_unsigned), format_args!("({left}, {right})"))
+            }
+            _ => operator.overflow(int_name(is_unsigned), left, right),
+        };
         narrow(result, is_unsigned).map(Some).ok_or_else(overflow)
     }))
 }
@@ -69,24 +79,45 @@ pub(super) fn real(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
         };
         match result.is_finite() {
             true => Ok(Some(result)),
-            false => Err(operator.overflow("DOUBLE", left, right)),
+            false => Err(operator.overflow(
+                "DOUBLE",
+                format_args!("{left:?}"),
+                format_args!("{right:?}"),
+            )),
         }
     }))
 }
 
 pub(super) fn decimal(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
     call.expect([EvalType::Decimal; 2])?;
+    let scale = call.result.scale.unwrap_or(0).min(SCALE_MAX);
     Ok(binary(move |left: &Decimal, right, context| {
         let result = match operator {
             _ if operator.divides() && right.is_zero() => return context.divided_by_zero(),
             Operator::Plus => left.add(right),
             Operator::Minus => left.add(&right.negated()),
             Operator::Multiply => left.multiply(right),
-            Operator::Divide => left.divide(right, context.division_digits),
+            Operator::Divide => quotient(left, right, scale, context)?,
             Operator::Modulo => Some(left.div_rem(right).1),
         };
         result.map(Some).ok_or_else(|| operator.overflow("DECIMAL", left, right))
     }))
+}
+
+/// Divides by a number other than zero, with at least so many digits after the point if they fit.
+fn quotient(
+    left: &Decimal,
+    right: &Decimal,
+    scale: u8,
+    context: &mut Context,
+) -> Result<Option<Decimal>> {
+    let more = context.division_digits;
+    match left.divide(right, more) {
+        Some(cut) if cut.is_cut_quotient(left, right, more) => {
+            context.incorrect("DECIMAL", cut.to_string().as_bytes()).map(|()| Some(cut))
+        }
+        whole => Ok(whole.map(|it| it.padded(scale))),
+    }
 }
 
 /// `DIV` of decimals.
@@ -96,7 +127,8 @@ pub(super) fn whole_quotient(call: &mut Call<'_>) -> Result<Kernel> {
         if right.is_zero() {
             return context.divided_by_zero();
         }
-        let overflow = || Operator::Divide.overflow(int_name(is_unsigned), left, right);
+        let overflow =
+            || Error::out_of_range(int_name(is_unsigned), format_args!("({left} DIV {right})"));
         narrow(left.div_rem(right).0.to_i128(), is_unsigned).map(Some).ok_or_else(overflow)
     }))
 }

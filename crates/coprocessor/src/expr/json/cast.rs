@@ -167,21 +167,13 @@ fn int(value: Json<'_>, is_unsigned: bool, context: &mut Context) -> Result<i64>
         None => int > max,
     };
     if is_overflow {
-        let shown = shown.map_or_else(|| int.to_string(), scientific);
+        let shown = shown.map_or_else(|| int.to_string(), cast::scientific);
         context.overflowed(Error::sql(
             code::OUT_OF_RANGE,
             format!("constant {shown} overflows bigint"),
         ))?;
     }
     Ok(int.clamp(i64::MIN.into(), max) as i64)
-}
-
-/// Formats a whole number as Go does.
-fn scientific(real: f64) -> String {
-    match format!("{real:e}").split_once('e') {
-        Some((digits, exponent)) if real.abs() >= 1e6 => format!("{digits}e+{exponent:0>2}"),
-        _ => real.to_string(),
-    }
 }
 
 /// Rounds the number at the start of a text. Its sign, not the cast, decides whether it is signed.
