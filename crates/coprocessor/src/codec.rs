@@ -19,7 +19,6 @@ use crate::error::{Error, Result};
 use crate::scan::Pair;
 use crate::tipb::{ColumnInfo, IndexScan, TableScan};
 use crate::types::FieldType;
-use index::IndexEntry;
 
 /// Position of the handle in the key of a row.
 pub(crate) const HANDLE_OFFSET: usize = 11;
@@ -102,7 +101,7 @@ impl PairDecoder {
         let (source, field_type) = (&self.sources[position], &self.types[position]);
         let values = pairs.iter().map(|(key, value)| match self.indexed {
             None => row_value(source, field_type, key, value),
-            Some(indexed) => IndexEntry::parse(key, value)?.value(source, field_type, indexed),
+            Some(indexed) => index::value(source, field_type, indexed, key, value),
         });
         Column::collect(field_type.storage(), values)
     }

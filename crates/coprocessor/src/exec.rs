@@ -7,6 +7,9 @@
 //! another region, so the executors do not know of pages.
 
 mod aggregation;
+mod index_lookup;
+mod keys;
+mod limit;
 mod output;
 mod top_n;
 
@@ -28,6 +31,8 @@ use crate::tipb::{self, DagRequest, ExecutionSummary, SelectResponse, SqlError};
 use crate::types::FieldType;
 use crate::{Environment, Request, Response};
 use aggregation::Aggregation;
+use index_lookup::SkippedLookup;
+use limit::KeyedLimit;
 use output::Output;
 use top_n::TopN;
 
@@ -37,6 +42,7 @@ enum Executor {
     Projection(Vec<Expr>),
     /// Number of rows that may still pass.
     Limit(usize),
+    KeyedLimit(KeyedLimit),
     TopN(TopN),
     Aggregation(Aggregation),
 }
@@ -63,9 +69,10 @@ struct Pipeline<'a> {
 pub(crate) fn run(
     snapshot: &dyn Snapshot,
     request: &Request,
-    plan: DagRequest,
+    mut plan: DagRequest,
     environment: Environment<'_>,
 ) -> Result<Response> {
+    let lookup = SkippedLookup::split_off(&mut plan)?;
     let (scan, others) = match plan.executors.split_first() {
         Some((scan, others)) if others.len() < EXECUTORS_MAX => (scan, others),
         _ => return Err(Error::Malformed("plan: wrong number of executors")),
@@ -84,13 +91,17 @@ pub(crate) fn run(
         context: Context::new(&plan).with_environment(environment),
     };
     let mut scanner = RangeScanner::new(snapshot, &request.ranges, options);
-    let (response, range) = match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
-        Ok(is_page) => (pipeline.into_response(&plan), scanner.covered().filter(|_| is_page)),
-        Err(Error::Sql { code, message: msg }) => {
-            (SelectResponse { error: Some(SqlError { code, msg }), ..Default::default() }, None)
-        }
-        Err(other) => return Err(other),
-    };
+    let (mut response, range) =
+        match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
+            Ok(is_page) => (pipeline.into_response(&plan), scanner.covered().filter(|_| is_page)),
+            Err(Error::Sql { code, message: msg }) => {
+                (SelectResponse { error: Some(SqlError { code, msg }), ..Default::default() }, None)
+            }
+            Err(other) => return Err(other),
+        };
+    if let Some(lookup) = lookup {
+        lookup.complete(&mut response);
+    }
     Ok(Response { data: response.encode_to_vec().into(), range, scanned: scanner.scanned })
 }
 
@@ -143,7 +154,7 @@ impl Pipeline<'_> {
     fn wanted_rows(&self) -> usize {
         match self.executors[..] {
             [Executor::Limit(left), ..] => left,
-            _ if self.executors.iter().any(|it| matches!(it, Executor::Limit(0))) => 0,
+            _ if self.executors.iter().any(Executor::is_exhausted) => 0,
             _ => usize::MAX,
         }
     }
@@ -197,14 +208,13 @@ impl Executor {
                 Self::Selection(conditions.map(Expr::into_condition).collect::<Result<_>>()?)
             }
             (3 | 6, _, Some(it), ..) => Self::Aggregation(Aggregation::compile(it, types, seed)?),
-            (4, _, _, Some(it), ..) if it.partition_by.is_empty() => {
-                Self::TopN(TopN::compile(it, types)?)
-            }
+            (4, _, _, Some(it), ..) => Self::TopN(TopN::compile(it, types)?),
             (5, .., Some(it), _)
                 if it.partition_by.is_empty() && it.truncate_key_expr.is_empty() =>
             {
                 Self::Limit(usize::try_from(it.limit).unwrap_or(usize::MAX))
             }
+            (5, .., Some(it), _) => Self::KeyedLimit(KeyedLimit::compile(it, types)?),
             (11, .., Some(it)) => {
                 let results = compile_all(&it.exprs, types)?;
                 *types = results.iter().map(|it| it.field_type.clone()).collect();
@@ -235,10 +245,20 @@ impl Executor {
                 batch.retain(&Vec::from_iter((0..batch.rows()).map(|row| row < *left)));
                 *left -= batch.rows();
             }
+            Self::KeyedLimit(limit) => limit.apply(&mut batch, context)?,
             Self::TopN(top_n) => top_n.add(std::mem::take(&mut batch), context)?,
             Self::Aggregation(groups) => groups.add(&std::mem::take(&mut batch), context)?,
         }
         Ok(batch)
+    }
+
+    /// Returns true if no further row can pass.
+    fn is_exhausted(&self) -> bool {
+        match self {
+            Self::Limit(left) => *left == 0,
+            Self::KeyedLimit(limit) => limit.is_exhausted(),
+            _ => false,
+        }
     }
 
     /// Returns the rows that were kept.

@@ -38,6 +38,7 @@ use kiva_base::KeyRange;
 use kiva_base::clock::Clock;
 use prost::Message;
 
+use crate::tipb::footprint;
 pub use error::{Error, Result};
 pub use scan::{PairStream, ScanRequest, Snapshot};
 
@@ -103,8 +104,10 @@ pub fn execute(
     }
     let (plan, ranges) = (request.plan.clone(), &request.ranges[..]);
     match request.kind {
-        DAG => exec::run(snapshot, request, Message::decode(plan)?, environment),
-        ANALYZE => analyze::run(snapshot, ranges, Message::decode(plan)?, environment.seed),
+        DAG => exec::run(snapshot, request, footprint::DAG.decode(plan)?, environment),
+        ANALYZE => {
+            analyze::run(snapshot, ranges, footprint::ANALYZE.decode(plan)?, environment.seed)
+        }
         CHECKSUM => checksum::run(snapshot, ranges, Message::decode(plan)?),
         other => Err(Error::Unsupported(format!("request type {other}"))),
     }

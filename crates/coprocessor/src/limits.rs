@@ -12,6 +12,8 @@ pub const PAGE_SIZE: usize = 4 * 1024 * 1024;
 pub const MEMORY_MAX: usize = 256 * 1024 * 1024;
 /// Largest plan in bytes: a list of some hundred thousand constants.
 pub const PLAN_SIZE_MAX: usize = 8 * 1024 * 1024;
+/// Most bytes of the decoded messages of a plan: enough for the largest list of constants.
+pub const DECODED_PLAN_SIZE_MAX: usize = 8 * PLAN_SIZE_MAX;
 /// Most columns of an executor, as of a table in TiDB.
 pub const COLUMNS_MAX: usize = 4096 + 8;
 /// Most executors of a plan. TiDB sends a handful.

@@ -1,5 +1,7 @@
 //! Values as bytes that compare like them, for groups, orders and sets.
 
+use std::cmp::Ordering;
+
 use kiva_base::codec::encode_bytes;
 
 use crate::codec::datum::ordered_real;
@@ -7,7 +9,7 @@ use crate::collation::Collation;
 use crate::column::Value;
 use crate::error::Result;
 use crate::json::{Json, order};
-use crate::types::{FieldType, SqlType};
+use crate::types::{FieldType, SqlType, widen};
 use crate::vector::Vector;
 
 /// Encoder of the sort keys of one type. No key is a prefix of another, and `NULL` is the smallest.
@@ -44,6 +46,28 @@ impl SortKeyEncoder {
                     key.push(u8::MAX);
                     encode_bytes(bytes, key);
                 }
+            }
+        }
+    }
+
+    /// Compares two values like their keys, mostly without encoding them.
+    pub(crate) fn compare(self, left: &Value, right: &Value) -> Ordering {
+        match (left, right) {
+            (Value::Int(left), Value::Int(right)) => {
+                widen(*left, self.is_unsigned).cmp(&widen(*right, self.is_unsigned))
+            }
+            (Value::Real(left), Value::Real(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
+            (Value::Decimal(left), Value::Decimal(right)) => left.cmp(right),
+            (Value::Bytes(left), Value::Bytes(right))
+                if matches!(self.sql, SqlType::Char | SqlType::Text) =>
+            {
+                self.collation.compare(left, right)
+            }
+            _ => {
+                let mut keys = [Vec::new(), Vec::new()];
+                self.append(left, &mut keys[0]);
+                self.append(right, &mut keys[1]);
+                keys[0].cmp(&keys[1])
             }
         }
     }

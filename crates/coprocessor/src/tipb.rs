@@ -3,6 +3,8 @@
 //! They travel as bytes inside a request, so they are not part of `kiva-proto`.
 #![expect(missing_docs, reason = "fields have the names of the protocol")]
 
+pub(crate) mod footprint;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -186,6 +188,26 @@ pub struct DagRequest {
     pub collect_execution_summaries: bool,
     #[prost(uint32, optional, tag = 19)]
     pub div_precision_increment: Option<u32>,
+    #[prost(message, repeated, tag = 20)]
+    pub intermediate_output_channels: Vec<OutputChannel>,
+}
+
+/// Columns of the input that an executor may return: `tipb.IntermediateOutputChannel`.
+#[derive(Clone, PartialEq, Message)]
+pub struct OutputChannel {
+    #[prost(uint32, tag = 1)]
+    pub executor_idx: u32,
+    #[prost(uint32, repeated, tag = 2)]
+    pub output_offsets: Vec<u32>,
+}
+
+/// Rows of such a channel.
+#[derive(Clone, PartialEq, Message)]
+pub struct IntermediateOutput {
+    #[prost(int32, tag = 1)]
+    pub encode_type: i32,
+    #[prost(message, repeated, tag = 2)]
+    pub chunks: Vec<RowChunk>,
 }
 
 /// Error or warning of an expression.
@@ -230,6 +252,8 @@ pub struct SelectResponse {
     pub execution_summaries: Vec<ExecutionSummary>,
     #[prost(int32, tag = 9)]
     pub encode_type: i32,
+    #[prost(message, repeated, tag = 11)]
+    pub intermediate_outputs: Vec<IntermediateOutput>,
 }
 
 /// Request for the statistics of an index.

@@ -26,8 +26,30 @@ const BLANKS_MAX: i64 = 1 << 16;
 
 const MALFORMED: Error = Error::Malformed("index entry");
 
+/// Returns a column of an entry of an index with so many indexed columns.
+pub(super) fn value(
+    source: &ColumnSource,
+    of: &FieldType,
+    indexed: usize,
+    key: &Bytes,
+    value: &Bytes,
+) -> Result<Value> {
+    match *source {
+        // Only strings and handles need the value of the entry.
+        ColumnSource::Index { position, .. } if position < indexed && !of.is_string() => {
+            datum_of_key(key, position)
+        }
+        _ => IndexEntry::parse(key, value)?.value(source, of, indexed),
+    }
+}
+
+fn datum_of_key(key: &Bytes, position: usize) -> Result<Value> {
+    let datums = table_key(key).get(INDEX_DATUMS_OFFSET..).ok_or(MALFORMED_KEY)?;
+    datum::decode(key, datum::skip(datums, position)?)
+}
+
 /// Parts of an index entry. Those that it lacks are empty.
-pub(super) struct IndexEntry<'a> {
+struct IndexEntry<'a> {
     key: &'a Bytes,
     value: &'a Bytes,
     is_clustered: bool,
@@ -39,7 +61,7 @@ pub(super) struct IndexEntry<'a> {
 }
 
 impl<'a> IndexEntry<'a> {
-    pub(super) fn parse(key: &'a Bytes, value: &'a Bytes) -> Result<Self> {
+    fn parse(key: &'a Bytes, value: &'a Bytes) -> Result<Self> {
         let split = |bytes: &'a [u8], at| bytes.split_at_checked(at).ok_or(MALFORMED);
         let (is_clustered, rest, tail_size) = match &value[..] {
             [size @ (0 | 1), CLUSTERED, 1, rest @ ..] if !(8..=9).contains(&value.len()) => {
@@ -61,13 +83,7 @@ impl<'a> IndexEntry<'a> {
         Ok(Self { key, value, is_clustered, int_handle, common_handle, partition, restored })
     }
 
-    /// Returns a column of an index with so many indexed columns.
-    pub(super) fn value(
-        &self,
-        source: &ColumnSource,
-        of: &FieldType,
-        indexed: usize,
-    ) -> Result<Value> {
+    fn value(&self, source: &ColumnSource, of: &FieldType, indexed: usize) -> Result<Value> {
         match *source {
             ColumnSource::Index { id, position } => {
                 self.restore(id, of, self.datum(position, indexed)?)
@@ -86,8 +102,7 @@ impl<'a> IndexEntry<'a> {
         if position >= indexed && !self.common_handle.is_empty() {
             return datum::decode(self.value, datum::skip(self.common_handle, position - indexed)?);
         }
-        let datums = table_key(self.key).get(INDEX_DATUMS_OFFSET..).ok_or(MALFORMED_KEY)?;
-        datum::decode(self.key, datum::skip(datums, position)?)
+        datum_of_key(self.key, position)
     }
 
     fn restore(&self, id: i64, of: &FieldType, in_key: Value) -> Result<Value> {

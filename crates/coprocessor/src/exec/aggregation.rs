@@ -2,10 +2,14 @@
 //!
 //! Groups leave in the order of their first rows. So this is the stream aggregation, too.
 
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
 use kiva_base::map::{SeededMap, with_seed};
 use prost::Message;
 
 use super::compile_all;
+use super::keys::RowKeys;
 use crate::batch::Batch;
 use crate::column::{Column, Value};
 use crate::context::Context;
@@ -18,8 +22,7 @@ use crate::types::{FieldType, SqlType, narrow, widen};
 
 /// Groups with their aggregates.
 pub(super) struct Aggregation {
-    group_by: Vec<Expr>,
-    encoders: Vec<SortKeyEncoder>,
+    group_by: RowKeys,
     /// Numbers of the groups by their sort keys.
     groups: SeededMap<Vec<u8>, usize>,
     /// Values of each expression of `group_by`, by group.
@@ -44,7 +47,7 @@ enum Function {
     Sum,
     /// `MIN` or `MAX`: takes a value that compares like this to the result so far. Enums and sets
     /// compare by their names here, and by their numbers everywhere else.
-    Extreme(std::cmp::Ordering, SortKeyEncoder),
+    Extreme(Ordering, SortKeyEncoder),
     First,
     /// Operator with its neutral element.
     Bits(fn(i64, i64) -> i64, i64),
@@ -61,7 +64,8 @@ impl Aggregation {
         if message.agg_func.len() > COLUMNS_MAX {
             return Err(Error::Malformed("plan: too many aggregates"));
         }
-        let (group_by, mut aggregates) = (compile_all(&message.group_by, types)?, Vec::new());
+        let (group_by, mut aggregates) =
+            (RowKeys::ascending(&message.group_by, types)?, Vec::new());
         for function in &message.agg_func {
             // The partial result of `AVG` is a count and a sum.
             let kinds = if function.tp == 3003 { &[3001, 3002][..] } else { &[function.tp] };
@@ -69,13 +73,11 @@ impl Aggregation {
                 aggregates.push(Aggregate::compile(*kind, function, types)?);
             }
         }
-        let group_types = group_by.iter().map(|it| &it.field_type);
-        *types =
-            aggregates.iter().map(|it| &it.result).chain(group_types.clone()).cloned().collect();
+        let group_types = group_by.expressions.iter().map(|it| &it.field_type);
+        *types = aggregates.iter().map(|it| &it.result).chain(group_types).cloned().collect();
         Ok(Self {
-            encoders: group_types.map(SortKeyEncoder::new).collect::<Result<_>>()?,
             groups: with_seed(seed),
-            group_values: vec![Vec::new(); group_by.len()],
+            group_values: vec![Vec::new(); group_by.expressions.len()],
             group_by,
             aggregates,
             size: 0,
@@ -83,14 +85,12 @@ impl Aggregation {
     }
 
     pub(super) fn add(&mut self, batch: &Batch, context: &mut Context) -> Result<()> {
-        let columns = evaluate_all(&self.group_by, batch, context)?;
+        let columns = evaluate_all(&self.group_by.expressions, batch, context)?;
         let (mut key, mut groups) = (Vec::new(), Vec::with_capacity(batch.rows()));
         // Without `GROUP BY` the first row finds the group of all.
         for row in 0..if columns.is_empty() { 1 } else { batch.rows() } {
             key.clear();
-            for (column, encoder) in columns.iter().zip(&self.encoders) {
-                encoder.append(&column.get(row), &mut key);
-            }
+            self.group_by.append(&columns, row, &mut key);
             let group = self.groups.get(&key).copied().unwrap_or(self.groups.len());
             if group == self.groups.len() {
                 self.groups.insert(key.clone(), group);
@@ -113,7 +113,8 @@ impl Aggregation {
     /// Returns no row without input, also if there is no `GROUP BY`.
     pub(super) fn finish(&mut self) -> Result<Batch> {
         let results = self.aggregates.iter_mut().map(|it| (&it.result, &mut it.values));
-        let groups = self.group_by.iter().map(|it| &it.field_type).zip(&mut self.group_values);
+        let groups = self.group_by.expressions.iter().map(|it| &it.field_type);
+        let groups = groups.zip(&mut self.group_values);
         let columns = results.chain(groups).map(|(field_type, values)| {
             Column::collect(field_type.storage(), std::mem::take(values).into_iter().map(Ok))
         });
@@ -123,7 +124,6 @@ impl Aggregation {
 
 impl Aggregate {
     fn compile(kind: i32, message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
-        use std::cmp::Ordering::{Greater, Less};
         let children = message.children.iter().map(|child| Ok(Message::decode(child.clone())?));
         let children: Vec<tipb::Expr> = children.collect::<Result<_>>()?;
         let mut arguments = compile_all(&children, input)?;
@@ -146,7 +146,10 @@ impl Aggregate {
             3004 | 3005 => {
                 let sql = if result.has_names() { SqlType::Text } else { result.sql };
                 let encoder = SortKeyEncoder::new(&FieldType { sql, ..result.clone() })?;
-                Function::Extreme(if kind == 3004 { Less } else { Greater }, encoder)
+                Function::Extreme(
+                    if kind == 3004 { Ordering::Less } else { Ordering::Greater },
+                    encoder,
+                )
             }
             3006 => Function::First,
             3008 => Function::Bits(|left, right| left & right, -1),
@@ -164,49 +167,53 @@ impl Aggregate {
     /// Adds rows to their groups, and returns the growth of the memory.
     fn add(&mut self, batch: &Batch, groups: &[usize], context: &mut Context) -> Result<usize> {
         let columns = evaluate_all(&self.arguments, batch, context)?;
-        let (mut keys, mut growth) = ([Vec::new(), Vec::new()], 0);
+        let (mut values, mut growth) = (std::mem::take(&mut self.values), 0);
         for (row, group) in groups.iter().copied().enumerate() {
-            if group == self.values.len() {
-                self.values.push(match self.function {
+            if group == values.len() {
+                values.push(match self.function {
                     Function::Count => Value::Int(0),
                     Function::Bits(_, neutral) => Value::Int(neutral),
                     Function::First => columns[0].get(row).detached(),
                     Function::Sum | Function::Extreme(..) => Value::Null,
                 });
-                growth += self.values[group].size();
+                growth += values[group].size();
             }
-            if columns.iter().any(|column| column.is_null(row)) {
-                continue;
-            }
-            match (self.function, &mut self.values[group]) {
-                (Function::Count, Value::Int(count)) => *count += 1,
-                (Function::Sum, sum) => add(sum, columns[0].get(row), self.result.is_unsigned)?,
-                (Function::Bits(operator, _), Value::Int(bits)) => {
-                    if let Value::Int(more) = columns[0].get(row) {
-                        *bits = operator(*bits, more);
-                    }
-                }
-                (Function::Extreme(better, encoder), best) => {
-                    let value = columns[0].get(row);
-                    for (key, value) in keys.iter_mut().zip([&value, best]) {
-                        key.clear();
-                        match value {
-                            Value::Int(number) if self.result.has_names() => {
-                                let name = self.arguments[0].field_type.bytes_of(*number);
-                                encoder.append(&Value::Bytes(name), key);
-                            }
-                            _ => encoder.append(value, key),
-                        }
-                    }
-                    if *best == Value::Null || keys[0].cmp(&keys[1]) == better {
-                        growth += value.size().saturating_sub(best.size());
-                        *best = value.detached();
-                    }
-                }
-                _ => {}
+            if !columns.iter().any(|column| column.is_null(row)) {
+                growth += self.update(&mut values[group], &columns, row)?;
             }
         }
+        self.values = values;
         Ok(growth)
+    }
+
+    /// Adds a row without `NULL` to a result, and returns the growth of the memory.
+    fn update(&self, so_far: &mut Value, columns: &[Cow<'_, Column>], row: usize) -> Result<usize> {
+        match (self.function, so_far) {
+            (Function::Count, Value::Int(count)) => *count += 1,
+            (Function::Sum, sum) => add(sum, columns[0].get(row), self.result.is_unsigned)?,
+            (Function::Bits(operator, _), Value::Int(bits)) => {
+                if let Value::Int(more) = columns[0].get(row) {
+                    *bits = operator(*bits, more);
+                }
+            }
+            (Function::Extreme(better, encoder), best) => {
+                let value = columns[0].get(row);
+                let name = |number| Value::Bytes(self.arguments[0].field_type.bytes_of(number));
+                let order = match (&value, &*best) {
+                    (_, Value::Null) => better,
+                    (Value::Int(new), Value::Int(old)) if self.result.has_names() => {
+                        encoder.compare(&name(*new), &name(*old))
+                    }
+                    (new, old) => encoder.compare(new, old),
+                };
+                if order == better {
+                    let before = std::mem::replace(best, value.detached());
+                    return Ok(best.size().saturating_sub(before.size()));
+                }
+            }
+            _ => {}
+        }
+        Ok(0)
     }
 }
 

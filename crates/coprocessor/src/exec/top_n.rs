@@ -1,80 +1,79 @@
-//! Top-n: the first rows in an order.
+//! Top-n: the first rows in an order, of all rows or of each partition.
 
 use std::collections::BTreeMap;
 
-use super::compile_all;
+use super::keys::{Partitions, RowKeys};
 use crate::batch::Batch;
 use crate::column::{Column, Value};
 use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::expr::{Expr, evaluate_all};
-use crate::sort_key::{SortKeyEncoder, invert};
+use crate::error::Result;
+use crate::expr::evaluate_all;
 use crate::tipb;
 use crate::types::{FieldType, Storage};
 
 /// Best rows so far.
 pub(super) struct TopN {
-    order_by: Vec<Expr>,
-    /// Encoder of each expression, and whether it descends.
-    encoders: Vec<(SortKeyEncoder, bool)>,
-    limit: usize,
+    order_by: RowKeys,
+    partitions: Partitions,
+    limit: u64,
     storages: Vec<Storage>,
-    /// Rows by their sort keys, which end with the number of the row.
-    rows: BTreeMap<Vec<u8>, Vec<Value>>,
+    /// Rows by their partitions and sort keys, which end with the number of the row.
+    rows: BTreeMap<(u64, Vec<u8>), Vec<Value>>,
+    /// Number of the last partition, and of its rows that are kept.
+    current: (u64, u64),
     seen: u64,
     pub(super) size: usize,
 }
 
 impl TopN {
     pub(super) fn compile(message: &tipb::TopN, input: &[FieldType]) -> Result<Self> {
-        let messages: Option<Vec<_>> = message.order_by.iter().map(|it| it.expr.as_ref()).collect();
-        let order_by = compile_all(messages.ok_or(Error::Malformed("plan: no sort key"))?, input)?;
-        let encoders = order_by.iter().zip(&message.order_by);
-        let encoders = encoders.map(|(it, by)| Ok((SortKeyEncoder::new(&it.field_type)?, by.desc)));
         Ok(Self {
-            encoders: encoders.collect::<Result<_>>()?,
-            order_by,
-            limit: usize::try_from(message.limit).unwrap_or(usize::MAX),
+            order_by: RowKeys::ordered(&message.order_by, input)?,
+            partitions: Partitions::new(RowKeys::ordered(&message.partition_by, input)?),
+            limit: message.limit,
             storages: input.iter().map(FieldType::storage).collect(),
             rows: BTreeMap::new(),
+            current: (0, 0),
             seen: 0,
             size: 0,
         })
     }
 
     pub(super) fn add(&mut self, mut batch: Batch, context: &mut Context) -> Result<()> {
-        let columns = evaluate_all(&self.order_by, &batch, context)?;
-        let worst = self.rows.keys().next_back().filter(|_| self.rows.len() == self.limit);
+        let partitions = self.partitions.number(&batch, context)?;
+        let columns = evaluate_all(&self.order_by.expressions, &batch, context)?;
+        let worst = self.rows.keys().next_back().filter(|_| self.current.1 == self.limit);
         let (mut key, mut keys, mut kept) = (Vec::new(), Vec::new(), Vec::new());
-        for row in 0..batch.rows() {
+        for (row, partition) in partitions.into_iter().enumerate() {
             key.clear();
-            for (column, (encoder, is_descending)) in columns.iter().zip(&self.encoders) {
-                let start = key.len();
-                encoder.append(&column.get(row), &mut key);
-                if *is_descending {
-                    invert(&mut key[start..]);
-                }
-            }
+            self.order_by.append(&columns, row, &mut key);
             self.seen += 1;
             key.extend(self.seen.to_be_bytes());
-            let is_better = worst.is_none_or(|worst| key < *worst);
+            let is_better = worst.is_none_or(|worst| partition != worst.0 || key < worst.1);
             kept.push(is_better);
-            keys.extend(is_better.then(|| key.clone()));
+            keys.extend(is_better.then(|| (partition, key.clone())));
         }
         // The other columns are decoded only for these rows.
         batch.retain(&kept);
         let columns = batch.all_columns()?;
-        for (row, key) in keys.into_iter().enumerate() {
-            let values = Vec::from_iter(columns.iter().map(|column| column.get(row).detached()));
-            self.size += size(&key, &values);
-            self.rows.insert(key, values);
-            if self.rows.len() > self.limit
-                && let Some((key, values)) = self.rows.pop_last()
-            {
-                self.size -= size(&key, &values);
-            }
+        for (row, (partition, key)) in keys.into_iter().enumerate() {
+            let values = columns.iter().map(|column| column.get(row).detached());
+            self.insert(partition, key, values.collect());
         }
         Ok(())
+    }
+
+    fn insert(&mut self, partition: u64, key: Vec<u8>, values: Vec<Value>) {
+        if partition != self.current.0 {
+            self.current = (partition, 0);
+        }
+        self.size += size(&key, &values);
+        self.rows.insert((partition, key), values);
+        if self.current.1 < self.limit {
+            self.current.1 += 1;
+        } else if let Some(((_, key), values)) = self.rows.pop_last() {
+            self.size -= size(&key, &values);
+        }
     }
 
     pub(super) fn finish(&mut self) -> Result<Batch> {
