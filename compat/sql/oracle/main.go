@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/pingcap/tidb/pkg/session"
@@ -71,7 +72,7 @@ func main() {
 // isQuery returns true for the statements whose plans are recorded.
 func isQuery(sql string) bool {
 	verb, _, _ := strings.Cut(strings.ToLower(sql), " ")
-	return verb == "select" || verb == "update" || verb == "delete" || verb == "replace"
+	return slices.Contains([]string{"select", "update", "delete", "replace"}, verb)
 }
 
 func run(connection sessionapi.Session, sql string, verbose bool) (err error) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/pingcap/tidb/pkg/parser/mysql"
+	"github.com/pingcap/tidb/pkg/types"
 	"github.com/pingcap/tidb/pkg/util/codec"
 	"github.com/pingcap/tipb/go-tipb"
 )
@@ -34,21 +35,61 @@ func projectSortKeys(plan *tipb.DAGRequest) bool {
 		})
 	}
 	*last = tipb.Executor{Tp: tipb.ExecType_TypeProjection, Projection: &tipb.Projection{Exprs: results}}
-	plan.OutputOffsets = nil
+	// As datums, the store would cut the results to their declared types.
+	plan.OutputOffsets, plan.EncodeType = nil, tipb.EncodeType_TypeChunk
 	for position := range results {
 		plan.OutputOffsets = append(plan.OutputOffsets, uint32(position))
 	}
 	return true
 }
 
-// widened casts a FLOAT to a DOUBLE: the store's projection garbles a computed FLOAT.
+// widened casts a FLOAT or a BIT to a wider type: the store's projection garbles computed ones.
 func widened(it *tipb.Expr) *tipb.Expr {
-	if it.FieldType.Tp != int32(mysql.TypeFloat) {
+	wide := &tipb.FieldType{Flen: -1, Decimal: -1, Flag: it.FieldType.Flag}
+	cast := &tipb.Expr{Tp: tipb.ExprType_ScalarFunc, Children: []*tipb.Expr{it}, FieldType: wide}
+	switch byte(it.FieldType.Tp) {
+	case mysql.TypeFloat:
+		cast.Sig, wide.Tp = tipb.ScalarFuncSig_CastRealAsReal, int32(mysql.TypeDouble)
+	case mysql.TypeBit:
+		cast.Sig, wide.Tp = tipb.ScalarFuncSig_CastIntAsInt, int32(mysql.TypeLonglong)
+	default:
 		return it
 	}
-	return &tipb.Expr{
-		Tp: tipb.ExprType_ScalarFunc, Sig: tipb.ScalarFuncSig_CastRealAsReal, Children: []*tipb.Expr{it},
-		FieldType: &tipb.FieldType{Tp: int32(mysql.TypeDouble), Flen: -1, Decimal: -1},
+	return cast
+}
+
+// forReference returns a copy of a plan to which the built-in store gives the answer that TiDB
+// expects from Kiva.
+func forReference(encoded []byte) []byte {
+	var plan tipb.DAGRequest
+	check(plan.Unmarshal(encoded))
+	// Kiva returns the index entries of a lookup, and leaves the rows to TiDB.
+	for _, channel := range plan.IntermediateOutputChannels {
+		plan.Executors, plan.OutputOffsets = plan.Executors[:channel.ExecutorIdx-1], channel.OutputOffsets
+		plan.Executors[len(plan.Executors)-1].ParentIdx, plan.IntermediateOutputChannels = nil, nil
+	}
+	// A cast to BINARY carries the collation of the connection, so the store would not pad it.
+	walk(&plan, func(it *tipb.Expr) {
+		if of := it.FieldType; of.GetCharset() == "binary" && types.IsString(byte(of.Tp)) {
+			of.Collate = -mysql.BinaryDefaultCollationID
+		}
+	})
+	return must(plan.Marshal())
+}
+
+// walk visits all expressions of a plan.
+func walk(plan *tipb.DAGRequest, visit func(*tipb.Expr)) {
+	var open []*tipb.Expr
+	for _, step := range plan.Executors {
+		open = slices.Concat(open, step.Selection.GetConditions(), step.Projection.GetExprs(),
+			step.Aggregation.GetGroupBy(), step.Aggregation.GetAggFunc())
+		for _, key := range step.TopN.GetOrderBy() {
+			open = append(open, key.Expr)
+		}
+	}
+	for len(open) > 0 {
+		visit(open[0])
+		open = append(open[1:], open[0].Children...)
 	}
 }
 
@@ -56,17 +97,13 @@ func widened(it *tipb.Expr) *tipb.Expr {
 func featuresOf(plan *tipb.DAGRequest) []string {
 	features := map[string]bool{}
 	add := func(format string, arguments ...any) { features[fmt.Sprintf(format, arguments...)] = true }
-	var visit func(expressions ...*tipb.Expr)
-	visit = func(expressions ...*tipb.Expr) {
-		for _, it := range expressions {
-			if it.Tp == tipb.ExprType_ScalarFunc {
-				add("%v", it.Sig)
-			} else {
-				add("expression %v", it.Tp)
-			}
-			visit(it.Children...)
+	walk(plan, func(it *tipb.Expr) {
+		if it.Tp == tipb.ExprType_ScalarFunc {
+			add("%v", it.Sig)
+		} else {
+			add("expression %v", it.Tp)
 		}
-	}
+	})
 	add("flags %d", plan.Flags)
 	for _, step := range plan.Executors {
 		add("executor %v in %v", step.Tp, plan.EncodeType)
@@ -79,17 +116,6 @@ func featuresOf(plan *tipb.DAGRequest) []string {
 		}
 		for _, column := range slices.Concat(step.TblScan.GetColumns(), step.IdxScan.GetColumns()) {
 			add("column %d of type %d in %v", min(column.ColumnId, 0), column.Tp, plan.EncodeType)
-		}
-		if len(step.TopN.GetPartitionBy())+len(step.Limit.GetPartitionBy()) > 0 {
-			add("partitions in %v", step.Tp)
-		}
-		if len(step.Limit.GetTruncateKeyExpr()) > 0 {
-			add("truncated keys")
-		}
-		visit(slices.Concat(step.Selection.GetConditions(), step.Projection.GetExprs(),
-			step.Aggregation.GetGroupBy(), step.Aggregation.GetAggFunc())...)
-		for _, key := range step.TopN.GetOrderBy() {
-			visit(key.Expr)
 		}
 	}
 	return slices.Sorted(maps.Keys(features))

@@ -70,6 +70,8 @@ func (r *recorder) SendRequest(
 		strings.Contains(request.RequestSource, "internal") {
 		return r.Client.SendRequest(ctx, address, request, timeout)
 	}
+	// TiDB cancels a request once it has enough rows.
+	ctx = context.WithoutCancel(ctx)
 	ask := func(plan []byte, ranges []*coprocessor.KeyRange) (answer *coprocessor.Response) {
 		defer func() {
 			if recover() != nil {
@@ -128,6 +130,7 @@ func (r *recorder) record(request *coprocessor.Request, ask asker) {
 	table := tablecodec.DecodeTableID(request.Ranges[0].Start)
 	changes, encoded := r.changedPairs(table, request.StartTs), must(plan.Marshal())
 	record := field(field(changes, 2, r.sql), 3, encoded)
+	encoded = forReference(encoded)
 	answer, err := answerTo(ask, encoded, request.Ranges)
 	if err == nil {
 		record = field(record, 4, answer)

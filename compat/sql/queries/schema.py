@@ -44,6 +44,11 @@ COLUMNS = {
     "hb": ("varchar(10) collate gb18030_bin", "collated", TEXTS),
     "la": ("varchar(10) collate latin1_bin", "collated", TEXTS[:5]),
 }
+# Columns that are added to the filled tables, so that the rows lack them.
+LATER_COLUMNS = ["d1 decimal(4,1) not null default 1.5", "d2 varchar(4) default 'x'", "d3 int",
+                 "d4 timestamp(2) default '2001-02-03 04:05:06.78'", "d5 bit(9) default 300",
+                 "d6 enum('a','b') not null", "d7 float default 0.1", "d8 json not null",
+                 "d9 time default '-1:00'", "doubled bigint as (ti * 2) virtual"]
 CONSTANTS = {
     "int": INTS + LARGE[:1],
     "decimal": DECIMALS,
@@ -56,11 +61,20 @@ CONSTANTS = {
 }
 ZONES = ["UTC", "Europe/Berlin", "America/Los_Angeles", "+05:30", "-08:00"]
 
-INDEXES = {"i1": "ti, vc", "i2": "ci, de", "i3": "ts, en", "i4": "vb(2), du, fl", "i5": "ui, ch"}
-# Name: key, row format, options. Functions are tried on the first.
+# Name: columns. With the tables below, their entries have every layout.
+INDEXES = {"i1": "ti, vc", "i2": "ci, de", "i3": "ts, en", "i4": "vb(2), du, fl", "i5": "ui, ch",
+           "i6": "uc(1), name, bt", "i7": "gb, nb, la, se", "i8": "ai, gc, hc, da",
+           "u1": "id", "u2": "vc, id", "u3": "db, ci, id"}
+# Name: key, row format, partitions. Functions are tried on the first.
 TABLES = {
     "t": ("primary key (id)", 2, ""),
     "old_rows": ("primary key (id) nonclustered", 1, ""),
     "common_handle": ("primary key (name, id) clustered", 2, ""),
-    "partitioned": ("primary key (id) nonclustered", 2, "partition by hash (id) partitions 3"),
+    "old_common_handle": ("primary key (id, name) clustered", 1, ""),
+    "prefix_handle": ("primary key (title(1), id) clustered", 2, ""),
+    "collated_handle": ("primary key (title, id) clustered", 2, ""),
+    "partitioned": ("primary key (id) nonclustered", 2, "partition by hash (id) partitions 2"),
+    "partitioned_clustered": ("primary key (id, name) clustered", 2, "partition by hash (id) partitions 2"),
 }
+# Indexes of partitioned tables that have the entries of all partitions.
+GLOBAL_INDEXES = ["i1", "i3", "u1", "u2"]

@@ -1,9 +1,12 @@
 """Statements around random expressions."""
 
 import random
+import re
 
 from .expressions import Expressions
-from .schema import INDEXES, TABLES, TEXTS, ZONES
+from .schema import GLOBAL_INDEXES, INDEXES, LATER_COLUMNS, TABLES, TEXTS, ZONES
+
+SQL_MODES = ["''", "default"]
 
 
 class Statements:
@@ -13,24 +16,29 @@ class Statements:
         self.random = random.Random(seed)
         self.expressions = Expressions(self.random, families)
         self.depth = depth
-        self.patterns = [pattern for patterns in self.expressions.functions.values()
+        self.patterns = [(kind, pattern) for kind, patterns in self.expressions.functions.items()
                          for pattern in patterns if only in pattern]
 
     def setup(self, rows, all_tables=True):
         """Creates and fills the tables. Zero dates and the like are allowed."""
         yield "set time_zone = 'UTC', sql_mode = 'allow_invalid_dates'"
-        columns = self.expressions.columns
-        definitions = ", ".join(f"{name} {column[0]}" for name, column in columns.items())
-        indexes = ", ".join(f"key {name} ({parts})" for name, parts in INDEXES.items())
-        for table, (key, row_format, options) in list(TABLES.items())[:None if all_tables else 1]:
-            yield f"set tidb_row_format_version = {row_format}"
-            yield (f"create table {table} (id int, name varchar(10) not null, {definitions}, {key}, "
-                   f"unique (id, ci), {indexes}) {options}")
-            values = [[str(number - 5) for number in range(rows)], self.spread(TEXTS, rows)]
-            values += [self.spread(column[2] + ["null"], rows) for column in columns.values()]
-            yield f"insert into {table} values " + ", ".join(f"({', '.join(row)})" for row in zip(*values))
-            yield f"alter table {table} add column later decimal(4,1) not null default 1.5"
-        yield "set sql_mode = ''"
+        yield from self.table("t", self.expressions.columns, rows, all_tables)
+        for table in list(TABLES)[1:] if all_tables else []:
+            yield from self.table(table, self.expressions.columns, rows, True)
+
+    def table(self, table, columns, rows, has_indexes):
+        key, row_format, partitions = TABLES[table]
+        parts = ["id int", "name varchar(10) not null", "title varchar(10) collate utf8mb4_general_ci not null"]
+        parts += [f"{name} {column[0]}" for name, column in columns.items()] + [key]
+        for name, indexed in INDEXES.items() if has_indexes else []:
+            scope = "global" if partitions and name in GLOBAL_INDEXES else ""
+            parts.append(f"{'unique' if name[0] == 'u' else 'key'} {name} ({indexed}) {scope}")
+        yield f"set tidb_row_format_version = {row_format}"
+        yield f"create table {table} ({', '.join(parts)}) {partitions}"
+        values = [[str(number - 5) for number in range(rows)], self.spread(TEXTS, rows), self.spread(TEXTS, rows)]
+        values += [self.spread(column[2] + ["null"], rows) for column in columns.values()]
+        yield f"insert into {table} values " + ", ".join(f"({', '.join(row)})" for row in zip(*values))
+        yield f"alter table {table} {', '.join(f'add column {it}' for it in LATER_COLUMNS)}"
 
     def spread(self, values, rows):
         """Returns a value for each row. All occur if there are enough rows."""
@@ -40,10 +48,12 @@ class Statements:
     def settings(self):
         pick = self.random.choice
         return (f"set time_zone = '{pick(ZONES)}', tidb_enable_chunk_rpc = {pick([0, 1, 1])}, "
-                f"div_precision_increment = {pick([4, 4, 4, 0, 9])}")
+                f"div_precision_increment = {pick([4, 4, 4, 0, 9])}, sql_mode = {pick(SQL_MODES)}")
 
-    def value(self):
-        return self.expressions.fill(self.random.choice(self.patterns), self.random.randrange(self.depth))
+    def value(self, without=None):
+        """Returns an expression of any type but one."""
+        kind, pattern = self.random.choice(self.patterns)
+        return "bi" if kind == without else self.expressions.fill(pattern, self.random.randrange(self.depth))
 
     def function(self):
         """Returns a query for whose sort key the oracle records the value in each row."""
@@ -51,20 +61,40 @@ class Statements:
                 f"order by ({self.value()}), id limit 1000")
 
     def plan(self):
+        """Returns a statement that varies tables, indexes and executors."""
         pick, fill = self.random.choice, self.expressions.fill
-        index = pick(list(INDEXES) + [""] * 4)
-        source = f"{pick(list(TABLES))} use index ({index})"
-        source += fill(" where {condition}", self.random.randint(0, self.depth))
+        table, index = pick(list(TABLES)), pick(list(INDEXES) + [""] * 6)
+        covered = re.sub(r"\(\d\)", "", INDEXES.get(index, "id, bi"))
+        first = covered.split(",")[0]
+        condition = pick([fill("{condition}", self.random.randint(0, self.depth)), self.key_range(first)])
+        source = f"{table} use index ({index}) where {condition}"
+        direction, limit = pick(["", "desc"]), pick([1, 10, 200])
         number = fill(pick(["{int}", "{decimal}"]), 1)
-        group = pick(["ti", "de", "ts", "en", "du", "ui", "vb", "db"])
+        # The built-in store groups strings by their bytes, whatever their collation.
+        group = pick(["ti", "de", "ts", "en", "du", "ui", "vb", "db", "bt", "js", "ti, da"])
+        # In a top-n, it compares NULL with JSON as if it were JSON's null.
+        column = pick([name for name, it in self.expressions.columns.items() if it[1] != "json"])
         hint = pick(["", "/*+ agg_to_cop(), hash_agg() */", "/*+ agg_to_cop(), stream_agg() */"])
-        covered = INDEXES.get(index, "bi").replace("(2)", "")
         return pick([
             f"select * from {source}",
-            f"select id, name, {covered} from {source}",
-            f"select id from {source} order by ({self.value()}) {pick(['', 'desc'])}, id limit 20",
-            f"select id from {source} order by id desc limit {pick([1, 10, 200])}",
-            f"select {hint} count(*), count({self.value()}), sum({number}), avg(de) from {source}",
-            f"select {hint} {group}, min({number}), max(dt), max(en), min(vb), bit_xor(bi), sum(fl)"
+            f"select id, name, title, {covered} from {source}",
+            f"select id, {covered} from {source}",
+            f"select id, {covered} from {source} order by {first} {direction}, id {direction} limit {limit}",
+            f"select /*+ index_lookup_pushdown({table}, {index or 'i1'}) */ id, wd from {source}",
+            f"select /*+ limit_to_cop() */ id from {source} order by {column} {direction}, id limit {limit}",
+            f"select id from {source} order by ({self.value('json')}) {direction}, id limit {limit}",
+            f"select id, ti from {source} order by id {direction} limit {limit} for update",
+            f"select {hint} count(*), count({self.value()}), sum({number}), avg(de), sum_int(ti) from {source}",
+            f"select {hint} min({column}), max({column}), count({column}) from {source} group by ye",
+            f"select {hint} {group}, min({number}), bit_xor(bi), bit_and(ui), bit_or(de), sum(fl), avg(ti)"
             f" from {source} group by {group}",
+            f"select {hint} {first}, count(*) from {table} use index ({pick(['i1', 'i3', 'i5'])}) group by {first}"
+            if first in ("ti", "ts", "ui", "id") else f"select distinct {hint} {group} from {source}",
+            f"update {pick(['', 'ignore'])} {table} set ti = ti where {condition}",
         ])
+
+    def key_range(self, column):
+        values = self.expressions.columns.get(column, (0, 0, ["-5", "0", "3", "17"]))[2]
+        one, other = self.random.choice(values), self.random.choice(values)
+        return self.random.choice([f"{column} in ({one}, {other})", f"{column} > {one}", "true",
+                                   f"({column} <= {one} or {column} is null)"])

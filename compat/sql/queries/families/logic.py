@@ -14,6 +14,9 @@ def typed(patterns, *kinds):
 
 
 FUNCTIONS = {kind: typed(CHOICES, kind) for kind in TYPES}
+# TiDB's COALESCE leaves a date or a timestamp as it is, also where the result is a DATETIME.
+FUNCTIONS["time"] = [it.replace("{time}", "cast({time} as datetime(3))") if "coalesce" in it else it
+                     for it in FUNCTIONS["time"]]
 FUNCTIONS["int"] += ["{condition}"]
 FUNCTIONS["condition"] = typed(TESTS, *TYPES) + typed(TRUTHS, "int", "decimal", "real", "text")
 FUNCTIONS["condition"] += [f"{{condition}} {word} {{condition}}" for word in ["and", "or", "xor"]] * 4

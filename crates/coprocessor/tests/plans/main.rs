@@ -1,6 +1,9 @@
 //! Plans on a table in memory, with bytes as TiDB stores and reads them.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
+mod executors;
+mod mutations;
+mod quirks;
 mod recording;
 mod replay;
 mod rows;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
+use kiva_coprocessor::tipb::{RowChunk, SelectResponse, SqlError};
 use kiva_coprocessor::{DAG, Request};
 use prost::Message;
 
@@ -23,8 +24,46 @@ struct Pair {
 pub(crate) struct Answer {
     #[prost(message, repeated, tag = 1)]
     ranges: Vec<Pair>,
+    #[prost(message, required, tag = 2)]
+    response: RecordedResponse,
+}
+
+/// `SelectResponse` whose messages need not be UTF-8.
+#[derive(Message)]
+struct RecordedResponse {
+    #[prost(message, optional, tag = 1)]
+    error: Option<RecordedError>,
+    #[prost(message, repeated, tag = 3)]
+    chunks: Vec<RowChunk>,
+    #[prost(message, repeated, tag = 4)]
+    warnings: Vec<RecordedError>,
+    #[prost(int32, tag = 9)]
+    encode_type: i32,
+}
+
+#[derive(Message)]
+struct RecordedError {
+    #[prost(int32, tag = 1)]
+    code: i32,
     #[prost(bytes = "bytes", tag = 2)]
-    pub(crate) response: Bytes,
+    text: Bytes,
+}
+
+impl Answer {
+    pub(crate) fn response(&self) -> SelectResponse {
+        let RecordedResponse { error, chunks, warnings, encode_type } = &self.response;
+        let lossy = |it: &RecordedError| SqlError {
+            code: it.code,
+            msg: String::from_utf8_lossy(&it.text).into(),
+        };
+        SelectResponse {
+            error: error.as_ref().map(lossy),
+            chunks: chunks.clone(),
+            warnings: warnings.iter().map(lossy).collect(),
+            encode_type: *encode_type,
+            ..Default::default()
+        }
+    }
 }
 
 /// Plan that TiDB has sent.

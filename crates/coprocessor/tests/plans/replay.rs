@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kiva_coprocessor::tipb::{DagRequest, SelectResponse, SqlError};
+use kiva_coprocessor::tipb::{DagRequest, SelectResponse};
 use kiva_coprocessor::{Error, limits};
 use prost::Message;
 
 use crate::recording::{self, Answer, Record};
-use crate::rows;
 use crate::table::Table;
+use crate::{quirks, rows};
 
 /// Result of a comparison, the worst last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Verdict {
     Equal,
-    /// The built-in store panics on every row, or lacks a function.
+    /// Kiva raises more, and may have evaluated an argument that the reference has skipped.
+    MoreArguments,
+    /// The built-in store panics on every row, or has no answer that counts.
     NoReference,
     OtherWarnings,
     OtherError,
@@ -32,20 +34,37 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn new(plan: &DagRequest, response: &SelectResponse) -> Self {
-        let types = rows::result_types(plan);
-        let types = Vec::from_iter(plan.output_offsets.iter().map(|at| types[*at as usize]));
-        let mut rows = rows::format(&response.chunks, response.encode_type, &types);
+    fn new(plan: &DagRequest, response: &SelectResponse, reference: &SelectResponse) -> Self {
+        let (mut executors, mut offsets) = (&plan.executors[..], &plan.output_offsets);
+        // To an index lookup, the oracle records the index entries as the answer.
+        if let Some(channel) = plan.intermediate_output_channels.first() {
+            executors = &executors[..channel.executor_idx as usize - 1];
+            offsets = &channel.output_offsets;
+        }
+        let chunks =
+            response.intermediate_outputs.first().map_or(&response.chunks, |it| &it.chunks);
+        let types = rows::result_types(executors);
+        let types = Vec::from_iter(offsets.iter().map(|at| types[*at as usize]));
+        let mut rows = rows::format(chunks, response.encode_type, &types);
         // Only a hash aggregation leaves the order open.
-        if plan.executors.iter().any(|it| it.tp == 3) {
+        if executors.iter().any(|it| it.tp == 3) {
             rows.sort();
         }
-        let warnings = response.warnings.iter().filter(|_| response.error.is_none());
+        let warnings = response
+            .warnings
+            .iter()
+            .filter(|_| response.error.is_none() && quirks::has_sound_warnings(plan));
+        let text = |message| quirks::comparable(message, reference);
         Self {
             rows,
             error: response.error.as_ref().map(text),
             warnings: warnings.map(text).collect(),
         }
+    }
+
+    fn raises_more_than(&self, other: &Self) -> bool {
+        let warns_more = self.rows == other.rows && self.warnings.is_superset(&other.warnings);
+        other.error.is_none() && (self.error.is_some() || warns_more)
     }
 
     /// Describes what the other outcome lacks.
@@ -59,30 +78,23 @@ impl Outcome {
     }
 }
 
-/// Formats an error or a warning. Where a result is out of range, Kiva names the operands. The
-/// built-in store prints their expressions, with `Column#0` for every column.
-fn text(error: &SqlError) -> String {
-    // TiDB formats the warning about the fraction of an interval with one argument too few.
-    let broken = error.msg.strip_suffix(" value: '%!s(MISSING)'");
-    if let Some(amount) = broken.and_then(|it| it.strip_prefix("Truncated incorrect ")) {
-        return format!("{} Truncated incorrect INTEGER value: '{amount}'", error.code);
-    }
-    format!("{} {}", error.code, error.msg.split(" is out of range in '").next().unwrap())
-}
-
 fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String) {
     let plan = DagRequest::decode(record.plan.clone()).unwrap();
-    let reference = SelectResponse::decode(answer.response.clone()).unwrap();
+    let reference = answer.response();
     let response = match table.execute(&record.request(answer)) {
         Ok(response) => SelectResponse::decode(response.data).unwrap(),
         Err(Error::Unsupported(what)) => return (Verdict::Unsupported, what),
         Err(error) => return (Verdict::OtherError, format!("Kiva: {error}")),
     };
-    let (ours, theirs) = (Outcome::new(&plan, &response), Outcome::new(&plan, &reference));
+    let (ours, theirs) =
+        (Outcome::new(&plan, &response, &reference), Outcome::new(&plan, &reference, &reference));
     let are_cut = response.warnings.len() == limits::WARNINGS_MAX;
     let verdict = match () {
         () if ours == theirs => return (Verdict::Equal, String::new()),
-        () if reference.error.is_some_and(|it| it.code == 1305) => Verdict::NoReference,
+        () if quirks::is_no_reference(&reference) => Verdict::NoReference,
+        () if ours.raises_more_than(&theirs) && quirks::may_skip_an_argument(&plan) => {
+            Verdict::MoreArguments
+        }
         () if ours.error != theirs.error => Verdict::OtherError,
         () if ours.rows != theirs.rows => Verdict::OtherRows,
         () if are_cut && ours.warnings.is_subset(&theirs.warnings) => Verdict::Equal,

@@ -3,7 +3,7 @@
 //! The decoders here share no code with the encoders under test.
 
 use kiva_base::codec::{decode_bytes, decode_varint};
-use kiva_coprocessor::tipb::{DagRequest, Expr, RowChunk};
+use kiva_coprocessor::tipb::{Expr, PlanStep, RowChunk};
 
 const FLOAT: i32 = 4;
 const DOUBLE: i32 = 5;
@@ -13,10 +13,10 @@ const JSON: i32 = 245;
 const DECIMAL: i32 = 246;
 
 /// Returns the type of each column that the last executor produces.
-pub(crate) fn result_types(plan: &DagRequest) -> Vec<i32> {
+pub(crate) fn result_types(executors: &[PlanStep]) -> Vec<i32> {
     let type_of = |expr: &Expr| expr.field_type.as_ref().unwrap().tp;
     let mut types = Vec::new();
-    for step in &plan.executors {
+    for step in executors {
         let scanned = step.tbl_scan.as_ref().map(|it| &it.columns);
         if let Some(columns) = scanned.or(step.idx_scan.as_ref().map(|it| &it.columns)) {
             types = columns.iter().map(|it| it.tp).collect();

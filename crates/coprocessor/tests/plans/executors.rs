@@ -1,0 +1,63 @@
+//! Executors and limits for which TiDB's built-in store is no reference.
+
+use super::*;
+
+fn by(expr: Expr) -> Vec<ByItem> {
+    vec![ByItem { expr: Some(expr), desc: false }]
+}
+
+/// Number that 30 adjacent rows have in common.
+fn thirties() -> Expr {
+    call(213, [column(0), int(30)])
+}
+
+fn keyed(limit: Limit) -> DagRequest {
+    plan([scan(false), PlanStep { tp: 5, limit: Some(limit), ..Default::default() }], &[0])
+}
+
+#[test]
+fn a_limit_and_a_top_n_apply_to_each_partition() {
+    let first = keyed(Limit { limit: 2, partition_by: by(thirties()), ..Default::default() });
+    assert_eq!(text(&select(&first)), "0 1 30 31 60 61 90 91");
+    let mut largest = top_n(column(1), true, 2);
+    largest.top_n.as_mut().unwrap().partition_by = by(thirties());
+    assert_eq!(text(&select(&plan([scan(false), largest], &[0]))), "29 28 59 58 89 88 99 98");
+}
+
+#[test]
+fn a_limit_passes_the_rows_that_tie_with_its_last_and_stops_the_scan() {
+    let with_ties = |limit, key| {
+        let plan = keyed(Limit { limit, truncate_key_expr: vec![key], ..Default::default() });
+        let response = execute(&request(103, &plan));
+        (text(&Message::decode(response.data).unwrap()), response.scanned < 100)
+    };
+    let ids = |count| (Vec::from_iter((0..count).map(|id: i32| id.to_string())).join(" "), true);
+    assert_eq!([0, 30, 31].map(|limit| with_ties(limit, thirties())), [0, 30, 60].map(ids));
+    // `a` and `A` are equal in their collation.
+    assert_eq!(with_ties(1, column(2)), ids(2));
+}
+
+#[test]
+fn an_index_lookup_returns_its_input_and_a_summary_of_each_executor() {
+    let lookup = PlanStep { tp: 20, ..Default::default() };
+    let channel = OutputChannel { executor_idx: 3, output_offsets: vec![0] };
+    let response = select(&DagRequest {
+        intermediate_output_channels: vec![channel],
+        collect_execution_summaries: true,
+        ..plan([scan(false), limit(2), scan(false), lookup, limit(1)], &[1, 2])
+    });
+    let rows = response.execution_summaries.iter().map(|it| it.num_produced_rows.unwrap());
+    assert_eq!((response.chunks.len(), Vec::from_iter(rows)), (0, vec![2, 2, 0, 0, 0]));
+    let chunks = response.intermediate_outputs[0].chunks.clone();
+    assert_eq!(text(&SelectResponse { chunks, ..Default::default() }), "0 1");
+}
+
+#[test]
+fn a_plan_of_many_empty_messages_is_refused_before_it_is_decoded() {
+    let arguments = Expr { children: vec![Bytes::new(); 1 << 20], ..call(4001, []) };
+    let nested = plan([scan(false), selection([arguments])], &[0]).encode_to_vec();
+    for encoded in [[0x12, 0].repeat(1 << 20), nested] {
+        let error = table().execute(&Request { plan: encoded.into(), ..request(103, &()) });
+        assert!(matches!(error, Err(Error::TooLarge { what: "decoded plan", .. })), "{error:?}");
+    }
+}
