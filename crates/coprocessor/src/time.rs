@@ -175,7 +175,7 @@ impl Time {
 /// Returns the error for a value that is not one of the named type.
 pub(crate) fn incorrect(name: &str, value: impl Display) -> Error {
     let message = format!("Incorrect {name} value: '{:.128}'", value.to_string());
-    Error::Sql { code: code::TRUNCATED_WRONG_VALUE, message }
+    Error::sql(code::TRUNCATED_WRONG_VALUE, message)
 }
 
 /// Returns the microseconds that the last of so many digits of a fraction stands for.

@@ -57,7 +57,7 @@ impl Time {
         (self.count(days) - UNIX_EPOCH) * DAY + self.clock()
     }
 
-    /// Returns the date of `FROM_DAYS`, which is zero outside of the years 1 to 9999 or so.
+    /// Returns the date of `FROM_DAYS`, which is zero before the year 1 and after 10000-03-15.
     pub(crate) fn from_day_number(number: i64) -> Self {
         if (366..3_652_500).contains(&number) { date_after(number) } else { Self::default() }
     }

@@ -1,7 +1,7 @@
 //! Amounts of `INTERVAL`, and differences of times in its units.
 
 use super::duration::{self, MICROSECOND};
-use super::parse::{fraction, number, split_digits, trim};
+use super::parse::{fraction, number, split_digits, split_while, trim};
 use super::{DAY, HOUR, MINUTE, SECOND, Time, incorrect};
 use crate::error::{Error, Result, code};
 
@@ -68,17 +68,9 @@ impl Unit {
     /// Reads `[-]digits[.digits]`, or the fields of a compound unit with anything between them.
     /// A flawed text has an error, and still a value.
     pub(crate) fn read(self, text: &[u8]) -> (Interval, Option<Error>) {
-        let trimmed = trim(text);
-        let (size, is_valid, is_whole) = match self.is_compound() {
-            true => self.read_fields(trimmed),
-            false => self.read_number(trimmed),
-        };
-        let error = match (is_valid, is_whole) {
-            (false, _) => Some(incorrect("datetime", String::from_utf8_lossy(text))),
-            (_, false) => Some(Error::truncated("INTEGER", text)),
-            _ => None,
-        };
-        (if trimmed.starts_with(b"-") { size.negated() } else { size }, error)
+        let (size, flaw) =
+            if self.is_compound() { self.read_fields(text) } else { self.read_number(text) };
+        (if trim(text).starts_with(b"-") { size.negated() } else { size }, flaw)
     }
 
     /// Returns the whole units from one time to another.
@@ -112,39 +104,39 @@ impl Unit {
         self.0.last().map_or(Interval::micros(1), |(_, step)| *step)
     }
 
-    fn read_number(self, text: &[u8]) -> (Interval, bool, bool) {
-        let is_negative = text.starts_with(b"-");
-        let (whole, rest) =
-            split_digits(text.strip_prefix(b"+").unwrap_or(&text[is_negative.into()..]));
-        let micros = fraction(split_digits(rest.get(1..).unwrap_or_default()).0);
+    fn read_number(self, text: &[u8]) -> (Interval, Option<Error>) {
+        let (sign, unsigned) = split_while(text, |byte| b"+-".contains(byte));
+        let (whole, rest) = split_digits(unsigned);
+        let micros = fraction(split_digits(rest.strip_prefix(b".").unwrap_or_default()).0);
         let count = i128::from(number(whole));
-        let size = match self.is_second() {
-            true => Interval::micros(micros).plus(self.step(), count),
-            false => {
-                Interval::default().plus(self.step(), count + i128::from(micros >= SECOND / 2))
-            }
+        let flaw = match count > i128::from(i64::MAX) + i128::from(sign == b"-") {
+            true => Some(malformed(text)),
+            false if rest.is_empty() || self.is_second() => None,
+            false => Some(Error::truncated("INTEGER", text)),
         };
-        let is_valid = count <= i128::from(i64::MAX) + i128::from(is_negative);
-        (size, is_valid, rest.is_empty() || self.is_second())
+        let remainder = match self.is_second() {
+            true => Interval::micros(micros),
+            false => self.times((micros >= SECOND / 2).into()),
+        };
+        (remainder.plus(self.step(), count), flaw)
     }
 
     /// Reads fields, of which the longest may be left out.
-    fn read_fields(self, text: &[u8]) -> (Interval, bool, bool) {
+    fn read_fields(self, text: &[u8]) -> (Interval, Option<Error>) {
         let mut runs = text.rsplit(|byte| !byte.is_ascii_digit()).filter(|run| !run.is_empty());
-        let (mut size, mut is_valid) = (Interval::default(), true);
+        let (mut size, mut is_too_large) = (Interval::default(), false);
         for ((_, step), run) in self.0.iter().rev().zip(&mut runs) {
             // Microseconds are written as a fraction.
             let count = match step.micros == 1 && run.len() < 6 {
                 true => fraction(run).cast_unsigned(),
                 false => number(run),
             };
-            is_valid &= count <= i64::MAX.cast_unsigned();
+            is_too_large |= count > i64::MAX.cast_unsigned();
             size = size.plus(*step, count.into());
         }
-        if runs.next().is_some() {
-            (Interval::default(), false, true)
-        } else {
-            (size, is_valid, true)
+        match runs.next() {
+            Some(_) => (Interval::default(), Some(malformed(text))),
+            None => (size, is_too_large.then(|| malformed(text))),
         }
     }
 }
@@ -200,7 +192,11 @@ fn months(time: Time) -> i64 {
     (time.year * 12 + time.month).cast_signed() - 1
 }
 
+fn malformed(text: &[u8]) -> Error {
+    incorrect("datetime", String::from_utf8_lossy(text))
+}
+
 fn overflow(name: &str) -> Error {
     let message = format!("Datetime function: {name} field overflow");
-    Error::Sql { code: code::DATETIME_OVERFLOW, message }
+    Error::sql(code::DATETIME_OVERFLOW, message)
 }

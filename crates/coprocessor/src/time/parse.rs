@@ -123,7 +123,7 @@ impl<'a> Parser<'a> {
             *place = number(split_digits(field).0);
             if !field.last().is_some_and(u8::is_ascii_digit) || *place > i64::MAX.cast_unsigned() {
                 let message = incorrect("datetime", String::from_utf8_lossy(text)).to_string();
-                return Err(Error::Sql { code: code::INCORRECT_DATETIME, message });
+                return Err(Error::sql(code::INCORRECT_DATETIME, message));
             }
         }
         if fields[0].len() <= 2 && (numbers != [0; 6] || !fraction.is_empty()) {
@@ -217,7 +217,7 @@ fn split_fields(text: &[u8]) -> Option<Vec<&[u8]>> {
     let mut fields = Vec::with_capacity(8);
     loop {
         let (digits, after) = split_digits(rest);
-        // Fields after the seventh only have to be counted as too many.
+        // A seventh field is too many, whatever follows it.
         if after.len() <= 1 || fields.len() == 6 {
             fields.push(rest);
             return Some(fields);

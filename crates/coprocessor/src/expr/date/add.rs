@@ -75,6 +75,7 @@ struct Amount {
 impl Amount {
     fn add(&self, time: Time, value: Value, context: &mut Context) -> Result<Option<Time>> {
         let Some((interval, flaw)) = self.read(value, context)? else { return Ok(None) };
+        // A time moves by whatever was read, but a duration does not.
         tolerate(flaw.map_or(Ok(()), Err), context)?;
         tolerate(time.plus(interval), context)
     }
