@@ -1,6 +1,6 @@
 """Functions of dates and times, and the casts from and to them.
 
-Whatever depends on the current day is left out: `sysdate`, and durations that become dates.
+A recording has no clock: `sysdate` is left out, and durations that become dates are subtracted.
 """
 
 
@@ -67,6 +67,7 @@ CONSTANTS = {
     "amount": ["1", "-3", "1.5", "2e0", "'1'", "'1 2'"],
     "unit": CLOCK_UNITS + DATE_UNITS + ["day_second", "day_minute", "day_hour", "year_month"],
     "clock_unit": CLOCK_UNITS,
+    "day_unit": ["day", "week", "day_second", "day_minute", "day_hour"],
     "simple_unit": CLOCK_UNITS[:4] + DATE_UNITS,
     "shift": ["date_add", "date_sub"],
     "week_mode": [str(mode) for mode in range(-1, 9)] + ["null"],
@@ -74,39 +75,44 @@ CONSTANTS = {
                      "%i %S %s %f|%T %r|%% %q ä%|0|"),
 }
 
-TIMES = ["{time}", "{calendar}"]
-DATE_SOURCES = TIMES + ["{date_text}", "{date_number}"]
-DURATION_SOURCES = TIMES + ["{duration}", "{duration_text}", "{date_text}", "{date_number}"]
+PARTS = ["year(?)", "month(?)", "dayofmonth(?)", "dayofweek(?)", "dayofyear(?)", "week(?)",
+         "week(?, {week_mode})", "weekofyear(?)", "datediff(?, dt)", "timestampdiff({simple_unit}, ?, ts)"]
+CLOCK_PARTS = ["hour(?)", "minute(?)", "second(?)", "microsecond(?)", "time_to_sec(?)"]
+NAMES = ["date_format(?, {layout})", "monthname(?)"]
+TO_TIME = ["date(?)", "cast(? as date)", "cast(? as datetime)", "cast(? as datetime(2))"]
+TO_DURATION = ["cast(? as time)", "cast(? as time(1))", "cast(? as time(6))"]
+TO_INT = ["cast(? as signed)", "cast(? as unsigned)"]
+TO_DECIMAL = ["cast(? as decimal(20,2))", "cast(? as decimal(8))"]
+TO_TEXT = ["cast(? as char)", "cast(? as char(7))"]
+BOTH = ["{time}", "{duration}"]
+ODD = ["{calendar}", "{date_text}", "{date_number}"]
 
 
-def each(sources, *patterns):
+def each(sources, patterns):
     """Returns the patterns with each source in the place of `?`."""
     return [pattern.replace("?", source) for source in sources for pattern in patterns]
 
 
-def casts(*targets):
-    return each(TIMES + ["{duration}"], *(f"cast(? as {target})" for target in targets))
-
-
 FUNCTIONS = {
-    "int": each(DATE_SOURCES, "year(?)", "month(?)", "dayofmonth(?)", "dayofweek(?)", "dayofyear(?)",
-                "week(?)", "week(?, {week_mode})", "weekofyear(?)", "datediff(?, {calendar})",
-                "timestampdiff({simple_unit}, {calendar}, ?)")
-    + each(DURATION_SOURCES, "hour(?)", "minute(?)", "second(?)", "microsecond(?)", "time_to_sec(?)")
-    + casts("signed", "unsigned") + each(TIMES, "cast(? as year)"),
-    "decimal": each(DATE_SOURCES, "unix_timestamp(?)") + casts("decimal(20,2)", "decimal(8)"),
-    "real": casts("double"),
-    "text": each(DATE_SOURCES, "date_format(?, {layout})", "monthname(?)")
-    + each(["{date_text}", "{date_number}"] * 4, "{shift}(?, interval {amount} {unit})")
-    + ["from_unixtime({date_number}, {layout})"] + casts("char", "char(7)"),
-    "time": each(DATE_SOURCES, "date(?)", "cast(? as date)", "cast(? as datetime)",
-                 "cast(? as datetime(2))")
-    + each(TIMES * 4, "{shift}(?, interval {amount} {unit})")
-    + ["from_days({count})", "makedate({count}, {count})", "from_unixtime({date_number})",
-       "from_unixtime({count})"],
-    "duration": each(DURATION_SOURCES, "cast(? as time)", "cast(? as time(1))", "cast(? as time(6))")
-    + ["{shift}({duration}, interval {amount} {clock_unit})"] * 4
-    + ["maketime({count}, {count}, {amount})", "maketime({int}, 59, {amount})"],
-    "condition": each(DATE_SOURCES, "? < {calendar}", "odd_timestamp in (?, {calendar})")
-    + ["cast(ye as date) < {calendar}"],
+    "int": each(["{time}"], PARTS + ["cast(? as year)"]) + each(BOTH, CLOCK_PARTS + TO_INT),
+    "decimal": ["unix_timestamp({time})"] + each(BOTH, TO_DECIMAL),
+    "real": each(BOTH, ["cast(? as double)"]),
+    "text": each(["{time}"], NAMES) + each(BOTH, TO_TEXT),
+    # Columns only: the built-in store fails to shift a constant `NULL`.
+    "time": each(["{time}"], TO_TIME) + each(["da", "dt", "ts"], ["{shift}(?, interval ti {unit})"]),
+    "duration": each(BOTH, TO_DURATION) + ["{shift}(du, interval ti {clock_unit})"],
+    # These are neither nested nor filters. For invalid values, the built-in store has other answers
+    # in a filter than in a projection, and garbles the texts of warnings.
+    "corner": each(ODD, PARTS + NAMES + TO_TIME + ["unix_timestamp(?)", "? < {calendar}"])
+    + each(ODD + ["fine_duration", "{duration_text}"], CLOCK_PARTS + TO_DURATION)
+    + each(["{calendar}", "fine_duration"], TO_INT + TO_DECIMAL + TO_TEXT + ["cast(? as double)"])
+    + each(ODD, ["datediff(?, {calendar})", "timestampdiff({simple_unit}, ?, {calendar})",
+                 "odd_timestamp in (?, {calendar})"])
+    + each(ODD + ["date_int", "date_real", "date_decimal"], ["{shift}(?, interval {amount} {unit})"] * 5)
+    + ["{shift}(fine_duration, interval {amount} {clock_unit})"] * 5
+    + ["timestampdiff(second, cast(du as datetime(1)), {shift}(fine_duration, interval {amount} {day_unit}))"] * 5
+    + each(["amount_int", "amount_decimal", "amount_real"], ["maketime({count}, {count}, ?)", "maketime(ui, 59, ?)"])
+    + ["from_days({count})", "makedate({count}, {count})", "from_unixtime({count})",
+       "from_unixtime({date_number})", "from_unixtime({date_number}, {layout})",
+       "cast(ye as date) < {calendar}"],
 }

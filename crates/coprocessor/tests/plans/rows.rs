@@ -114,6 +114,8 @@ fn time_cell(bits: u64) -> String {
         fields.map(|(shift, width)| bits >> shift & ((1 << width) - 1));
     let kind = match kind {
         14 => "date".to_owned(),
+        // TiDB does not round the zero time, and so leaves it with the digits of its source.
+        _ if bits >> 4 == 0 => "zero".to_owned(),
         _ => format!("{}({})", ["datetime", "timestamp"][kind as usize & 1], kind >> 1),
     };
     format!("{kind} {year}-{month}-{day} {hour}:{minute}:{second}.{micros:06}")
