@@ -2,7 +2,7 @@
 
 use super::Time;
 use crate::error::{Error, Result};
-use crate::limits::CAST_LENGTH_MAX;
+use crate::limits::DATE_FORMAT_SIZE_MAX;
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -58,8 +58,11 @@ impl Time {
                     None => out.push(letter),
                 }
             }
-            if out.len() > CAST_LENGTH_MAX {
-                return Err(Error::TooLarge { what: "formatted date", limit: CAST_LENGTH_MAX });
+            if out.len() > DATE_FORMAT_SIZE_MAX {
+                return Err(Error::TooLarge {
+                    what: "formatted date",
+                    limit: DATE_FORMAT_SIZE_MAX,
+                });
             }
         }
         Ok(())
