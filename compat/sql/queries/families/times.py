@@ -21,7 +21,8 @@ DATETIMES = DATES[:8] + quoted(
 TIMESTAMPS = quoted(
     "0000-00-00|1970-01-01 00:00:01|2026-03-29 01:00:00|2026-10-25 01:30:00|"
     "2026-11-01 08:30:00|2038-01-19 03:14:07")
-DURATIONS = quoted("0|-0.5|0.000001|23:59:59.999999|-838:59:59|838:59:58.5|-1:02:03.45|100:00:59.95")
+DURATIONS = quoted(
+    "0|-0.5|0.000001|23:59:59.999999|-838:59:59|838:59:58.5|-1:02:03.45|100:00:59.95")
 DATE_TEXTS = quoted(
     "|0|2026|26012|260102|2601023|20260102|2601020304.5|260102030405.678|20261231235959.9999995|"
     "20260102.0304|2026-1-2| 70.1.2 |69^12@31T1.2.3.456|00-00-00|2026-00-00|2026-02-30|2026-13-01|"
@@ -32,15 +33,19 @@ DATE_TEXTS = quoted(
 DURATION_TEXTS = quoted(
     "|1|-102|10203.45|1:2|1:2:3.9999995|2 3|-2 3:4:5|1 : 2|1:|1:60|838:59:59.1|839:00:00|35 0|"
     "1:2:3x|01:02:03 and more|2026-01-02|2026-01-02 03:04:05.678|260102030405|x")
-DATE_NUMBERS = ("0 -1 59 60 100 101 10203 -10203 691231 700100 700101 991231 1000101 8385959 8390000 "
-                "20240131 20260000 20260230 99991231 100000000 101000001 260102030405 691231235960 "
-                "991231235959 20261231235959 99991231235959 100000101000000").split()
+DATE_NUMBERS = (
+    "0 -1 59 60 100 101 10203 -10203 691231 700100 700101 991231 1000101 8385959 8390000 "
+    "20240131 20260000 20260230 99991231 100000000 101000001 260102030405 691231235960 "
+    "991231235959 20261231235959 99991231235959 100000101000000").split()
 # Not zero: the built-in store then ignores the type of a cast, as it does for a `YEAR`.
-DATE_FRACTIONS = DATE_NUMBERS[1:] + ("0.25 59.95 -59.95 20260102.9 260102030405.5 20261231235959.75 "
-                                 "8385959.5 1782862200.9999995 32536771199.5").split()
-COUNTS = "0 1 -1 2 11 -13 59 70 365 366 839 2026 -2026 86400 739617 3652424 3652425 9999999999".split()
+DATE_FRACTIONS = DATE_NUMBERS[1:] + (
+    "0.25 59.95 -59.95 20260102.9 260102030405.5 20261231235959.75 "
+    "8385959.5 1782862200.9999995 32536771199.5").split()
+COUNTS = ("0 1 -1 2 11 -13 59 70 365 366 839 2026 -2026 86400 639617 3652424 3652425 "
+          "9999999999").split()
 AMOUNTS = "0 1 -1 0.5 -1.5 1.10 2.000001 59.9999995 838.59 1234567.25".split()
-AMOUNT_TEXTS = quoted("|1| -2 |+3|1.5|1e2|2x|x|1-2|-1 2:3|1:2:3.4|1 2:3:4.000005|1.1234567|1 2 3 4 5 6")
+AMOUNT_TEXTS = quoted(
+    "|1| -2 |+3|1.5|1e2|2x|x|1-2|-1 2:3|1:2:3.4|1 2:3:4.000005|1.1234567|1 2 3 4 5 6")
 
 CLOCK_UNITS = ("microsecond second minute hour second_microsecond minute_microsecond minute_second "
                "hour_microsecond hour_second hour_minute day_microsecond").split()
@@ -76,7 +81,8 @@ CONSTANTS = {
 }
 
 PARTS = ["year(?)", "month(?)", "dayofmonth(?)", "dayofweek(?)", "dayofyear(?)", "week(?)",
-         "week(?, {week_mode})", "weekofyear(?)", "datediff(?, dt)", "timestampdiff({simple_unit}, ?, ts)"]
+         "week(?, {week_mode})", "weekofyear(?)", "datediff(?, dt)",
+         "timestampdiff({simple_unit}, ?, ts)"]
 CLOCK_PARTS = ["hour(?)", "minute(?)", "second(?)", "microsecond(?)", "time_to_sec(?)"]
 NAMES = ["date_format(?, {layout})", "monthname(?)"]
 TO_TIME = ["date(?)", "cast(? as date)", "cast(? as datetime)", "cast(? as datetime(2))"]
@@ -99,7 +105,8 @@ FUNCTIONS = {
     "real": each(BOTH, ["cast(? as double)"]),
     "text": each(["{time}"], NAMES) + each(BOTH, TO_TEXT),
     # Columns only: the built-in store fails to shift a constant `NULL`.
-    "time": each(["{time}"], TO_TIME) + each(["da", "dt", "ts"], ["{shift}(?, interval ti {unit})"]),
+    "time": each(["{time}"], TO_TIME)
+    + each(["da", "dt", "ts"], ["{shift}(?, interval ti {unit})"]),
     "duration": each(BOTH, TO_DURATION) + ["{shift}(du, interval ti {clock_unit})"],
     # These are neither nested nor filters. For invalid values, the built-in store has other answers
     # in a filter than in a projection, and garbles the texts of warnings.
@@ -108,10 +115,13 @@ FUNCTIONS = {
     + each(["{calendar}", "fine_duration"], TO_INT + TO_DECIMAL + TO_TEXT + ["cast(? as double)"])
     + each(ODD, ["datediff(?, {calendar})", "timestampdiff({simple_unit}, ?, {calendar})",
                  "odd_timestamp in (?, {calendar})"])
-    + each(ODD + ["date_int", "date_real", "date_decimal"], ["{shift}(?, interval {amount} {unit})"] * 5)
+    + each(ODD + ["date_int", "date_real", "date_decimal"],
+           ["{shift}(?, interval {amount} {unit})"] * 5)
     + ["{shift}(fine_duration, interval {amount} {clock_unit})"] * 5
-    + ["timestampdiff(second, cast(du as datetime(1)), {shift}(fine_duration, interval {amount} {day_unit}))"] * 5
-    + each(["amount_int", "amount_decimal", "amount_real"], ["maketime({count}, {count}, ?)", "maketime(ui, 59, ?)"])
+    + ["timestampdiff(second, cast(du as datetime(1)), "
+       "{shift}(fine_duration, interval {amount} {day_unit}))"] * 5
+    + each(["amount_int", "amount_decimal", "amount_real"],
+           ["maketime({count}, {count}, ?)", "maketime(ui, 59, ?)"])
     + ["from_days({count})", "makedate({count}, {count})", "from_unixtime({count})",
        "from_unixtime({date_number})", "from_unixtime({date_number}, {layout})",
        "cast(ye as date) < {calendar}"],
