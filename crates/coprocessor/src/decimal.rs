@@ -189,7 +189,7 @@ impl Decimal {
     }
 
     /// Returns the digits of the fraction that are shown.
-    pub(crate) fn scale(&self) -> u8 {
+    pub(crate) fn shown_digits(&self) -> u8 {
         self.shown
     }
 

@@ -186,7 +186,7 @@ fn read_time(value: Value, context: &mut Context) -> Result<Option<(Time, FieldT
         Value::Decimal(decimal) => {
             let micros = decimal.to_unscaled(6);
             let whole = (micros / i128::from(SECOND)).clamp(i64::MIN.into(), i64::MAX.into());
-            (whole as i64, (micros % i128::from(SECOND)) as u64, decimal.scale())
+            (whole as i64, (micros % i128::from(SECOND)) as u64, decimal.shown_digits())
         }
     };
     let time = Time::from_number(whole).and_then(|(time, sql)| {
