@@ -106,6 +106,8 @@ fn durations_are_parsed_loosely() {
         ("838:59:59.1", "838:59:59.0 truncated"),
         ("-99999999999999999 1", "-838:59:59.0 truncated"),
         ("1:60", "invalid"),
+        ("1:02 am", "01:02:00.0 truncated"),
+        ("1:02 and more", "invalid"),
         ("1:02:03 and more", "invalid"),
         ("", "invalid"),
     ] {
