@@ -3,6 +3,7 @@
 use crate::Environment;
 use crate::error::{Error, Result, code};
 use crate::limits::WARNINGS_MAX;
+use crate::regexp::RegexpCache;
 use crate::time::SessionZone;
 use crate::tipb::{DagRequest, SqlError};
 
@@ -24,6 +25,7 @@ pub(crate) struct Context {
     pub(crate) now_micros: i64,
     /// Seed, and the count of random numbers so far.
     random_state: (u64, u64),
+    pub(crate) regexps: RegexpCache,
     pub(crate) warnings: Vec<SqlError>,
     pub(crate) warning_count: i64,
 }
@@ -36,6 +38,7 @@ impl Context {
             division_digits: plan.div_precision_increment.unwrap_or(4).min(30) as u8,
             now_micros: 0,
             random_state: (0, 0),
+            regexps: RegexpCache::default(),
             warnings: Vec::new(),
             warning_count: 0,
         }

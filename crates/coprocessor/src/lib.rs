@@ -26,6 +26,7 @@ mod exec;
 mod expr;
 mod json;
 pub mod limits;
+mod regexp;
 mod scan;
 mod sort_key;
 mod time;

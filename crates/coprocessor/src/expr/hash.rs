@@ -7,13 +7,10 @@ use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use super::EvalType::{Int, String};
 use super::kernel::{Call, Kernel, unary};
-use super::row::{Row, StringWriter, build, build_if};
+use super::row::{Row, StringWriter, build, build_nullable};
 use super::signature::unsupported;
 use super::string::measure;
 use crate::error::{Result, code};
-
-/// Function that writes the hash of the first argument.
-type WriteDigest = fn(Row<'_>, &mut StringWriter) -> Result<()>;
 
 /// Compiles the function with a number of `tipb.ScalarFuncSig`.
 pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
@@ -33,20 +30,14 @@ fn write_digest<D: Digest>(row: Row<'_>, out: &mut StringWriter) -> Result<()> {
 
 /// Takes a text and a number of bits. The result is `NULL` if no variant has so many.
 fn sha2(call: &mut Call<'_>) -> Result<Kernel> {
-    fn variant(row: Row<'_>) -> Result<Option<WriteDigest>> {
-        Ok(match row.int_or(1, -1)? {
-            224 => Some(write_digest::<Sha224>),
-            0 | 256 => Some(write_digest::<Sha256>),
-            384 => Some(write_digest::<Sha384>),
-            512 => Some(write_digest::<Sha512>),
-            _ => None,
-        })
-    }
     call.expect([String, Int])?;
-    Ok(build_if(
-        |row, _| Ok(!row.has_null() && variant(row)?.is_some()),
-        |row, out| variant(row)?.map_or(Ok(()), |write| write(row, out)),
-    ))
+    Ok(build_nullable(|row, out, _| match row.get::<i64>(1)?.filter(|_| !row.has_null()) {
+        Some(224) => write_digest::<Sha224>(row, out).map(Some),
+        Some(0 | 256) => write_digest::<Sha256>(row, out).map(Some),
+        Some(384) => write_digest::<Sha384>(row, out).map(Some),
+        Some(512) => write_digest::<Sha512>(row, out).map(Some),
+        _ => Ok(None),
+    }))
 }
 
 /// Reads the header that `COMPRESS` puts before its data.

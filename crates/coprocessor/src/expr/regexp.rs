@@ -1,25 +1,21 @@
 //! Regular expressions: `REGEXP_LIKE`, `REGEXP_INSTR`, `REGEXP_SUBSTR` and `REGEXP_REPLACE`.
 //!
-//! A search takes time linear in the text. Positions count characters from 1, and the text before
-//! a start position is cut off, so `^` matches there.
-
-mod syntax;
+//! Positions count characters from 1. The text before a start position is cut off, so `^` matches
+//! there.
 
 use std::borrow::Cow;
-use std::cell::{RefCell, RefMut};
 
-use bytes::Bytes;
-use regex::{Captures, Regex, RegexBuilder};
+use regex::{Captures, Regex};
 
 use super::EvalType::{self, Int};
 use super::kernel::{Call, Kernel};
-use super::row::{Row, StringWriter, build, strict};
+use super::row::{Row, StringWriter, build_nullable, strict};
 use super::signature::unsupported;
 use crate::charset;
 use crate::collation::Collation;
-use crate::error::{Error, Result, code};
-use crate::limits::{REGEXP_MEMORY_MAX, REGEXP_PATTERN_SIZE_MAX};
-use syntax::SyntaxError;
+use crate::context::Context;
+use crate::error::Result;
+use crate::regexp::{MatchFlags, error};
 
 const TEXT: EvalType = EvalType::String;
 
@@ -34,68 +30,24 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
     }
 }
 
-/// Compiler of the patterns of one call, which keeps the last.
-struct PatternCache {
+/// Source of the regular expressions of a call: its second argument, with the last as flags.
+struct Patterns {
     is_case_insensitive: bool,
-    /// Position of the argument with the flags.
-    flags_at: usize,
-    last: RefCell<Option<([Bytes; 2], Regex)>>,
+    flags_position: usize,
 }
 
-impl PatternCache {
-    /// Converts the arguments of a call. The pattern is the second one, and flags are the last.
+impl Patterns {
+    /// Converts the arguments of a call, of which only the first `required` have to be present.
     fn new(call: &mut Call<'_>, required: usize, types: &[EvalType]) -> Result<Self> {
         call.expect_at_least(required, types)?;
         let is_case_insensitive = Collation::is_case_insensitive_id(call.result.collation_id);
-        Ok(Self { is_case_insensitive, flags_at: types.len() - 1, last: RefCell::default() })
+        Ok(Self { is_case_insensitive, flags_position: types.len() - 1 })
     }
 
-    fn get(&self, row: Row<'_>) -> Result<RefMut<'_, Regex>> {
-        let source @ [pattern, flags] = [row.text(1)?, row.text(self.flags_at)?];
-        let mut last = self.last.borrow_mut();
-        let entry = match last.take() {
-            Some(entry) if entry.0.each_ref() == source => entry,
-            _ => (source.map(Bytes::clone), self.compile(pattern, flags)?),
-        };
-        Ok(RefMut::map(last, |last| &mut last.insert(entry).1))
+    fn get<'a>(&self, row: Row<'_>, context: &'a mut Context) -> Result<&'a Regex> {
+        let flags = MatchFlags::parse(row.text(self.flags_position)?, self.is_case_insensitive)?;
+        context.regexps.get(row.text(1)?, flags)
     }
-
-    fn compile(&self, pattern: &[u8], flags: &[u8]) -> Result<Regex> {
-        if pattern.is_empty() {
-            return Err(error("Empty pattern is invalid"));
-        }
-        if !flags.iter().all(|flag| b"cims".contains(flag)) {
-            return Err(error("Invalid match type"));
-        }
-        let case = flags.iter().rfind(|flag| b"ci".contains(flag));
-        let is_case_insensitive = case.map_or(self.is_case_insensitive, |flag| *flag == b'i');
-        let is_set =
-            |flag: &u8| if *flag == b'i' { is_case_insensitive } else { flags.contains(flag) };
-        // As in TiDB, whose errors quote this prefix.
-        match Vec::from_iter(b"ims".iter().copied().filter(is_set))[..] {
-            [] => compile_pattern(pattern),
-            ref flags => compile_pattern(&[b"(?", flags, b")", pattern].concat()),
-        }
-    }
-}
-
-fn compile_pattern(pattern: &[u8]) -> Result<Regex> {
-    let text = String::from_utf8_lossy(pattern);
-    let too_large = || invalid(SyntaxError("expression too large", &text));
-    let translation = match text {
-        _ if text.len() > REGEXP_PATTERN_SIZE_MAX => return Err(too_large()),
-        Cow::Owned(_) => return Err(invalid(SyntaxError("invalid UTF-8", &text))),
-        Cow::Borrowed(text) => syntax::translate(text).map_err(invalid)?,
-    };
-    RegexBuilder::new(&translation).size_limit(REGEXP_MEMORY_MAX).build().map_err(|_| too_large())
-}
-
-fn error(message: &str) -> Error {
-    Error::sql(code::REGEXP, format!("Got error '{message:.64}' from regexp"))
-}
-
-fn invalid(SyntaxError(description, part): SyntaxError<'_>) -> Error {
-    error(&format!("error parsing regexp: {description}: `{part}`"))
 }
 
 /// Returns a text for matching, in which each byte that is not UTF-8 is one character. Unlike
@@ -119,34 +71,34 @@ fn matches_before(occurrence: i64) -> usize {
 
 /// Takes text, pattern and flags.
 fn is_match(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = PatternCache::new(call, 2, &[TEXT; 3])?;
-    Ok(strict(move |row, _| {
-        Ok(Some(i64::from(patterns.get(row)?.is_match(&haystack(row.text(0)?)))))
+    let patterns = Patterns::new(call, 2, &[TEXT; 3])?;
+    Ok(strict(move |row, context| {
+        Ok(Some(i64::from(patterns.get(row, context)?.is_match(&haystack(row.text(0)?)))))
     }))
 }
 
 /// Takes text, pattern, start position, occurrence and flags.
 fn substring(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = PatternCache::new(call, 2, &[TEXT, TEXT, Int, Int, TEXT])?;
-    Ok(strict(move |row, _| {
+    let patterns = Patterns::new(call, 2, &[TEXT, TEXT, Int, Int, TEXT])?;
+    Ok(strict(move |row, context| {
         let (bytes, skipped) = (row.text(0)?, matches_before(row.int_or(3, 1)?));
         let text = haystack(bytes);
         let start = start_of(&text, row.int_or(2, 1)?)?;
-        let found = patterns.get(row)?.find_iter(&text[start..]).nth(skipped);
+        let found = patterns.get(row, context)?.find_iter(&text[start..]).nth(skipped);
         Ok(found.map(|it| bytes.slice(start + it.start()..start + it.end())))
     }))
 }
 
 /// Takes text, pattern, start position, occurrence, 1 for the end of the match, and flags.
 fn position(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = PatternCache::new(call, 2, &[TEXT, TEXT, Int, Int, Int, TEXT])?;
-    Ok(strict(move |row, _| {
+    let patterns = Patterns::new(call, 2, &[TEXT, TEXT, Int, Int, Int, TEXT])?;
+    Ok(strict(move |row, context| {
         let (text, skipped) = (haystack(row.text(0)?), matches_before(row.int_or(3, 1)?));
         let start = start_of(&text, row.int_or(2, 1)?)?;
         let side @ (0 | 1) = row.int_or(4, 0)? else {
             return Err(error("Incorrect arguments to regexp_instr: return_option must be 1 or 0"));
         };
-        let found = patterns.get(row)?.find_iter(&text[start..]).nth(skipped);
+        let found = patterns.get(row, context)?.find_iter(&text[start..]).nth(skipped);
         let at = found.map(|it| start + if side == 0 { it.start() } else { it.end() });
         Ok(Some(at.map_or(0, |at| text[..at].chars().count() as i64 + 1)))
     }))
@@ -154,11 +106,14 @@ fn position(call: &mut Call<'_>) -> Result<Kernel> {
 
 /// Takes text, pattern, replacement, start position, occurrence or 0 for all, and flags.
 fn replace(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = PatternCache::new(call, 3, &[TEXT, TEXT, TEXT, Int, Int, TEXT])?;
-    Ok(build(move |row, out| {
+    let patterns = Patterns::new(call, 3, &[TEXT, TEXT, TEXT, Int, Int, TEXT])?;
+    Ok(build_nullable(move |row, out, context| {
+        if row.has_null() {
+            return Ok(None);
+        }
         let (text, occurrence) = (haystack(row.text(0)?), row.int_or(4, 0)?);
         let start = start_of(&text, row.int_or(3, 1)?)?;
-        let ((before, bytes), regex) = (row.text(0)?.split_at(start), patterns.get(row)?);
+        let ((before, bytes), regex) = (row.text(0)?.split_at(start), patterns.get(row, context)?);
         let matches = regex.captures_iter(&text[start..]).skip(matches_before(occurrence));
         let mut copied = 0;
         out.write(before)?;
@@ -168,7 +123,7 @@ fn replace(call: &mut Call<'_>) -> Result<Kernel> {
             expand(row.text(2)?, &groups, bytes, out)?;
             copied = whole.end();
         }
-        out.write(&bytes[copied..])
+        out.write(&bytes[copied..]).map(Some)
     }))
 }
 
@@ -198,10 +153,7 @@ fn expand(
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
-    use super::super::examples::{check, check_in, evaluate};
-    use super::*;
+    use super::super::examples::{check, check_in};
 
     #[test]
     fn patterns_have_the_syntax_of_re2() {
@@ -217,25 +169,6 @@ mod tests {
             (4313, r"'aB', '(?P<x>a)(?ii-s:b)'", "1"),
             (4313, r"x'61FF62', '^a.b$'", "1"),
         ]);
-    }
-
-    #[test]
-    fn mistakes_have_the_descriptions_of_tidb() {
-        for (pattern, description) in [
-            ("(a", "missing closing ): `(a`"),
-            ("a)", "unexpected ): `a)`"),
-            ("a[b", "missing closing ]: `[b`"),
-            ("a*+", "invalid nested repetition operator: `*+`"),
-            ("a{1001}", "invalid repeat count: `{1001}`"),
-            ("[z-a]", "invalid character class range: `z-a`"),
-            (r"(a)\1", r"invalid escape sequence: `\1`"),
-            (r"(\pL{999}){999}", r"expression too large: `(\pL{999}){999}`"),
-        ] {
-            assert_eq!(
-                evaluate(4313, &format!("'', '{pattern}'"), ("utf8mb4", -46)),
-                format!("1139: Got error 'error parsing regexp: {description}' from regexp"),
-            );
-        }
     }
 
     #[test]
@@ -275,16 +208,5 @@ mod tests {
             (4317, r"'b', '(a)?b', '[\1]'", "'[]'"),
             (4317, r"'a', 'a', '\1'", missing),
         ]);
-    }
-
-    proptest! {
-        #[test]
-        fn the_crate_accepts_every_translation(
-            pattern in r"([-\[\](){}?*+|^$:,&~<>01aiPé. \\]|\\[bdpQEx]|\(\?|\[:word:\]){1,8}",
-        ) {
-            if let Ok(translation) = syntax::translate(&pattern) {
-                prop_assert!(regex_syntax::parse(&translation).is_ok(), "{translation}");
-            }
-        }
     }
 }

@@ -105,16 +105,15 @@ impl StringWriter {
     }
 }
 
-/// Builds a string for each row that passes a test. The others are `NULL`.
-pub(super) fn build_if(
-    has_result: impl Fn(Row<'_>, &mut Context) -> Result<bool> + 'static,
-    write: impl Fn(Row<'_>, &mut StringWriter) -> Result<()> + 'static,
+/// Builds a string for each row. The function returns `None` for `NULL`.
+pub(super) fn build_nullable(
+    write: impl Fn(Row<'_>, &mut StringWriter, &mut Context) -> Result<Option<()>> + 'static,
 ) -> Kernel {
     Box::new(move |columns, rows, context| {
         let (mut writer, mut ranges) = (StringWriter::default(), Vec::with_capacity(rows));
-        for row in (0..rows).map(|row| Row { columns, row }) {
+        for row in 0..rows {
             let start = writer.0.len();
-            let written = has_result(row, context)?.then(|| write(row, &mut writer)).transpose()?;
+            let written = write(Row { columns, row }, &mut writer, context)?;
             ranges.push(written.map(|()| start..writer.0.len()));
         }
         let all = Bytes::from(writer.0);
@@ -124,5 +123,5 @@ pub(super) fn build_if(
 
 /// Builds a string for each row without `NULL`.
 pub(super) fn build(write: impl Fn(Row<'_>, &mut StringWriter) -> Result<()> + 'static) -> Kernel {
-    build_if(|row, _| Ok(!row.has_null()), write)
+    build_nullable(move |row, out, _| (!row.has_null()).then(|| write(row, out)).transpose())
 }

@@ -9,7 +9,7 @@ use memchr::memmem;
 
 use super::EvalType::{self, Int, Real, String};
 use super::kernel::{Call, Kernel, binary, total};
-use super::row::{build, build_if, nullable};
+use super::row::{build, build_nullable, nullable};
 use super::signature::unsupported;
 use crate::charset::{self, Charset};
 use crate::collation::without_trailing_blanks;
@@ -134,19 +134,17 @@ fn concat(call: &mut Call<'_>) -> Result<Kernel> {
 /// `CONCAT_WS`, which skips `NULL` after the separator.
 fn concat_with_separator(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect_all(String)?;
-    Ok(build_if(
-        |row, _| Ok(row.get::<Bytes>(0)?.is_some()),
-        |row, out| {
-            let mut separator = &[][..];
-            for position in 1..row.count() {
-                let Some(part) = row.get::<Bytes>(position)? else { continue };
-                out.write(separator)?;
-                out.write(part)?;
-                separator = row.text(0)?;
-            }
-            Ok(())
-        },
-    ))
+    Ok(build_nullable(|row, out, _| {
+        let Some(separator) = row.get::<Bytes>(0)? else { return Ok(None) };
+        let mut before = &[][..];
+        for position in 1..row.count() {
+            let Some(part) = row.get::<Bytes>(position)? else { continue };
+            out.write(before)?;
+            out.write(part)?;
+            before = separator;
+        }
+        Ok(Some(()))
+    }))
 }
 
 fn hex_of_int(call: &mut Call<'_>) -> Result<Kernel> {
@@ -188,20 +186,20 @@ fn reverse(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
 
 fn space(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([Int])?;
-    Ok(build_if(
-        |row, context| {
-            let Some(&count) = row.get::<i64>(0)? else { return Ok(false) };
-            if count > PACKET_SIZE_MAX {
-                let message = format!(
-                    "Result of space() was larger than max_allowed_packet ({PACKET_SIZE_MAX}) - \
-                     truncated"
-                );
-                context.truncated(code::PACKET_OVERFLOW, message)?;
-            }
-            Ok(count <= BLANKS_MAX)
-        },
-        |row, out| out.grow(row.int_or(0, 0)?.max(0) as usize).map(|blanks| blanks.fill(b' ')),
-    ))
+    Ok(build_nullable(|row, out, context| match row.get::<i64>(0)?.copied() {
+        Some(count @ ..=BLANKS_MAX) => {
+            out.grow(count.max(0) as usize)?.fill(b' ');
+            Ok(Some(()))
+        }
+        None | Some(..=PACKET_SIZE_MAX) => Ok(None),
+        Some(_) => {
+            let message = format!(
+                "Result of space() was larger than max_allowed_packet ({PACKET_SIZE_MAX}) - \
+                 truncated"
+            );
+            context.truncated(code::PACKET_OVERFLOW, message).map(|()| None)
+        }
+    }))
 }
 
 fn change_case(
@@ -340,6 +338,7 @@ mod tests {
             (7021, "x'000AFF'", "'000AFF'"),
             (7051, "-1", "''"),
             (7051, "16777217", "NULL"),
+            (7051, "67108865", "NULL (1301)"),
             (7063, "'straße é'", "'STRAßE É'"),
             (7066, "'İSTANBUL Σ'", "'istanbul σ'"),
             (7064, "'a'", "'a'"),
