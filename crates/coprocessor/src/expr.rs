@@ -38,7 +38,7 @@ use crate::column::{Column, Value};
 use crate::context::Context;
 use crate::decimal::{Decimal, SCALE_MAX};
 use crate::error::{Error, Result};
-use crate::limits::EXPRESSION_DEPTH_MAX;
+use crate::limits::{EXPRESSION_DEPTH_MAX, MEMORY_MAX};
 use crate::tipb;
 use crate::types::{FieldType, SqlType, Storage};
 use control::ShortCircuit;
@@ -59,6 +59,23 @@ enum Node {
     Function(Kernel, Vec<Expr>),
     /// Function that does not need all its arguments in every row.
     Conditional(Kernel, Vec<Expr>, ShortCircuit),
+}
+
+/// Size of the computed strings that are kept while further ones are computed. Each function
+/// bounds only its own result.
+#[derive(Clone, Copy, Default)]
+struct HeldBytes(usize);
+
+impl HeldBytes {
+    fn add<'a>(&mut self, column: Cow<'a, Column>) -> Result<Cow<'a, Column>> {
+        if let Cow::Owned(Column::Bytes(values)) = &column {
+            self.0 += values.iter().flatten().map(Bytes::len).sum::<usize>();
+        }
+        match self.0 > MEMORY_MAX {
+            true => Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX }),
+            false => Ok(column),
+        }
+    }
 }
 
 /// Type in which a function expects an argument.
@@ -221,13 +238,16 @@ impl Expr {
         context: &mut Context,
     ) -> Result<Cow<'a, Column>> {
         let warnings = context.warning_count;
-        let result = self.evaluate_eagerly(batch, context);
+        let result = self.evaluate_eagerly(batch, HeldBytes::default(), context);
         if result.is_ok() && context.warning_count == warnings || !self.has_conditional() {
             return result;
         }
         context.keep_warnings(warnings);
-        let values =
-            (0..batch.rows()).map(|row| Ok(self.evaluate_row(batch, row, context)?.get(0)));
+        let mut held = HeldBytes::default();
+        let values = (0..batch.rows()).map(|row| {
+            let column = self.evaluate_row(batch, row, held, context)?;
+            Ok(held.add(Cow::Owned(column))?.get(0))
+        });
         Column::collect(self.field_type.storage(), values).map(Cow::Owned)
     }
 
@@ -242,6 +262,7 @@ impl Expr {
     fn evaluate_eagerly<'a>(
         &'a self,
         batch: &'a Batch,
+        mut held: HeldBytes,
         context: &mut Context,
     ) -> Result<Cow<'a, Column>> {
         match &self.node {
@@ -250,7 +271,7 @@ impl Expr {
             Node::Function(kernel, arguments) | Node::Conditional(kernel, arguments, _) => {
                 let mut columns = Vec::with_capacity(arguments.len());
                 for argument in arguments {
-                    columns.push(argument.evaluate_eagerly(batch, context)?);
+                    columns.push(held.add(argument.evaluate_eagerly(batch, held, context)?)?);
                 }
                 kernel(&columns, batch.rows(), context).map(Cow::Owned)
             }
@@ -258,7 +279,13 @@ impl Expr {
     }
 
     /// Returns a column with the value of one row. Arguments that it does not need are `NULL`.
-    fn evaluate_row(&self, batch: &Batch, row: usize, context: &mut Context) -> Result<Column> {
+    fn evaluate_row(
+        &self,
+        batch: &Batch,
+        row: usize,
+        mut held: HeldBytes,
+        context: &mut Context,
+    ) -> Result<Column> {
         let (kernel, arguments, rule) = match &self.node {
             Node::Constant(column) => return Ok(column.clone()),
             Node::Column(position) => return self.single(batch.column(*position)?.get(row)),
@@ -271,9 +298,9 @@ impl Expr {
                 columns.push(Cow::Owned(argument.single(Value::Null)?));
                 continue;
             }
-            let column = argument.evaluate_row(batch, row, context)?;
+            let column = argument.evaluate_row(batch, row, held, context)?;
             needed = rule.map_or(0, |rule| rule.next(position, &column));
-            columns.push(Cow::Owned(column));
+            columns.push(held.add(Cow::Owned(column))?);
         }
         kernel(&columns, 1, context)
     }
@@ -288,9 +315,9 @@ pub(crate) fn evaluate_all<'a>(
     batch: &'a Batch,
     context: &mut Context,
 ) -> Result<Vec<Cow<'a, Column>>> {
-    let mut columns = Vec::with_capacity(expressions.len());
+    let (mut columns, mut held) = (Vec::with_capacity(expressions.len()), HeldBytes::default());
     for expression in expressions {
-        columns.push(expression.evaluate(batch, context)?);
+        columns.push(held.add(expression.evaluate(batch, context)?)?);
     }
     Ok(columns)
 }

@@ -183,6 +183,20 @@ fn an_argument_that_is_not_needed_neither_fails_nor_warns() {
 }
 
 #[test]
+fn strings_that_are_held_at_the_same_time_fit_the_memory() {
+    let field_type = Some(FieldType { tp: VARCHAR, ..Default::default() });
+    let constant = Expr { tp: 5, val: vec![b'a'; 1 << 20].into(), ..Default::default() };
+    // 100 MiB for a batch of all rows, which share one copy.
+    let large = || Expr { field_type: field_type.clone(), ..call(7042, [constant.clone()]) };
+    let run = |call| {
+        table().execute(&request(103, &plan([scan(false), selection([call]), by_name()], &[0])))
+    };
+    assert!(run(call(7052, [large(), large()])).is_ok());
+    let refused = run(call(7015, [(); 7].map(|()| large())));
+    assert!(matches!(refused, Err(Error::TooLarge { .. })));
+}
+
+#[test]
 fn a_division_by_zero_is_null_with_a_warning() {
     let is_null = selection([call(3116, [call(213, [int(1), column(0)])])]);
     let response = select(&plan([scan(false), is_null], &[0]));
