@@ -6,19 +6,16 @@
 
 mod chinese;
 mod general_ci;
+mod key;
 mod table;
 mod uca;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use smallvec::SmallVec;
-
-use crate::charset::{gb, valid_prefix};
+use crate::charset::valid_prefix;
 use crate::error::{Error, Result};
-
-/// Sort key of one character.
-type CharacterKey = SmallVec<[u8; 16]>;
+use key::CharacterKey;
 
 /// Rule for comparing strings. Trailing blanks are ignored unless a variant says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,8 +72,8 @@ impl Collation {
         if self.is_bytewise() {
             return text.into();
         }
-        let mut key = Vec::with_capacity(2 * text.len());
-        valid_prefix(text).chars().for_each(|it| key.extend_from_slice(&self.key_of(it)));
+        let mut key = Vec::with_capacity(2 * text.len() + size_of::<CharacterKey>());
+        valid_prefix(text).chars().for_each(|it| self.key_of(it).append_to(&mut key));
         key.into()
     }
 
@@ -85,13 +82,21 @@ impl Collation {
         if self.is_bytewise() {
             return one.cmp(other);
         }
-        // Equal characters need no weights.
-        let (one, other) = (valid_prefix(one), valid_prefix(other));
-        let common = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count();
-        let common = one.floor_char_boundary(common);
-        let [one, other] =
-            [one, other].map(|text| text[common..].chars().flat_map(|it| self.key_of(it)));
-        one.cmp(other)
+        let [mut one, mut other] = [one, other].map(|text| valid_prefix(text).chars());
+        // Characters are compared in pairs until a text ends or their keys get out of step.
+        loop {
+            let rests = [one.as_str(), other.as_str()];
+            let order =
+                one.next().zip(other.next()).and_then(|(left, right)| match left == right {
+                    true => Some(Ordering::Equal),
+                    false => self.key_of(left).compare(self.key_of(right)),
+                });
+            match order {
+                Some(Ordering::Equal) => {}
+                Some(order) => return order,
+                None => return self.key_bytes(rests[0]).cmp(self.key_bytes(rests[1])),
+            }
+        }
     }
 
     /// Returns true if two characters match in `LIKE`.
@@ -101,7 +106,8 @@ impl Collation {
         }
         // Here TiDB tells supplementary characters apart, and those with more than four weights.
         let key = self.key_of(one);
-        let is_distinct = self == Self::UnicodeCi && (one.max(other) > '\u{FFFF}' || key.len() > 8);
+        let is_distinct =
+            self == Self::UnicodeCi && (one.max(other) > '\u{FFFF}' || key.size() > 8);
         !is_distinct && key == self.key_of(other)
     }
 
@@ -117,24 +123,22 @@ impl Collation {
         }
     }
 
+    fn key_bytes(self, text: &str) -> impl Iterator<Item = u8> {
+        text.chars().flat_map(move |it| self.key_of(it).bytes())
+    }
+
+    #[inline]
     fn key_of(self, character: char) -> CharacterKey {
-        let number = |weight| gb::bytes_of(weight).collect::<CharacterKey>();
         match self {
-            Self::Binary | Self::Exact | Self::Padded => {
-                character.encode_utf8(&mut [0; 4]).as_bytes().into()
-            }
-            Self::GeneralCi => general_ci::weight(character).to_be_bytes()[..].into(),
+            // Code points have the order of UTF-8.
+            Self::Binary | Self::Exact | Self::Padded => CharacterKey::new(character.into(), 4),
+            Self::GeneralCi => CharacterKey::of_weight(general_ci::weight(character)),
             Self::UnicodeCi => uca::key_4(character),
             Self::Unicode9Ci => uca::key_9(character),
-            Self::GbkBin => number(chinese::gbk_bin(character)),
-            Self::GbkChineseCi => number(chinese::gbk_ci(character)),
-            Self::Gb18030Bin => {
-                let mut key = number(gb::encode_gb18030(character));
-                // TiDB's keys of these characters have an extra byte.
-                key.extend(gb::has_moved(character).then_some(0));
-                key
-            }
-            Self::Gb18030ChineseCi => number(chinese::gb18030_ci(character)),
+            Self::GbkBin => chinese::gbk_bin(character),
+            Self::GbkChineseCi => chinese::gbk_ci(character),
+            Self::Gb18030Bin => chinese::gb18030_bin(character),
+            Self::Gb18030ChineseCi => chinese::gb18030_ci(character),
         }
     }
 }

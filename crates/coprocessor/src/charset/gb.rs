@@ -56,7 +56,7 @@ pub(super) fn decode_gbk(bytes: &[u8]) -> Option<(char, usize)> {
 }
 
 /// Returns the bytes of a code.
-pub(crate) fn bytes_of(code: u32) -> impl Iterator<Item = u8> {
+pub(super) fn bytes_of(code: u32) -> impl Iterator<Item = u8> {
     code.to_be_bytes().into_iter().skip((code.leading_zeros() as usize / 8).min(3))
 }
 
@@ -66,6 +66,9 @@ pub(crate) fn has_moved(character: char) -> bool {
 }
 
 fn exception(character: char) -> Option<u32> {
+    if character < EXCEPTIONS[0].0 {
+        return None;
+    }
     EXCEPTIONS.binary_search_by_key(&character, |it| it.0).ok().map(|at| EXCEPTIONS[at].1)
 }
 

@@ -1,5 +1,6 @@
-//! Weights of the collations of GBK and GB18030. Each is a number of one, two or four bytes.
+//! Keys of the collations of GBK and GB18030: a number of one, two or four bytes.
 
+use super::key::CharacterKey;
 use super::table::WeightTable;
 use crate::charset::gb;
 
@@ -11,16 +12,29 @@ const UNKNOWN: u32 = b'?' as u32;
 /// Weight before that of the first Han character in GB18030.
 const HAN: u32 = 0xFFA0_0000;
 
-pub(super) fn gbk_bin(character: char) -> u32 {
-    gb::encode_gbk(character).unwrap_or(UNKNOWN)
+pub(super) fn gbk_bin(character: char) -> CharacterKey {
+    CharacterKey::of_code(gb::encode_gbk(character).unwrap_or(UNKNOWN))
 }
 
-pub(super) fn gbk_ci(character: char) -> u32 {
+pub(super) fn gbk_ci(character: char) -> CharacterKey {
     let otherwise = if character == '\0' { 0 } else { UNKNOWN };
-    GBK.get(character.into()).map_or(otherwise, u32::from)
+    CharacterKey::of_code(GBK.get(character.into()).map_or(otherwise, u32::from))
 }
 
-pub(super) fn gb18030_ci(character: char) -> u32 {
+pub(super) fn gb18030_bin(character: char) -> CharacterKey {
+    let key = CharacterKey::of_code(gb::encode_gb18030(character));
+    // TiDB's keys of these characters have an extra byte.
+    if gb::has_moved(character) { key.followed_by(CharacterKey::of_code(0)) } else { key }
+}
+
+pub(super) fn gb18030_ci(character: char) -> CharacterKey {
+    CharacterKey::of_code(gb18030_weight(character))
+}
+
+fn gb18030_weight(character: char) -> u32 {
+    if character.is_ascii() {
+        return character.to_ascii_uppercase().into();
+    }
     let point = u32::from(character);
     if let Some(rank) = GB18030.get(point) {
         return HAN + u32::from(rank);

@@ -3,7 +3,7 @@
 //! As in TiDB there is no normalization and no contraction: each character stands alone, and has
 //! between zero and eight weights.
 
-use super::CharacterKey;
+use super::key::CharacterKey;
 use super::table::WeightTable;
 
 static VERSION_4: WeightTable = WeightTable::new(include_bytes!("../../data/uca_4.bin"));
@@ -22,7 +22,7 @@ const UNASSIGNED: u32 = 0xFBC0;
 pub(super) fn key_4(character: char) -> CharacterKey {
     let point = u32::from(character);
     listed(&VERSION_4, point).unwrap_or_else(|| match point {
-        0x1_0000.. => CharacterKey::from_slice(&[0xFF, 0xFD]),
+        0x1_0000.. => CharacterKey::of_weight(0xFFFD),
         0x4E00..=0x9FA5 | 0xFA0E | 0xFA0F => implicit(CORE_HAN, point),
         0x3400..=0x4DB5 => implicit(OTHER_HAN, point),
         _ => implicit(UNASSIGNED, point),
@@ -48,15 +48,21 @@ pub(super) fn key_9(character: char) -> CharacterKey {
 fn listed(table: &WeightTable, point: u32) -> Option<CharacterKey> {
     let entry = table.get(point)?;
     let Some(position) = entry.checked_sub(EXPANSION) else {
-        return Some(CharacterKey::from_slice(&entry.to_be_bytes()));
+        return Some(CharacterKey::of_weight(entry));
     };
-    let (count, weights) = table.tail[2 * usize::from(position)..].split_first_chunk()?;
-    Some(CharacterKey::from_slice(&weights[..2 * usize::from(u16::from_be_bytes(*count))]))
+    let words = &table.tail.as_chunks().0[position.into()..];
+    let mut words = words.iter().copied().map(u16::from_be_bytes);
+    let count = words.next()?;
+    Some(concatenate(words.take(count.into())))
+}
+
+fn concatenate(weights: impl Iterator<Item = u16>) -> CharacterKey {
+    weights.map(CharacterKey::of_weight).fold(CharacterKey::default(), CharacterKey::followed_by)
 }
 
 fn implicit(base: u32, point: u32) -> CharacterKey {
     let weights = (base + (point >> 15)) << 16 | 0x8000 | point & 0x7FFF;
-    CharacterKey::from_slice(&weights.to_be_bytes())
+    CharacterKey::new(weights, 4)
 }
 
 /// Returns the weights of the two or three jamo of a syllable (Unicode §3.12).
@@ -64,5 +70,5 @@ fn hangul(syllable: u32) -> CharacterKey {
     let (leading, vowel, trailing) = (syllable / 588, syllable % 588 / 28, syllable % 28);
     let jamo = [0x1100 + leading, 0x1161 + vowel, 0x11A7 + trailing];
     let jamo = &jamo[..if trailing == 0 { 2 } else { 3 }];
-    jamo.iter().filter_map(|it| VERSION_9.get(*it)).flat_map(u16::to_be_bytes).collect()
+    concatenate(jamo.iter().filter_map(|it| VERSION_9.get(*it)))
 }
