@@ -30,10 +30,10 @@ pub const JSON_SIZE_MAX: usize = 64 * 1024 * 1024;
 pub const REGEXP_PATTERN_SIZE_MAX: usize = 64 * 1024;
 /// Most bytes of a compiled regular expression: enough for `.{1000}`.
 pub const REGEXP_MEMORY_MAX: usize = 8 * 1024 * 1024;
-/// Longest result of `DATE_FORMAT` in bytes, so that a batch of them fits the memory.
-pub const DATE_FORMAT_SIZE_MAX: usize = MEMORY_MAX / BATCH_ROWS_MAX;
 /// Most compiled regular expressions that a request keeps, so that they fit its memory.
 pub const REGEXPS_MAX: usize = 16;
+/// Longest result of `DATE_FORMAT` in bytes, so that a batch of them fits the memory.
+pub const DATE_FORMAT_SIZE_MAX: usize = MEMORY_MAX / BATCH_ROWS_MAX;
 /// Most warnings of a response, as in TiKV. Further ones are only counted.
 pub const WARNINGS_MAX: usize = 64;
 /// Most counters of a count-min sketch; TiDB's default has 10,240.

@@ -2,6 +2,7 @@
 //!
 //! The two look alike, but in RE2 `\d`, `\s`, `\w` and `\b` know only ASCII; `\Q…\E` and octal
 //! escapes exist; and `\<`, a `{` without a count, and `[`, `&&` and `--` in a class are literal.
+//! Unlike RE2, the translation refuses a repetition right after a group of flags, as in `a(?i)*`.
 
 use std::fmt::Write;
 
