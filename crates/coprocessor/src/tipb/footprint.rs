@@ -55,7 +55,8 @@ impl Shape {
             let (tag, body) = next_field(rest)?;
             if let Some((_, inner)) = shape.1.iter().find(|it| it.0 == tag) {
                 size += inner.0;
-                open.push((inner, body));
+                // A name is no message.
+                open.extend((!inner.1.is_empty()).then_some((*inner, body)));
             }
             if size > DECODED_PLAN_SIZE_MAX {
                 return Err(Error::TooLarge { what: "decoded plan", limit: DECODED_PLAN_SIZE_MAX });

@@ -53,6 +53,13 @@ fn an_index_lookup_returns_its_input_and_a_summary_of_each_executor() {
 }
 
 #[test]
+fn a_large_plan_with_names_is_run() {
+    let mut source = scan(false);
+    source.tbl_scan.as_mut().unwrap().columns[2].elems = vec!["b".into(); 10_000];
+    assert_eq!(text(&select(&plan([source, limit(1)], &[0]))), "0");
+}
+
+#[test]
 fn a_plan_of_many_empty_messages_is_refused_before_it_is_decoded() {
     let arguments = Expr { children: vec![Bytes::new(); 1 << 20], ..call(4001, []) };
     let nested = plan([scan(false), selection([arguments])], &[0]).encode_to_vec();
