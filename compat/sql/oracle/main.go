@@ -15,6 +15,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -33,6 +34,8 @@ func main() {
 	if flag.NArg() != 1 {
 		log.Fatal("usage: oracle [-verbose] [-cover N] RECORDING < STATEMENTS")
 	}
+	// Trades memory for time: nearly all that a statement allocates is garbage at its end.
+	debug.SetGCPercent(400)
 	quiet := logutil.NewLogConfig("fatal", "text", "", "", logutil.EmptyFileLogConfig, false)
 	check(logutil.InitLogger(quiet))
 	file := must(os.Create(flag.Arg(0)))

@@ -74,6 +74,18 @@ func forReference(encoded []byte) []byte {
 			of.Collate = -mysql.BinaryDefaultCollationID
 		}
 	})
+	// The store gives every constant TIME six digits after the point.
+	var durations []*tipb.Expr
+	walk(&plan, func(it *tipb.Expr) {
+		if it.Tp == tipb.ExprType_MysqlDuration {
+			durations = append(durations, it)
+		}
+	})
+	for _, it := range durations {
+		constant := *it
+		it.Tp, it.Sig = tipb.ExprType_ScalarFunc, tipb.ScalarFuncSig_CastDurationAsDuration
+		it.Val, it.Children = nil, []*tipb.Expr{&constant}
+	}
 	return must(plan.Marshal())
 }
 

@@ -127,24 +127,22 @@ func (r *recorder) record(request *coprocessor.Request, ask asker) {
 	if r.cover > 0 && !slices.ContainsFunc(features, isRare) {
 		return
 	}
-	table := tablecodec.DecodeTableID(request.Ranges[0].Start)
-	changes, encoded := r.changedPairs(table, request.StartTs), must(plan.Marshal())
-	record := field(field(changes, 2, r.sql), 3, encoded)
+	var record []byte
+	for _, it := range request.Ranges {
+		record = append(record, r.changedPairs(tablecodec.DecodeTableID(it.Start), request.StartTs)...)
+	}
+	encoded := must(plan.Marshal())
+	record = field(field(record, 2, r.sql), 3, encoded)
 	encoded = forReference(encoded)
 	answer, err := answerTo(ask, encoded, request.Ranges)
 	if err == nil {
 		record = field(record, 4, answer)
 	} else {
 		// One row's error would hide the values of all others.
-		for _, key := range slices.Sorted(maps.Keys(r.tables[table])) {
-			contains := func(it *coprocessor.KeyRange) bool {
-				return string(it.Start) <= key && key < string(it.End)
-			}
-			if slices.ContainsFunc(request.Ranges, contains) {
-				one := []*coprocessor.KeyRange{{Start: []byte(key), End: []byte(key + "\x00")}}
-				if answer, _ := answerTo(ask, encoded, one); answer != nil {
-					record = field(record, 4, answer)
-				}
+		for _, key := range r.keysIn(request.Ranges) {
+			one := []*coprocessor.KeyRange{{Start: []byte(key), End: []byte(key + "\x00")}}
+			if answer, _ := answerTo(ask, encoded, one); answer != nil {
+				record = field(record, 4, answer)
 			}
 		}
 	}
@@ -154,6 +152,18 @@ func (r *recorder) record(request *coprocessor.Request, ask asker) {
 	}
 	r.plans++
 	must(r.out.Write(protowire.AppendBytes(nil, record)))
+}
+
+func (r *recorder) keysIn(ranges []*coprocessor.KeyRange) (keys []string) {
+	for _, it := range ranges {
+		for key := range r.tables[tablecodec.DecodeTableID(it.Start)] {
+			if string(it.Start) <= key && key < string(it.End) {
+				keys = append(keys, key)
+			}
+		}
+	}
+	slices.Sort(keys)
+	return keys
 }
 
 // answerTo returns the encoded answer, if there is one, and the error in it.

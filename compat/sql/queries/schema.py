@@ -20,7 +20,8 @@ COLUMNS = {
     "ye": ("year", "int", ["1901", "2026", "0"]),
     "bt": ("bit(10)", "int", ["0", "1", "1023"]),
     "de": ("decimal(10,2)", "decimal", DECIMALS),
-    "wd": ("decimal(50,20)", "decimal", DECIMALS + WIDE),
+    "md": ("decimal(22,9)", "decimal", DECIMALS + ["-1234567890123.123456789", "0.000000001"]),
+    "wd": ("decimal(50,20)", "wide", DECIMALS + WIDE),
     "fl": ("float", "real", REALS),
     "db": ("double", "real", REALS + ["1e308", "-1e19", "1e-7"]),
     "vc": ("varchar(10)", "text", TEXTS),
@@ -68,6 +69,8 @@ INDEXES = {"i1": "ti, vc", "i2": "ci, de", "i3": "ts, en", "i4": "vb(2), du, fl"
 # Name: key, row format, partitions. Functions are tried on the first.
 TABLES = {
     "t": ("primary key (id)", 2, ""),
+    "unsigned_handle": ("primary key (id)", 2, ""),
+    "large_rows": ("primary key (id)", 2, ""),
     "old_rows": ("primary key (id) nonclustered", 1, ""),
     "common_handle": ("primary key (name, id) clustered", 2, ""),
     "old_common_handle": ("primary key (id, name) clustered", 1, ""),

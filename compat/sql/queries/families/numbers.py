@@ -10,7 +10,7 @@ COLUMNS = {
     "xr": ("double", "real", ["0.5e0", "-0.5e0", "2.5e0", "9223372036854775808e0", "18446744073709551616e0",
                               "1e-300", "123456789.123456789e0", "-1e70", "3.5e38"]),
 }
-SOURCES = ["{int}", "{decimal}", "{real}", "{text}"]
+SOURCES = ["{int}", "{decimal}", "{wide}", "{real}", "{text}"]
 
 
 def casts(*targets):
@@ -23,8 +23,11 @@ FUNCTIONS = {
     + casts("signed", "unsigned"),
     "decimal": [f"{{decimal}} {sign} {{decimal}}" for sign in "+-*/%"]
     + ["{decimal} - {int}", "{int} / {int}", "-{decimal}", "abs({decimal})"]
-    + ["{widest} + ud", "{widest} % {decimal}", "{widest} * {widest}", "cast({widest} as decimal(65,30))"]
-    + casts("decimal(6,1)", "decimal(65,30)", "decimal"),
+    + casts("decimal(6,1)", "decimal(20,9)", "decimal"),
+    # Not nested: near 81 digits, TiDB drops more of a fraction than Kiva, by how it stores zeros.
+    "unnested": [f"{{wide}} {sign} {right}" for sign in ["+", "-", "*", "/", "%", "div"] for right in ["wd", "de"]]
+    + ["{widest} + ud", "{widest} % de", "{widest} * {widest}", "cast({widest} as decimal(65,30))"]
+    + casts("decimal(65,30)"),
     "real": [f"{{real}} {sign} {{real}}" for sign in "+-*/%"]
     + ["{real} - {int}", "{real} * {decimal}", "{text} + {real}", "-{real}", "abs({real})"]
     + casts("double", "float"),

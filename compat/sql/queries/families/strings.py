@@ -57,6 +57,8 @@ FUNCTIONS = {
     "condition": ["{subject} regexp {pattern}", "regexp_like({subject}, {pattern}, {flags})"]
     + ["{string} like {wildcards}", "{text} like {text} escape 'b'"]
     + collated("A < B", "A = B", "A like B", "A like concat('%', B)", "A in ('a', 'É', '啊')", "A regexp 'é|^a'"),
+    # As a filter, TiDB checks the flags also where the subject is NULL.
+    "unnested": ["regexp_like({subject}, {pattern}, 'x')"],
     "string": ["{text}", "{collated}"],
 }
 CONSTANTS = {
@@ -64,7 +66,7 @@ CONSTANTS = {
     "count": COUNTS,
     # Never NULL: in TiDB, the executor decides whether a wrong position fails first.
     "occurrence": COUNTS,
-    "flags": quoted("", "i", "c", "ic", "ci", "m", "s", "x"),
+    "flags": quoted("", "i", "c", "ic", "ci", "m", "s"),
     "pattern": PATTERNS,
     "replacement": quoted("", "x", r"<\0>", "$0\\", r"\é"),
     "wildcards": quoted("%", "_", "__", "a%", "%b", "%a%b%", "_b%", r"b\%", "%中%", "a "),

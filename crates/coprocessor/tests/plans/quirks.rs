@@ -16,6 +16,11 @@ pub(crate) fn is_no_reference(reference: &SelectResponse) -> bool {
     })
 }
 
+/// Returns true for the overflow of zero minus the smallest integer, which TiDB overlooks.
+pub(crate) fn is_overlooked(error: &str) -> bool {
+    error.ends_with("'(0 - -9223372036854775808)'")
+}
+
 /// Returns false if the reference runs functions on whole columns, as it does for filters and sort
 /// keys. Then it formats its warnings from buffers that it has reused.
 pub(crate) fn has_sound_warnings(plan: &DagRequest) -> bool {

@@ -92,6 +92,7 @@ fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String)
     let verdict = match () {
         () if ours == theirs => return (Verdict::Equal, String::new()),
         () if quirks::is_no_reference(&reference) => Verdict::NoReference,
+        () if ours.error.as_deref().is_some_and(quirks::is_overlooked) => Verdict::NoReference,
         () if ours.raises_more_than(&theirs) && quirks::may_skip_an_argument(&plan) => {
             Verdict::MoreArguments
         }

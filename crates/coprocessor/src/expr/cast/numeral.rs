@@ -52,7 +52,11 @@ pub(in crate::expr) fn number<'a>(
         ("", []) => Ok("0"),
         ("", _) => context.incorrect(name, text).map(|()| "0"),
         (number, [] | [0, ..]) => Ok(number),
-        (number, b"e" | b"E") if !number.contains(['e', 'E']) => Ok(number),
+        (number, [b'e' | b'E'] | [b'e' | b'E', 0, ..] | [b'e' | b'E', b'+' | b'-', 0, ..])
+            if !number.contains(['e', 'E']) =>
+        {
+            Ok(number)
+        }
         (number, _) => context.incorrect(name, text).map(|()| number),
     }
 }
