@@ -110,6 +110,13 @@ mod tests {
     }
 
     #[test]
+    fn long_repetitions_compile_and_endless_nesting_is_refused() {
+        let nested = |depth| format!("{}a{}", "(".repeat(depth), ")*".repeat(depth));
+        assert!(compile(b".{1000}").is_ok() && compile(nested(100).as_bytes()).is_ok());
+        assert!(compile(nested(20_000).as_bytes()).is_err());
+    }
+
+    #[test]
     fn the_cache_is_bounded_and_tells_flags_apart() {
         let mut cache = RegexpCache::default();
         for count in 1..=REGEXPS_MAX {

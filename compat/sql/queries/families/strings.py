@@ -47,7 +47,7 @@ FUNCTIONS = {
     + collated("strcmp(A, B)", "field(A, B, 'a', '中文')"),
     "decimal": ["uuid_timestamp({uuid})"],
     "text": [f"{name}({{string}})" for name in ["upper", "lower", "ltrim", "rtrim", "reverse", "hex", "md5", "sha1"]]
-    + ["hex({int})", "sha2({string}, {bits})", "space(ti)", "right({string}, {int})", "elt({count}, {text}, {text})"]
+    + ["hex({int})", "sha2({string}, {bits})", "space(ti)", "right({string}, {int})", "elt({count}, vc, {text})"]
     + ["substring({string}, {int})", "substring({string}, {int}, {int})", "replace({text}, {text}, {text})"]
     + ["concat({text}, {any})", "concat_ws({text}, {text}, {any})", "concat({collated}, {bytes})"]
     + [f"cast({{bytes}} as char character set {name})" for name in ["utf8mb4", "gbk", "gb18030", "ascii", "latin1"]]
