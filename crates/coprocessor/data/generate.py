@@ -63,7 +63,7 @@ def write_gb18030(source):
 
 if __name__ == "__main__":
     allkeys_4, allkeys_9, gbk, gb18030 = sys.argv[1:]
-    # MySQL departs from the files: U+FDFA is too long for 4.0.0, and 9.0.0 ends with CJK Extension E.
+    # TiDB departs from the files: 4.0.0 lacks U+FDFA, and 9.0.0 ends with CJK Extension E.
     uca_4 = primary_weights(allkeys_4, 0x10000)
     del uca_4[0xFDFA]
     write_uca("uca_4.bin", uca_4)

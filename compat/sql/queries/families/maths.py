@@ -9,13 +9,26 @@ def approximate(pattern):
 FUNCTIONS = {
     "int": ["sign({any})"] + [f"{name}({{int}})" for name in ["ceil", "floor", "round"]],
     "decimal": [f"{name}({{decimal}})" for name in ["ceil", "floor", "round"]],
-    "real": [f"{name}({{real}})" for name in ["ceil", "floor", "round", "sqrt", "ln", "log2", "log10", "radians"]]
-    + ["log({real}, {real})", "log({decimal})", "sqrt({text})", "pow({real}, {int})", "rand(bi)", "rand(ui)"]
-    + [approximate(f"{name}({{real}})") for name in ["sin", "cos", "asin", "acos", "atan"]]
-    + [approximate(it) for it in ["atan({real}, {real})", "exp({small})", "cot({small})", "pow({small}, {small})"]]
-    # TiDB returns infinity where DEGREES overflows.
-    + ["degrees({small})", "degrees({int})"],
-    "text": ["conv({digits}, {base}, {base})", "conv({text}, {base}, {base})", "conv(bi, {base}, ti)"],
+    "real": [
+        *(f"{name}({{real}})" for name in "ceil floor round sqrt ln log2 log10 radians".split()),
+        *(approximate(f"{name}({{real}})") for name in "sin cos asin acos atan".split()),
+        *map(approximate, ["atan({real}, {real})", "exp({small})", "cot({small})"]),
+        approximate("pow({small}, {small})"),
+        "pow({real}, {int})",
+        "log({real}, {real})",
+        "log({decimal})",
+        "sqrt({text})",
+        "rand(bi)",
+        "rand(ui)",
+        # TiDB returns infinity where DEGREES overflows.
+        "degrees({small})",
+        "degrees({int})",
+    ],
+    "text": [
+        "conv({digits}, {base}, {base})",
+        "conv({text}, {base}, {base})",
+        "conv(bi, {base}, ti)",
+    ],
 }
 CONSTANTS = {"base": ["2", "8", "10", "-10", "16", "-16", "36", "-36", "1", "37"]}
 COLUMNS = {

@@ -6,8 +6,10 @@ def quoted(*texts):
 
 
 CHINESE = quoted("", " ", "a", "A ", "a\t", "ab", "é", "É", "中文", "啊", "丂", "Ⅺ", "~", "[", "ａ")
-WORLD = CHINESE + quoted("ß", "ss", "Æ", "ae", "a\u0301", "ς", "µ", "İ", "ǅ", "가", "😀", "😎", "€", "㈱", "\ufdfa")
-# Two columns for each collation, as `{a_gbk}` and `{b_gbk}`.
+WORLD = CHINESE + quoted(
+    "ß", "ss", "Æ", "ae", "a\u0301", "ς", "µ", "İ", "ǅ", "가", "😀", "😎", "€", "㈱", "\ufdfa",
+)
+# Each has two columns, such as `a_gbk` and `b_gbk`.
 COLLATIONS = {
     "general": ("utf8mb4_general_ci", WORLD),
     "unicode": ("utf8mb4_unicode_ci", WORLD),
@@ -19,10 +21,12 @@ COLLATIONS = {
 }
 # Without the empty pattern: in TiDB, the executor decides whether it fails before a NULL or not.
 PATTERNS = quoted(
-    "a", "^a", "b$", ".", "a*", "(a)(b*)", r"\d+", r"\w+", r"\W", r"\s", r"\bb", r"\B", "[[:alpha:]]+",
-    "[^a]", "[]a-]", r"\p{Han}", r"\PL", "(?i)ä", "a|B|", "a{2}", "a{,2}", ".+?", r"\Q.\E", r"\x61", r"\142",
-    "(?s)^.*$", "[[a]", "(?P<n>.)", "(", "a**", "[b-a]", r"\1", "(?=a)", "*", "a{1001}", r"\pX", "[a", "\\",
+    "a", "^a", "b$", ".", "a*", "(a)(b*)", r"\d+", r"\w+", r"\W", r"\s", r"\bb", r"\B",
+    "[[:alpha:]]+", "[^a]", "[]a-]", r"\p{Han}", r"\PL", "(?i)ä", "a|B|", "a{2}", "a{,2}",
+    ".+?", r"\Q.\E", r"\x61", r"\142", "(?s)^.*$", "[[a]", "(?P<n>.)", "(", "a**", "[b-a]",
+    r"\1", "(?=a)", "*", "a{1001}", r"\pX", "[a", "\\",
 )
+SUBJECTS = quoted("", "aab ab", "Äb 12\nb.", "a{,2}", "日本 ٣", "[]-", "B\n")
 COUNTS = ["1", "2", "0", "-1", "3"]
 UUIDS = quoted(
     "C232AB00-9414-11EC-B3C8-9F6BDECED846", "{1EC9414C-232A-6B00-B3C8-9F6BDECED846}",
@@ -34,29 +38,54 @@ UUIDS = quoted(
 
 def collated(*patterns):
     """Fills `A` and `B` with two columns of the same collation."""
-    return [it.replace("A", f"a_{name}").replace("B", f"b_{name}") for name in COLLATIONS for it in patterns]
+    return [it.replace("A", f"a_{name}").replace("B", f"b_{name}")
+            for name in COLLATIONS for it in patterns]
+
+
+def each(pattern, words):
+    """Fills `?` with each of the words."""
+    return [pattern.replace("?", word) for word in words.split()]
 
 
 FUNCTIONS = {
-    "int": [f"{name}({{string}})" for name in ["length", "char_length", "bit_length", "ascii", "crc32"]]
-    + ["uncompressed_length({string})", "uuid_version({uuid})", "strcmp({text}, {text})"]
-    + [f"field({{{kind}}}, {{{kind}}}, {{{kind}}})" for kind in ["int", "real", "text"]]
-    # In TiDB, REGEXP_INSTR of an empty text fails or not, depending on the executor.
-    + [f"regexp_instr(concat('b', {{subject}}), {{pattern}}{more})"
-       for more in ["", ", {count}, {occurrence}", ", 1, 1, {count}, {flags}"]]
-    + collated("strcmp(A, B)", "field(A, B, 'a', '中文')"),
+    "int": [
+        *each("?({string})", "length char_length bit_length ascii crc32 uncompressed_length"),
+        *each("field({?}, {?}, {?})", "int real text"),
+        *collated("strcmp(A, B)", "field(A, B, 'a', '中文')"),
+        "strcmp({text}, {text})",
+        "uuid_version({uuid})",
+        # In TiDB, REGEXP_INSTR of an empty text fails or not, depending on the executor.
+        "regexp_instr(concat('b', {subject}), {pattern})",
+        "regexp_instr(concat('b', {subject}), {pattern}, {count}, {occurrence})",
+        "regexp_instr(concat('b', {subject}), {pattern}, 1, 1, {count}, {flags})",
+    ],
     "decimal": ["uuid_timestamp({uuid})"],
-    "text": [f"{name}({{string}})" for name in ["upper", "lower", "ltrim", "rtrim", "reverse", "hex", "md5", "sha1"]]
-    + ["hex({int})", "sha2({string}, {bits})", "space(ti)", "right({string}, {int})", "elt({count}, vc, {text})"]
-    + ["substring({string}, {int})", "substring({string}, {int}, {int})", "replace({text}, {text}, {text})"]
-    + ["concat({text}, {any})", "concat_ws({text}, {text}, {any})", "concat({collated}, {bytes})"]
-    + [f"cast({{bytes}} as char character set {name})" for name in ["utf8mb4", "gbk", "gb18030", "ascii", "latin1"]]
-    + [f"regexp_substr({{subject}}, {{pattern}}{more})" for more in ["", ", {count}, {occurrence}, {flags}"]]
-    + [f"regexp_replace({{subject}}, {{pattern}}, {{replacement}}{more})"
-       for more in ["", ", {count}, {occurrence}, {flags}"]],
-    "condition": ["{subject} regexp {pattern}", "regexp_like({subject}, {pattern}, {flags})"]
-    + ["{string} like {wildcards}", "{text} like {text} escape 'b'"]
-    + collated("A < B", "A = B", "A like B", "A like concat('%', B)", "A in ('a', 'É', '啊')", "A regexp 'é|^a'"),
+    "text": [
+        *each("?({string})", "upper lower ltrim rtrim reverse hex md5 sha1"),
+        *each("?({string}, {int})", "right substring"),
+        *each("cast({bytes} as char character set ?)", "utf8mb4 gbk gb18030 ascii latin1"),
+        "substring({string}, {int}, {int})",
+        "hex({int})",
+        "sha2({string}, {bits})",
+        "space(ti)",
+        "elt({count}, vc, {text})",
+        "replace({text}, {text}, {text})",
+        "concat({text}, {any})",
+        "concat({collated}, {bytes})",
+        "concat_ws({text}, {text}, {any})",
+        "regexp_substr({subject}, {pattern})",
+        "regexp_substr({subject}, {pattern}, {count}, {occurrence}, {flags})",
+        "regexp_replace({subject}, {pattern}, {replacement})",
+        "regexp_replace({subject}, {pattern}, {replacement}, {count}, {occurrence}, {flags})",
+    ],
+    "condition": [
+        *collated("A < B", "A = B", "A in ('a', 'É', '啊')"),
+        *collated("A like B", "A like concat('%', B)", "A regexp 'é|^a'"),
+        "{string} like {wildcards}",
+        "{text} like {text} escape 'b'",
+        "{subject} regexp {pattern}",
+        "regexp_like({subject}, {pattern}, {flags})",
+    ],
     # As a filter, TiDB checks the flags also where the subject is NULL.
     "unnested": ["regexp_like({subject}, {pattern}, 'x')"],
     "string": ["{text}", "{collated}"],
@@ -76,7 +105,7 @@ COLUMNS = {
     for name, (collation, texts) in COLLATIONS.items()
     for side in "ab"
 } | {
-    "su": ("varchar(20)", "subject", quoted("", "aab ab", "Äb 12\nb.", "a{,2}", "日本 ٣", "[]-", "B\n")),
+    "su": ("varchar(20)", "subject", SUBJECTS),
     "pt": ("varchar(20)", "pattern", PATTERNS),
     "nc": ("int", "count", COUNTS),
     "uu": ("varchar(50)", "uuid", UUIDS),
