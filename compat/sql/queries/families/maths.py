@@ -9,6 +9,7 @@ def approximate(pattern):
 FUNCTIONS = {
     "int": ["sign({any})"] + [f"{name}({{int}})" for name in ["ceil", "floor", "round"]],
     "decimal": [f"{name}({{decimal}})" for name in ["ceil", "floor", "round"]],
+    "unnested": [f"{name}({{wide}})" for name in ["ceil", "floor", "round"]],
     "real": [
         *(f"{name}({{real}})" for name in "ceil floor round sqrt ln log2 log10 radians".split()),
         *(approximate(f"{name}({{real}})") for name in "sin cos asin acos atan".split()),

@@ -5,9 +5,9 @@ def quoted(*texts):
     return ["'" + text.replace("\\", "\\\\").replace("\n", "\\n") + "'" for text in texts]
 
 
-CHINESE = quoted("", " ", "a", "A ", "a\t", "ab", "é", "É", "中文", "啊", "丂", "Ⅺ", "~", "[", "ａ")
+CHINESE = quoted("", " ", "a", "A ", "a\t", "ab", "é", "中文", "啊", "丂", "Ⅺ", "~", "[", "ａ")
 WORLD = CHINESE + quoted(
-    "ß", "ss", "Æ", "ae", "a\u0301", "ς", "µ", "İ", "ǅ", "가", "😀", "😎", "€", "㈱", "\ufdfa",
+    "É", "ß", "ss", "Æ", "ae", "a\u0301", "ς", "µ", "İ", "ǅ", "가", "😀", "😎", "€", "㈱", "\ufdfa",
 )
 # Each has two columns, such as `a_gbk` and `b_gbk`.
 COLLATIONS = {
