@@ -25,7 +25,7 @@ use bytes::Bytes;
 use kiva_base::codec::{decode_varint, encode_varint};
 
 use crate::error::{Error, Result, code};
-use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX};
+use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX, MEMORY_MAX};
 use crate::time::Time;
 use crate::types::{FieldType, SqlType};
 pub(crate) use grammar::is_valid;
@@ -48,6 +48,9 @@ const DURATION: u8 = 0x11;
 const HEADER_SIZE: usize = 8;
 const KEY_ENTRY_SIZE: usize = 6;
 const VALUE_ENTRY_SIZE: usize = 5;
+
+/// Most values that are held apart from their document, so that they fit the memory of a request.
+const VALUES_MAX: usize = MEMORY_MAX / size_of::<Member<'_>>();
 
 const MALFORMED: Error = Error::Malformed("JSON");
 const TOO_LARGE: Error = Error::TooLarge { what: "JSON document", limit: JSON_SIZE_MAX };
@@ -190,7 +193,9 @@ impl<'a> Json<'a> {
 
     /// Returns the elements of an array. Any other value is its own only element.
     pub(crate) fn elements(self) -> Result<Vec<Self>> {
-        if let Self::Array(array) = self { array.values().collect() } else { Ok(vec![self]) }
+        let Self::Array(array) = self else { return Ok(vec![self]) };
+        check_count(array.count)?;
+        array.values().collect()
     }
 
     /// Fails if a value is nested more deeply than TiDB allows.
@@ -348,6 +353,13 @@ fn read_time(word: u64) -> Time {
 
 fn number_at(bytes: &[u8], offset: usize) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?) as usize)
+}
+
+fn check_count(values: usize) -> Result<()> {
+    match values > VALUES_MAX {
+        true => Err(Error::TooLarge { what: "list of JSON values", limit: MEMORY_MAX }),
+        false => Ok(()),
+    }
 }
 
 fn too_deep() -> Error {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::path::{Leg, Selection, descend};
-use super::{Container, Json, Member, Path, TOO_LARGE, array, object};
+use super::{Container, Json, Member, Path, TOO_LARGE, array, check_count, object};
 use crate::error::{Error, Result, code};
 use crate::limits::JSON_SIZE_MAX;
 
@@ -102,6 +102,7 @@ pub(crate) fn merge(values: &[Json<'_>]) -> Result<Bytes> {
     let mut elements = Vec::new();
     for part in &parts {
         elements.extend(Json::decode(part)?.elements()?);
+        check_count(elements.len())?;
     }
     array(&elements)
 }

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::grammar::{Tokens, is_valid};
-use super::{Json, TOO_LARGE, VALUE_ENTRY_SIZE, array, object, too_deep};
+use super::{Json, array, check_count, object, too_deep};
 use crate::error::{Error, Result, code};
-use crate::limits::{JSON_DEPTH_MAX, JSON_SIZE_MAX};
+use crate::limits::JSON_DEPTH_MAX;
 
 /// TiDB's reason for every mistake in the grammar.
 const NOT_ONE_VALUE: &str = "The document root must not be followed by other values.";
@@ -44,9 +44,8 @@ impl Parser<'_> {
         self.values += 1;
         if depth > JSON_DEPTH_MAX {
             return Err(too_deep());
-        } else if self.values > JSON_SIZE_MAX / (VALUE_ENTRY_SIZE + size_of::<Bytes>()) {
-            return Err(TOO_LARGE);
         }
+        check_count(self.values)?;
         Ok(match self.tokens.next().unwrap_or_default() {
             b"[" => array(&decode_all(&self.items(b"]", depth)?)?)?,
             b"{" => {

@@ -7,9 +7,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::parse::unquote;
-use super::{Container, Json, TOO_LARGE, VALUE_ENTRY_SIZE, array};
+use super::{Container, HEADER_SIZE, Json, array, check_count};
 use crate::error::{Error, Result, code};
-use crate::limits::JSON_SIZE_MAX;
 
 /// Steps from the root of a document to some of its values.
 #[derive(Clone, Debug)]
@@ -97,9 +96,7 @@ pub(crate) fn extract(root: Json<'_>, paths: &[Cow<'_, Path>]) -> Result<Option<
     let mut values = Vec::new();
     for path in paths {
         values.extend(path.find_all(root)?.into_iter().map(|(_, value)| value));
-        if values.len() > JSON_SIZE_MAX / VALUE_ENTRY_SIZE {
-            return Err(TOO_LARGE);
-        }
+        check_count(values.len())?;
     }
     (!values.is_empty()).then(|| array(&values)).transpose()
 }
@@ -158,12 +155,13 @@ struct Matches<'a> {
 
 impl<'a> Matches<'a> {
     fn follow(&mut self, leg: &Leg, from: Match<'a>) -> Result<()> {
+        check_count(self.in_order.len())?;
         if *leg == Leg::Descendants && !self.add(from) {
             return Ok(());
         }
         match leg.select(from.1)? {
             Selection::Children(container, positions) => {
-                let mut free = super::HEADER_SIZE;
+                let mut free = HEADER_SIZE;
                 for position in positions {
                     let identity = (container.bytes.as_ptr().addr(), position);
                     let child = (identity, container.value_from(position, &mut free)?);
