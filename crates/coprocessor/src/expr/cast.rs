@@ -15,8 +15,9 @@ use crate::error::{Error, Result};
 use crate::time::{Time, duration};
 use crate::tipb::InUnionMetadata;
 use crate::types::{FieldType, SqlType, widen};
-pub(super) use numeral::{number, scientific};
+pub(super) use numeral::number;
 use target::Target;
+pub(super) use target::constant_overflows;
 
 pub(super) fn compile(call: &mut Call<'_>, from: EvalType) -> Result<Kernel> {
     let [from] = call.expect([from])?;

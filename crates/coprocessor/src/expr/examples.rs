@@ -10,6 +10,7 @@ use crate::column::Value;
 use crate::context::Context;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result};
+use crate::json::{self, Json};
 use crate::tipb::DagRequest;
 use crate::types::{FieldType, SqlType};
 
@@ -22,6 +23,18 @@ pub(super) fn check(examples: &[Example]) {
     check_in("utf8mb4", -46, examples);
 }
 
+/// Checks functions whose result is JSON.
+pub(super) fn check_json(examples: &[Example]) {
+    let print = |value| match value {
+        Value::Bytes(document) => Json::decode(&document).unwrap().to_text().unwrap(),
+        other => format(other),
+    };
+    for (signature, arguments, expected) in examples {
+        let result = evaluate_as(*signature, arguments, ("utf8mb4", -46), print);
+        assert_eq!(result, *expected, "{signature} of {arguments}");
+    }
+}
+
 pub(super) fn check_in(charset: &str, collation_id: i32, examples: &[Example]) {
     for (signature, arguments, expected) in examples {
         let result = evaluate(*signature, arguments, (charset, collation_id));
@@ -30,6 +43,15 @@ pub(super) fn check_in(charset: &str, collation_id: i32, examples: &[Example]) {
 }
 
 pub(super) fn evaluate(signature: i32, arguments: &str, rules: (&str, i32)) -> String {
+    evaluate_as(signature, arguments, rules, format)
+}
+
+fn evaluate_as(
+    signature: i32,
+    arguments: &str,
+    rules: (&str, i32),
+    format: fn(Value) -> String,
+) -> String {
     let (charset, collation_id) = (Charset::from_name(rules.0.as_bytes()), rules.1);
     let of = |sql| FieldType { charset, collation_id, ..FieldType::new(sql) };
     let arguments = arguments.split(", ").filter(|it| !it.is_empty()).map(parse);
@@ -59,6 +81,14 @@ fn parse(literal: &str) -> (SqlType, Value) {
             let bytes =
                 (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
             text(bytes.map(|it| it.unwrap()).collect())
+        }
+        Some(("json", text)) => {
+            (SqlType::Json, Value::Bytes(json::parse(text.as_bytes()).unwrap()))
+        }
+        Some(("vector", text)) => {
+            let elements = text.split_whitespace().map(|it| it.parse::<f32>().unwrap().to_bits());
+            let words = [elements.clone().count() as u32].into_iter().chain(elements);
+            (SqlType::Vector, Value::Bytes(words.flat_map(u32::to_le_bytes).collect()))
         }
         Some((_, string)) => text(string.into()),
         None if literal == "NULL" => (SqlType::Text, Value::Null),

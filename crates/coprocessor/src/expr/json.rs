@@ -1,6 +1,8 @@
 //! Functions of JSON documents.
 
 pub(super) mod cast;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 
@@ -8,8 +10,9 @@ use bytes::Bytes;
 
 use super::EvalType;
 use super::kernel::{Call, Kernel, collect, total, unary};
+use super::row::{Row, strict};
 use super::signature::unsupported;
-use crate::column::{Column, Element, Value, Values};
+use crate::column::{Column, Element, Value};
 use crate::context::Context;
 use crate::error::{Error, Result, code};
 use crate::json::edit::{self, Edit};
@@ -60,25 +63,24 @@ enum Role {
     Text,
 }
 
-/// Arguments in one row.
-struct Row<'a> {
-    columns: &'a [Values<'a, Bytes>],
+/// Arguments in one row, read as documents and paths.
+struct Arguments<'a> {
+    row: Row<'a>,
     /// Valid constant paths, which are parsed once.
     paths: &'a [Option<Path>],
-    row: usize,
 }
 
-impl<'a> Row<'a> {
+impl<'a> Arguments<'a> {
     fn count(&self) -> usize {
-        self.columns.len()
+        self.row.count()
     }
 
-    fn bytes(&self, position: usize) -> Option<&'a Bytes> {
-        self.columns[position].get(self.row)
+    fn bytes(&self, position: usize) -> Result<Option<&'a Bytes>> {
+        self.row.get(position)
     }
 
     fn json(&self, position: usize) -> Result<Option<Json<'a>>> {
-        self.bytes(position).map(|it| Json::decode(it)).transpose()
+        self.bytes(position)?.map(|it| Json::decode(it)).transpose()
     }
 
     /// Returns a value for a document, in which `NULL` becomes `null`.
@@ -89,7 +91,7 @@ impl<'a> Row<'a> {
     fn path(&self, position: usize) -> Result<Option<Cow<'a, Path>>> {
         match &self.paths[position] {
             Some(path) => Ok(Some(Cow::Borrowed(path))),
-            None => self.bytes(position).map(|it| Path::parse(it).map(Cow::Owned)).transpose(),
+            None => self.bytes(position)?.map(|it| Path::parse(it).map(Cow::Owned)).transpose(),
         }
     }
 
@@ -109,7 +111,7 @@ impl<'a> Row<'a> {
 fn function<R: Element>(
     call: &mut Call<'_>,
     role: fn(usize) -> Role,
-    evaluate: impl Fn(&Row<'_>, &mut Context) -> Result<Option<R>> + 'static,
+    evaluate: impl Fn(&Arguments<'_>, &mut Context) -> Result<Option<R>> + 'static,
 ) -> Result<Kernel> {
     call.convert(|position, argument| match role(position) {
         Role::Document => argument.into_type(EvalType::Json),
@@ -123,8 +125,9 @@ fn function<R: Element>(
             }
         }));
     Ok(Box::new(move |columns, rows, context| {
-        let columns = &columns.iter().map(|it| Bytes::values(it)).collect::<Result<Vec<_>>>()?;
-        collect_bounded(rows, |row| evaluate(&Row { columns, paths: &paths, row }, context))
+        collect_bounded(rows, |row| {
+            evaluate(&Arguments { row: Row::new(columns, row), paths: &paths }, context)
+        })
     }))
 }
 
@@ -197,9 +200,7 @@ fn is_valid(call: &mut Call<'_>) -> Result<Kernel> {
 /// `JSON_VALID` of a type whose values are all valid, or none.
 fn is_valid_type(call: &Call<'_>, is_valid: bool) -> Result<Kernel> {
     call.require(call.arguments.len() == 1)?;
-    Ok(Box::new(move |columns, rows, _| {
-        collect(rows, |row| Ok((!columns[0].is_null(row)).then_some(i64::from(is_valid))))
-    }))
+    Ok(strict(move |_, _| Ok(Some(i64::from(is_valid)))))
 }
 
 fn length(call: &mut Call<'_>) -> Result<Kernel> {
@@ -262,7 +263,7 @@ fn object(call: &mut Call<'_>) -> Result<Kernel> {
         let members = (0..row.count()).step_by(2).map(|position| {
             let message = "JSON documents may not contain NULL member names.";
             let key =
-                row.bytes(position).ok_or_else(|| Error::sql(code::JSON_NULL_KEY, message))?;
+                row.bytes(position)?.ok_or_else(|| Error::sql(code::JSON_NULL_KEY, message))?;
             Ok((&key[..], row.value(position + 1)?))
         });
         within_depth(json::object(members.collect::<Result<_>>()?)?)
@@ -274,7 +275,7 @@ fn modify(call: &mut Call<'_>, edit: Edit) -> Result<Kernel> {
     call.require(call.arguments.len() % 2 == 1)?;
     let role = |position| if position % 2 == 1 { Role::Path } else { Role::Document };
     function(call, role, move |row, _| {
-        let mut document = or_null!(row.bytes(0)).clone();
+        let mut document = or_null!(row.bytes(0)?).clone();
         for (path, position) in or_null!(row.paths(2)?).iter().zip((2..).step_by(2)) {
             document = edit(Json::decode(&document)?, path, row.value(position)?)?;
         }
@@ -285,7 +286,7 @@ fn modify(call: &mut Call<'_>, edit: Edit) -> Result<Kernel> {
 fn remove(call: &mut Call<'_>) -> Result<Kernel> {
     call.require(call.arguments.len() >= 2)?;
     function(call, document_and_paths, |row, _| {
-        let mut document = or_null!(row.bytes(0)).clone();
+        let mut document = or_null!(row.bytes(0)?).clone();
         for path in or_null!(row.paths(1)?) {
             document = edit::remove(Json::decode(&document)?, &path)?;
         }
@@ -307,12 +308,12 @@ fn merge(call: &mut Call<'_>) -> Result<Kernel> {
 fn merge_patch(call: &mut Call<'_>) -> Result<Kernel> {
     call.require(!call.arguments.is_empty())?;
     function(call, documents, |row, _| {
-        let mut target = row.bytes(0).cloned();
+        let mut target = row.bytes(0)?.cloned();
         for position in 1..row.count() {
             target = match (target, row.json(position)?) {
                 (Some(target), Some(patch)) => Some(edit::patch(Json::decode(&target)?, patch)?),
                 (None, Some(Json::Object(_))) => None,
-                _ => row.bytes(position).cloned(),
+                _ => row.bytes(position)?.cloned(),
             };
         }
         Ok(target)

@@ -19,6 +19,10 @@ pub(super) struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
+    pub(super) fn new(columns: &'a [Cow<'a, Column>], row: usize) -> Self {
+        Self { columns, row }
+    }
+
     pub(super) fn count(self) -> usize {
         self.columns.len()
     }

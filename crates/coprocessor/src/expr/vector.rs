@@ -63,3 +63,36 @@ fn cast_to_vector(call: &mut Call<'_>) -> Result<Kernel> {
 pub(super) fn truth() -> Kernel {
     unary(|bytes: &Bytes, _| Ok(Some(i64::from(Vector::decode(bytes)?.dimensions() > 0))))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::expr::examples::check;
+
+    #[test]
+    fn distances_have_single_precision_and_need_equal_dimensions() {
+        check(&[
+            (5113, "vector'1 2', vector'4 -2'", "7e0"),
+            (5114, "vector'1 2', vector'4 -2'", "5e0"),
+            (5115, "vector'0.1', vector'1'", "-1.0000000149011612e-1"),
+            (5116, "vector'1 0', vector'-2 0'", "2e0"),
+            (5116, "vector'1 0', vector'0 0'", "NULL"),
+            (5117, "vector'3 4'", "5e0"),
+            (5114, "vector'1', NULL", "NULL"),
+            (5114, "vector'1', vector'1 2'", "1105: vectors have different dimensions: 1 and 2"),
+        ]);
+    }
+
+    #[test]
+    fn vectors_print_and_compare_by_their_elements() {
+        check(&[
+            (5110, "vector'0.1 -0 1e10'", "'[0.1,-0,10000000000]'"),
+            (5110, "vector''", "'[]'"),
+            (5146, "vector'1', vector'1 -5'", "1"),
+            (5146, "vector'2', vector'1 5'", "0"),
+            (5152, "vector'0', vector'-0'", "1"),
+            (5154, "vector'', NULL", "0"),
+            (3104, "vector''", "1"),
+            (3104, "vector'0'", "0"),
+        ]);
+    }
+}

@@ -48,6 +48,10 @@ pub(crate) fn comparable(message: &SqlError, reference: &SelectResponse) -> Stri
     if let Some(amount) = broken.and_then(|it| it.strip_prefix("Truncated incorrect ")) {
         return format!("{} Truncated incorrect INTEGER value: '{amount}'", message.code);
     }
+    // The store has no code for an error that TiDB itself reports as 1105.
+    if message.code == 1 {
+        return format!("1105 {}", message.msg);
+    }
     let of_reference = reference.error.iter().chain(&reference.warnings);
     let mut starts = of_reference.filter(|it| it.code == message.code).filter_map(before_no_value);
     match starts.find(|start| message.msg.starts_with(start)) {

@@ -62,7 +62,7 @@ pub(in crate::expr) fn number<'a>(
 }
 
 /// Formats a whole number as TiDB's messages do.
-pub(in crate::expr) fn scientific(real: f64) -> String {
+pub(super) fn scientific(real: f64) -> String {
     match format!("{real:e}").split_once('e') {
         Some((digits, exponent)) if real.abs() >= 1e6 => {
             format!("{digits}e+{exponent:0>2}")

@@ -175,6 +175,6 @@ fn has_significant_digit(number: &str) -> bool {
     number.bytes().take_while(|it| !matches!(it, b'e' | b'E')).any(|it| matches!(it, b'1'..=b'9'))
 }
 
-fn constant_overflows(constant: &str, name: &str) -> Error {
+pub(in crate::expr) fn constant_overflows(constant: &str, name: &str) -> Error {
     Error::sql(code::OUT_OF_RANGE, format!("constant {constant} overflows {name}"))
 }

@@ -8,12 +8,12 @@ use super::bounded;
 use crate::column::Element;
 use crate::context::Context;
 use crate::decimal::Decimal;
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 use crate::expr::kernel::{Kernel, chain, total, unary};
 use crate::expr::{EvalType, cast};
 use crate::json::{self, Json};
 use crate::limits::CAST_LENGTH_MAX;
-use crate::time::Time;
+use crate::time::{Time, duration};
 use crate::types::{FieldType, SqlType, narrow};
 
 /// Returns a cast of which at least one side is JSON.
@@ -59,10 +59,18 @@ fn opaque(from: &FieldType) -> Result<Kernel> {
     }))
 }
 
+/// As in TiDB, a time or a duration of a document keeps its whole fraction, whatever the type.
 fn from_json(to: FieldType) -> Result<Kernel> {
     let from = |sql| cast::kernel(&FieldType::new(sql), &to, false);
     Ok(match EvalType::of(&to) {
-        EvalType::Int => each(move |value, context| int(value, to.is_unsigned, context).map(Some)),
+        EvalType::Int => {
+            let round = from(SqlType::Double)?;
+            each(move |value, context| match value {
+                Json::Double(real) => apply(&round, real, context),
+                Json::String(text) => parse_int(text, context).map(Some),
+                _ => int(value, to.is_unsigned, context).map(Some),
+            })
+        }
         EvalType::Real => {
             let parse = from(SqlType::Text)?;
             each(move |value, context| real(value, &parse, context))
@@ -86,9 +94,7 @@ fn from_json(to: FieldType) -> Result<Kernel> {
         EvalType::Time => {
             let (parse, from_duration) = (from(SqlType::Text)?, from(SqlType::Duration)?);
             each(move |value, context| match value {
-                Json::Time(_, time) if to.sql == SqlType::Date => {
-                    Ok(Some(Time { hour: 0, minute: 0, second: 0, micros: 0, ..time }.pack()))
-                }
+                Json::Time(_, time) if to.sql == SqlType::Date => Ok(Some(time.date().pack())),
                 Json::Time(_, time) => Ok(Some(time.pack())),
                 Json::Duration(nanos) => apply(&from_duration, nanos, context),
                 Json::String(text) => apply(&parse, unquoted(text), context),
@@ -97,12 +103,12 @@ fn from_json(to: FieldType) -> Result<Kernel> {
             })
         }
         EvalType::Duration => {
-            let (parse, from_time) = (from(SqlType::Text)?, from(SqlType::DateTime)?);
+            let parse = from(SqlType::Text)?;
             each(move |value, context| match value {
-                Json::Time(_, time) => apply(&from_time, time.pack(), context),
+                Json::Time(_, time) => Ok(Some(duration::from_time(time, 6))),
                 Json::Duration(nanos) => Ok(Some(nanos)),
                 Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
-                _ => no_time(value, "time", context),
+                _ => no_time(value, "TIME", context),
             })
         }
         other => return Err(Error::Unsupported(format!("a cast from JSON to {other:?}"))),
@@ -153,27 +159,14 @@ fn real(value: Json<'_>, parse: &Kernel, context: &mut Context) -> Result<Option
     }
 }
 
-/// Clamps a number to the type, but a negative one keeps its bits in an unsigned type.
+/// Clamps an integer to the type, but a negative one keeps its bits in an unsigned type.
 fn int(value: Json<'_>, is_unsigned: bool, context: &mut Context) -> Result<i64> {
-    let (int, shown) = match value {
-        Json::String(text) => return parse_int(text, context),
-        Json::Double(real) => (real.round_ties_even() as i128, Some(real.round_ties_even())),
-        _ => (integer(value, "INTEGER", context)?, None),
-    };
     let max = if is_unsigned { u64::MAX.into() } else { i128::from(i64::MAX) };
-    let is_overflow = match shown {
-        // As a double, the largest signed integer is one more.
-        Some(_) => narrow(int, is_unsigned).is_none() && int != 1 << 63,
-        None => int > max,
-    };
-    if is_overflow {
-        let shown = shown.map_or_else(|| int.to_string(), cast::scientific);
-        context.overflowed(Error::sql(
-            code::OUT_OF_RANGE,
-            format!("constant {shown} overflows bigint"),
-        ))?;
+    let int = integer(value, "INTEGER", context)?;
+    if int > max {
+        context.overflowed(cast::constant_overflows(&int.to_string(), "bigint"))?;
     }
-    Ok(int.clamp(i64::MIN.into(), max) as i64)
+    Ok(int.min(max) as i64)
 }
 
 /// Rounds the number at the start of a text. Its sign, not the cast, decides whether it is signed.
@@ -182,23 +175,20 @@ fn parse_int(text: &[u8], context: &mut Context) -> Result<i64> {
         context.incorrect("DOUBLE", b"")?;
     }
     let (number, is_unsigned) = (cast::number(text, "DOUBLE", context)?, !text.starts_with(b"-"));
-    let huge = if number.starts_with('-') { i128::MIN } else { i128::MAX };
-    let int = Decimal::parse(number).map_or(huge, |it| it.to_i128());
-    if let Some(bits) = narrow(int, is_unsigned) {
+    let rounded = Decimal::parse(number).map(|it| it.round(0));
+    if let Some(bits) = rounded.as_ref().and_then(|it| narrow(it.to_i128(), is_unsigned)) {
         return Ok(bits);
     }
-    context.overflowed(
-        match int.unsigned_abs() < 10_u128.pow(21) || !number.contains(['e', 'E']) {
-            true if int.unsigned_abs() >= 10_u128.pow(38) => {
-                Error::out_of_range(name(is_unsigned), number)
-            }
-            true => Error::out_of_range(name(is_unsigned), int),
-            false => Error::out_of_range("BIGINT", String::from_utf8_lossy(text.trim_ascii())),
-        },
-    )?;
-    Ok(if is_unsigned { int.clamp(0, u64::MAX.into()) as i64 } else { i64::MIN })
-}
-
-fn name(is_unsigned: bool) -> &'static str {
-    if is_unsigned { "BIGINT UNSIGNED" } else { "BIGINT" }
+    // TiDB does not expand an exponent to more than 21 digits.
+    let is_expanded = |it: &Decimal| it.integer_digits() <= 21 || !number.contains(['e', 'E']);
+    context.overflowed(match rounded.filter(is_expanded) {
+        Some(int) if is_unsigned => Error::out_of_range("BIGINT UNSIGNED", int),
+        Some(int) => Error::out_of_range("BIGINT", int),
+        None => Error::out_of_range("BIGINT", String::from_utf8_lossy(text.trim_ascii())),
+    })?;
+    Ok(match (is_unsigned, number.starts_with('-')) {
+        (true, true) => 0,
+        (true, false) => u64::MAX.cast_signed(),
+        (false, _) => i64::MIN,
+    })
 }
