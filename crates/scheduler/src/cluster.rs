@@ -27,6 +27,7 @@ use crate::config::{ScheduleConfig, Task};
 use crate::flaw::SchedulerFlaws;
 use crate::limits::{STORE_DISCONNECTED, STORE_FULL_PERCENT};
 use crate::operator::{Operator, OperatorStep};
+use crate::region_labels::RegionLabels;
 use crate::regions::RegionHeartbeat;
 use crate::rules::Rules;
 use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
@@ -146,6 +147,8 @@ pub struct ClusterView {
     pub config: Arc<ScheduleConfig>,
     /// Placement rules.
     pub rules: Arc<Rules>,
+    /// Labels of key ranges.
+    pub region_labels: Arc<RegionLabels>,
     /// Locations of the stores.
     pub locations: Locations,
     /// All stores, including tombstones.
@@ -255,7 +258,7 @@ impl ClusterView {
         store: StoreId,
     ) -> SharedLocations {
         let others = region.peers.iter().filter(|peer| peer.id != removed.id);
-        self.locations.shared_by(store, others.map(|peer| peer.store))
+        self.locations_for(region).shared_by(store, others.map(|peer| peer.store))
     }
 
     /// Returns the stores that could replace `old`, which is healthy: they can accept a peer, are
@@ -289,13 +292,14 @@ impl ClusterView {
             let stays = |peer: &&Peer| removed.is_none_or(|removed| removed.id != peer.id);
             region.peers.iter().filter(stays).map(|peer| peer.store)
         };
+        let locations = self.locations_for(region);
         let free = |id: &StoreId| region.peer_on(*id).is_none();
         self.stores
             .iter()
             .filter(|(id, store)| store.can_accept_peer() && free(id))
             .filter(|(id, _)| self.rules_allow(region, removed, role, **id))
             .min_by_key(|(id, store)| {
-                (self.locations.shared_by(**id, others()), store.peers, store.size_bytes, **id)
+                (locations.shared_by(**id, others()), store.peers, store.size_bytes, **id)
             })
             .map(|(&id, _)| id)
     }
@@ -324,6 +328,7 @@ impl ClusterView {
             api_version: ApiVersion::V1,
             config: Arc::default(),
             rules: Arc::default(),
+            region_labels: Arc::default(),
             locations: Locations::default(),
             stores: (1..=count).filter_map(StoreId::new).map(|id| (id, healthy)).collect(),
             hot_keys_per_s: u64::MAX,

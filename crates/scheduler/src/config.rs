@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::limits::{ARRIVING_MAX, GC_LIFE_TIME, HOT_KEYS_PER_S, MERGE_AFTER};
+use crate::limits::{ARRIVING_MAX, GC_LIFE_TIME, HOT_KEYS_PER_S, MERGE_AFTER, MERGES_MAX};
 
 pub use overrides::ConfigOverrides;
 pub use setting::{InvalidSetting, Setting};
@@ -29,6 +29,8 @@ pub struct ScheduleConfig {
     pub arriving_max: usize,
     /// Time for which a region must be small before it is merged.
     pub merge_after: Duration,
+    /// Maximum number of regions that are merged, or moved for a merge, at a time.
+    pub merges_max: usize,
     /// Load from which a region is hot, in keys per second.
     pub hot_keys_per_s: u64,
     /// Time for which old versions are kept. Zero keeps them forever.
@@ -49,6 +51,7 @@ impl Default for ScheduleConfig {
             replicas: None,
             arriving_max: ARRIVING_MAX,
             merge_after: MERGE_AFTER,
+            merges_max: MERGES_MAX,
             hot_keys_per_s: HOT_KEYS_PER_S,
             gc_life: GC_LIFE_TIME,
             gc_collector: GcCollector::default(),

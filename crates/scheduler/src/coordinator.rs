@@ -20,6 +20,7 @@
 mod balance_interval;
 mod explain;
 mod merge_candidates;
+mod progress;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,6 +41,8 @@ use crate::operator::{
 use crate::regions::{RegionHeartbeat, RegionMap};
 use balance_interval::BalanceInterval;
 use merge_candidates::MergeCandidates;
+
+pub use progress::PlacementProgress;
 
 /// Events that the coordinator handles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -338,7 +341,7 @@ impl Coordinator {
         let mut next = self.balance_from.or(RegionId::new(1)).expect("not zero");
         let mut has_found = false;
         while self.task_operators < context.operators_max() {
-            let is_free = |region| !self.has_operator(region) && !self.load_moves.contains(region);
+            let is_free = |region| self.can_balance(region, context);
             let found =
                 balance::next_data_move(context.regions, &context.cluster, &mut next, is_free);
             let Some((region, plan)) = found else { break };
@@ -361,7 +364,7 @@ impl Coordinator {
         self.load_moves.remove_expired(context.now);
         let mut has_found = false;
         while self.task_operators < context.operators_max() {
-            let is_free = |region| !self.has_operator(region) && !self.load_moves.contains(region);
+            let is_free = |region| self.can_balance(region, context);
             let found = balance::next_load_move(
                 context.regions,
                 &context.cluster,
@@ -379,6 +382,17 @@ impl Coordinator {
             has_found = true;
         }
         has_found
+    }
+
+    /// Returns true if the balancers may move a region now.
+    fn can_balance(&self, region: RegionId, context: &SchedulingContext<'_>) -> bool {
+        let labels = &context.cluster.region_labels;
+        !self.has_operator(region)
+            && !self.load_moves.contains(region)
+            && context
+                .regions
+                .by_id(region)
+                .is_some_and(|it| labels.allow_balancing(&it.region.range))
     }
 
     /// Updates the operator of a region from the latest heartbeat.
@@ -433,7 +447,9 @@ impl Coordinator {
     ) -> Option<(Task, OperatorPlan)> {
         let SchedulingContext { cluster, regions, .. } = context;
         let may = |task| match task {
-            Task::Merges => is_merge_due,
+            Task::Merges => {
+                is_merge_due && self.running_operators(task) < cluster.config.merges_max
+            }
             Task::Leaders => !self.load_moves.contains(report.region.id),
             _ => true,
         };

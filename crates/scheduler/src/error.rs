@@ -4,7 +4,7 @@ use kiva_base::{StoreId, Timestamp};
 use kiva_engine::EngineError;
 
 use crate::config::{InvalidSetting, Task};
-use crate::limits::{IDS_MAX, SERVICE_NAME_MAX, TIMESTAMPS_MAX};
+use crate::limits::{CHANGE_SIZE_MAX, IDS_MAX, SERVICE_NAME_MAX, TIMESTAMPS_MAX};
 use crate::operator::InvalidOperator;
 use crate::regions::StaleHeartbeat;
 use crate::settings::SettingsMismatch;
@@ -178,6 +178,12 @@ pub enum RequestError {
         name: String,
         /// Requirement that it violates.
         reason: String,
+    },
+    /// The records of the changed rules do not fit into one write.
+    #[error("the changed rules take {size} bytes: change at most {CHANGE_SIZE_MAX} at a time")]
+    ChangeTooLarge {
+        /// Size of the records in bytes.
+        size: usize,
     },
     /// No placement rule has this name.
     #[error("no rule is called `{0}`")]

@@ -8,8 +8,9 @@
 //! given the current stores ([`cluster`]), and [`balance`] evens out the stores; an [`operator`]
 //! carries out the change step by step, and the [`coordinator`] sends the steps to the region
 //! leaders. Administrators control placement with [`rules`] for key ranges, the dynamic [`config`],
-//! and weights per store. [`log_loss`] detects stores that lost part of their log, [`deadlock`]
-//! finds deadlocks between transactions on different stores.
+//! and weights per store; clients with rule groups and [`region_labels`]. [`log_loss`] detects
+//! stores that lost part of their log, [`deadlock`] finds deadlocks between transactions on
+//! different stores, and [`quota`] shares the rate of a resource group among its clients.
 //!
 //! Decisions are pure: each of these modules is a value that receives the time and confirmations of
 //! saved changes as arguments. [`state`] combines them and defines the changes that must survive as
@@ -53,6 +54,9 @@ pub mod members;
 pub mod meta_storage;
 pub mod operator;
 pub mod operator_history;
+pub mod quota;
+mod range_index;
+pub mod region_labels;
 pub mod regions;
 pub mod replica;
 pub mod rules;

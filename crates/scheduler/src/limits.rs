@@ -1,5 +1,6 @@
 //! Limits of the scheduler, each with the reason for its value.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::Timestamp;
@@ -76,6 +77,30 @@ pub const RULES_MAX: usize = 100;
 
 /// Maximum length of a rule name in bytes. It is part of a record key.
 pub const RULE_NAME_MAX: usize = 128;
+
+/// Maximum number of rules in all groups. A table has a few per partition, and every change
+/// rebuilds their index.
+pub const GROUP_RULES_MAX: usize = 100_000;
+
+/// Maximum number of ranges in all label rules, for the same reason.
+pub const LABEL_RANGES_MAX: usize = 100_000;
+
+/// Maximum length of the name of a label rule in bytes: enough for the names of a database, a table
+/// and a partition.
+pub const LABEL_RULE_NAME_MAX: usize = 1_024;
+
+/// Maximum size of the records of one change of rule groups or labels: half of a Raft entry.
+pub const CHANGE_SIZE_MAX: usize = kiva_raftstore::limits::ENTRY_SIZE_MAX / 2;
+
+/// Bounds of the period for which a client gets tokens. Clients ask for five seconds.
+pub const QUOTA_PERIOD: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(20);
+
+/// Time without a request after which a client has no share of a quota. Idle clients ask every
+/// twenty seconds.
+pub const QUOTA_CLIENT_TTL: Duration = Duration::from_secs(30);
+
+/// Maximum number of clients that share the quota of a group: each request looks at all of them.
+pub const QUOTA_CLIENTS_MAX: usize = 1_024;
 
 /// Maximum weight of a store in percent: a hundred times the default.
 pub const WEIGHT_MAX: u32 = 10_000;
@@ -156,6 +181,9 @@ pub const BALANCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Default limit of peers that are added to a store at a time: their snapshots share its disk.
 pub const ARRIVING_MAX: usize = 8;
+
+/// Default limit of running merges.
+pub const MERGES_MAX: usize = 64;
 
 /// Maximum number of regions per patrol. The next patrol continues from there.
 pub const PATROL_REGIONS_MAX: usize = 4_096;

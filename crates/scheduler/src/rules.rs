@@ -11,9 +11,11 @@
 //!
 //! Of the rules for voters and followers that cover a whole region, only those with the highest
 //! level apply, so a rule for a range replaces those for all keys. Rules for learners always apply.
-//! Regions are split at the boundaries of rules.
+//! Regions are split at the boundaries of rules. Clients add rules of their own in groups
+//! ([`RuleGroups`]).
 
 mod constraint;
+mod group;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +28,7 @@ use crate::error::RequestError;
 use crate::limits::{REPLICAS_MAX, RULE_NAME_MAX, RULES_MAX};
 
 pub use constraint::{Constraint, InvalidConstraint};
+pub use group::{AppliedRules, GroupChange, GroupRule, OWN_GROUP, RuleGroup, RuleGroups};
 
 /// Placement rule for the regions of a key range.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,45 +48,81 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// Returns the rule that applies where no other does: `count` voters on any stores.
+    pub const fn any_voters(count: u32) -> Self {
+        Self {
+            name: String::new(),
+            level: 0,
+            range: KeyRange::ALL,
+            role: RuleRole::Voter,
+            count,
+            constraints: Vec::new(),
+        }
+    }
+
     /// Returns true if the constraints allow a store.
     pub fn admits(&self, store: StoreId, locations: &Locations) -> bool {
         let labels = locations.labels(store);
         self.constraints.iter().all(|constraint| constraint.admits(labels))
     }
+
+    fn covers(&self, range: &KeyRange) -> bool {
+        self.range.intersect(range) == *range
+    }
+
+    fn check(&self) -> Result<(), RequestError> {
+        let no = |reason: String| Err(invalid(&self.name, reason));
+        if self.name.is_empty() || self.name.len() > RULE_NAME_MAX {
+            return no(format!("a name has 1 to {RULE_NAME_MAX} bytes"));
+        }
+        if !(1..=REPLICAS_MAX).contains(&self.count) {
+            return no(format!("a region can have 1 to {REPLICAS_MAX} peers"));
+        }
+        if self.range.is_empty() {
+            return no("its range has no key".to_owned());
+        }
+        Ok(())
+    }
 }
 
-/// All placement rules by name.
+/// Returns the error for a rule that violates a requirement.
+pub(crate) fn invalid(name: &str, reason: impl Into<String>) -> RequestError {
+    RequestError::InvalidRule { name: name.to_owned(), reason: reason.into() }
+}
+
+/// All placement rules: those of the administrator by name, and the groups of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rules {
     all: BTreeMap<String, Rule>,
+    groups: RuleGroups,
 }
 
 impl Rules {
     /// Returns true if there are no rules.
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.all.is_empty() && !self.groups.has_rules()
     }
 
-    /// Iterates over all rules by name.
+    /// Returns the groups of clients.
+    pub fn groups(&self) -> &RuleGroups {
+        &self.groups
+    }
+
+    /// Returns the groups for an update.
+    pub fn groups_mut(&mut self) -> &mut RuleGroups {
+        &mut self.groups
+    }
+
+    /// Iterates over the rules of the administrator by name.
     pub fn iter(&self) -> impl Iterator<Item = &Rule> {
         self.all.values()
     }
 
     /// Validates a new rule.
     pub fn check(&self, rule: &Rule) -> Result<(), RequestError> {
-        let no =
-            |reason: String| Err(RequestError::InvalidRule { name: rule.name.clone(), reason });
-        if rule.name.is_empty() || rule.name.len() > RULE_NAME_MAX {
-            return no(format!("a name has 1 to {RULE_NAME_MAX} bytes"));
-        }
-        if !(1..=REPLICAS_MAX).contains(&rule.count) {
-            return no(format!("a region can have 1 to {REPLICAS_MAX} peers"));
-        }
-        if rule.range.is_empty() {
-            return no("its range has no key".to_owned());
-        }
+        rule.check()?;
         if !self.all.contains_key(&rule.name) && self.all.len() >= RULES_MAX {
-            return no(format!("there are {RULES_MAX} rules already"));
+            return Err(invalid(&rule.name, format!("there are {RULES_MAX} rules already")));
         }
         Ok(())
     }
@@ -98,11 +137,10 @@ impl Rules {
         self.all.remove(name).is_some()
     }
 
-    /// Returns the rules that apply to a region, for voters or for learners. If there are none, the
-    /// defaults apply.
+    /// Returns the rules of the administrator that apply to a region, for voters or for learners.
+    /// If there are none, the defaults apply.
     pub fn of(&self, range: &KeyRange, role: PeerRole) -> Vec<&Rule> {
-        let holds =
-            |rule: &&Rule| rule.role.peer() == role && rule.range.intersect(range) == *range;
+        let holds = |rule: &&Rule| rule.role.peer() == role && rule.covers(range);
         let found: Vec<_> = self.all.values().filter(holds).collect();
         let highest = found.iter().map(|rule| rule.level).max();
         let counts = |rule: &&Rule| role == PeerRole::Learner || Some(rule.level) == highest;
@@ -114,7 +152,8 @@ impl Rules {
         let bounds = self.all.values().flat_map(|rule| [rule.range.start(), rule.range.end()]);
         let is_inside =
             |key: &&Bytes| !key.is_empty() && *key > range.start() && range.contains(key);
-        let mut cuts: Vec<_> = bounds.filter(is_inside).cloned().collect();
+        let inside = bounds.filter(is_inside).chain(self.groups.bounds_inside(range));
+        let mut cuts: Vec<_> = inside.cloned().collect();
         cuts.sort();
         cuts.dedup();
         cuts
@@ -123,6 +162,7 @@ impl Rules {
     /// Returns true if a rule starts or ends at this key.
     pub fn has_boundary_at(&self, key: &Bytes) -> bool {
         self.all.values().any(|rule| rule.range.start() == key || rule.range.end() == key)
+            || self.groups.has_boundary_at(key)
     }
 }
 

@@ -2,14 +2,17 @@
 //! changes.
 //!
 //! The other methods are in submodules: `placement` for heartbeats, operators and store logs,
-//! `config` for settings and rules, `members` for the scheduler's own members, `gc` for safe
-//! points.
+//! `config` for settings and rules, `rule_groups` for the rules and labels of clients, `members`
+//! for the scheduler's own members, `gc` for safe points, `quotas` for resource groups.
 
 mod config;
 mod gc;
 mod members;
 mod placement;
+mod quotas;
+mod rule_groups;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -27,6 +30,7 @@ use crate::error::{Error, RequestError, SchedulerOpenError};
 use crate::flaw::{SchedulerFlaw, SchedulerFlaws};
 use crate::id::IdAllocator;
 use crate::limits::{IDS_LOW, IDS_MAX, REGIONS_SAVED_MAX, TIMESTAMPS_MAX};
+use crate::quota::Quota;
 use crate::regions::RegionHeartbeat;
 use crate::settings::{ClusterSettings, RequestedSettings};
 use crate::state::{self, ClusterMeta, State, StateCommand};
@@ -81,6 +85,8 @@ struct Shared {
     coordinator: Mutex<Coordinator>,
     /// Held during deadlock detection.
     deadlocks: Mutex<DeadlockDetector>,
+    /// Held for one request for tokens.
+    quotas: Mutex<BTreeMap<String, Quota>>,
     /// Time at which the scheduler was opened.
     started: Moment,
     flaws: SchedulerFlaws,
@@ -147,6 +153,7 @@ impl Scheduler {
                 storage,
                 is_closed: AtomicBool::new(false),
                 writer: WaitingMutex::default(),
+                quotas: Mutex::default(),
                 oracle: Mutex::new(oracle),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
                 state: RwLock::new(state),
@@ -440,12 +447,13 @@ impl Scheduler {
     // Background maintenance.
 
     /// Saves deferred changes: the next range of timestamps and ids before requests have to wait
-    /// for it, regions from heartbeats, finished operators, and tombstones of emptied stores.
-    /// Called periodically.
+    /// for it, regions from heartbeats, finished operators, tombstones of emptied stores, and the
+    /// expiry of labels. Called periodically.
     pub async fn maintain(&self) -> Result<(), LeadershipLost> {
         let mut writer = self.writer().await?;
         self.tombstone_empty_stores(&mut writer).await?;
         self.save_operator_history(&mut writer).await?;
+        self.expire_region_labels(&mut writer).await?;
         let clock = &self.shared.clock;
         let (now, wall_ms) = (clock.now(), clock.wall_ms());
         let is_due = self.shared.oracle().is_window_due(now, wall_ms);

@@ -24,8 +24,9 @@ use crate::log_loss::StoreLog;
 use crate::members::{Member, MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
 use crate::operator_history::{OperatorHistory, OperatorOutcome};
+use crate::region_labels::{LabelPatch, RegionLabels};
 use crate::regions::{RegionHeartbeat, RegionMap};
-use crate::rules::{Rule, Rules};
+use crate::rules::{Rule, RuleGroup, Rules};
 use crate::settings::ClusterSettings;
 use crate::store::{Store, StoreSettings, StoreStats, StoreView};
 use crate::wire;
@@ -77,6 +78,10 @@ pub enum StateCommand {
     PutRule(Rule),
     /// Removes the placement rule with this name.
     RemoveRule(String),
+    /// Replaces the rule groups with these names.
+    PutRuleGroups(BTreeMap<String, RuleGroup>),
+    /// Removes and adds label rules.
+    PatchRegionLabels(LabelPatch),
     /// Adds or updates a keyspace.
     PutKeyspace(Keyspace),
     /// Adds finished operators to the history.
@@ -117,6 +122,7 @@ pub struct State {
     /// Temporary overrides of the configuration; in memory only.
     overrides: ConfigOverrides,
     rules: Arc<Rules>,
+    region_labels: Arc<RegionLabels>,
     operator_history: OperatorHistory,
     keyspaces: Keyspaces,
     stores: BTreeMap<StoreId, StoreView>,
@@ -143,6 +149,7 @@ impl State {
             config: Arc::default(),
             overrides: ConfigOverrides::default(),
             rules: Arc::default(),
+            region_labels: Arc::default(),
             operator_history: OperatorHistory::default(),
             keyspaces: Keyspaces::default(),
             stores: BTreeMap::new(),
@@ -289,6 +296,11 @@ impl State {
         &self.rules
     }
 
+    /// Returns the region labels.
+    pub fn region_labels(&self) -> &Arc<RegionLabels> {
+        &self.region_labels
+    }
+
     /// Returns the latest finished operators.
     pub fn operator_history(&self) -> &OperatorHistory {
         &self.operator_history
@@ -349,6 +361,7 @@ impl State {
             replicas: self.replicas() as usize,
             api_version: self.cluster_meta.settings.api_version,
             rules: self.rules.clone(),
+            region_labels: self.region_labels.clone(),
             locations: self.locations.clone(),
             stores: self.stores.iter().map(|(&id, view)| (id, condition(view))).collect(),
             hot_keys_per_s: config.hot_keys_per_s.max(mean_load / 100 * HOT_PERCENT),
@@ -384,6 +397,12 @@ impl State {
             StateCommand::PutRule(rule) => Arc::make_mut(&mut self.rules).put(rule),
             StateCommand::RemoveRule(name) => {
                 Arc::make_mut(&mut self.rules).remove(&name);
+            }
+            StateCommand::PutRuleGroups(groups) => {
+                Arc::make_mut(&mut self.rules).groups_mut().put(groups);
+            }
+            StateCommand::PatchRegionLabels(patch) => {
+                Arc::make_mut(&mut self.region_labels).apply(patch);
             }
             StateCommand::PutKeyspace(keyspace) => self.keyspaces.put(keyspace),
             StateCommand::PutOperatorOutcomes(ended) => {
@@ -426,6 +445,8 @@ const STORE: &[u8] = b"s/store/";
 const LOG: &[u8] = b"s/log/";
 const STORE_SETTINGS: &[u8] = b"s/ways/";
 const RULE: &[u8] = b"s/rule/";
+const RULE_GROUP: &[u8] = b"s/rule-group/";
+const LABEL_RULE: &[u8] = b"s/label-rule/";
 const KEYSPACE: &[u8] = b"s/keyspace/";
 const OUTCOME: &[u8] = b"s/outcome/";
 const REVISION: &[u8] = b"s/revision";
@@ -471,6 +492,23 @@ impl StateCommand {
                 put(&[RULE, rule.name.as_bytes()].concat(), &wire::encode_rule(rule));
             }
             Self::RemoveRule(name) => batch.delete(FAMILY, &[RULE, name.as_bytes()].concat()),
+            Self::PutRuleGroups(groups) => {
+                for (name, group) in groups.iter().filter(|(_, group)| !group.is_default()) {
+                    put(&[RULE_GROUP, name.as_bytes()].concat(), &wire::encode_rule_group(group));
+                }
+                for (name, _) in groups.iter().filter(|(_, group)| group.is_default()) {
+                    batch.delete(FAMILY, &[RULE_GROUP, name.as_bytes()].concat());
+                }
+            }
+            Self::PatchRegionLabels(patch) => {
+                for rule in &patch.put {
+                    let key = [LABEL_RULE, rule.name.as_bytes()].concat();
+                    put(&key, &wire::encode_label_rule(rule));
+                }
+                for name in &patch.removed {
+                    batch.delete(FAMILY, &[LABEL_RULE, name.as_bytes()].concat());
+                }
+            }
             Self::PutKeyspace(keyspace) => {
                 let key = key_with_id(KEYSPACE, keyspace.id.into());
                 put(&key, &wire::encode_keyspace(keyspace));
@@ -621,6 +659,8 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         Arc::make_mut(&mut state.rules).put(rule);
         Ok(())
     })?;
+    state.apply(StateCommand::PutRuleGroups(load_rule_groups(snapshot)?));
+    state.apply(StateCommand::PatchRegionLabels(load_label_rules(snapshot)?));
     for_each_record(snapshot, KEYSPACE, |_, body| {
         state.keyspaces.put(wire::decode_keyspace(body).map_err(to_text)?);
         Ok(())
@@ -647,6 +687,27 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     })?;
     state.regions.on_loaded(on_disk);
     Ok(Some(state))
+}
+
+fn load_rule_groups(
+    snapshot: &dyn EngineSnapshot,
+) -> Result<BTreeMap<String, RuleGroup>, SchedulerOpenError> {
+    let mut groups = BTreeMap::new();
+    for_each_record(snapshot, RULE_GROUP, |name, body| {
+        let name = std::str::from_utf8(name).map_err(to_text)?;
+        groups.insert(name.to_owned(), wire::decode_rule_group(body).map_err(to_text)?);
+        Ok(())
+    })?;
+    Ok(groups)
+}
+
+fn load_label_rules(snapshot: &dyn EngineSnapshot) -> Result<LabelPatch, SchedulerOpenError> {
+    let mut patch = LabelPatch::default();
+    for_each_record(snapshot, LABEL_RULE, |_, body| {
+        patch.put.push(wire::decode_label_rule(body).map_err(to_text)?);
+        Ok(())
+    })?;
+    Ok(patch)
 }
 
 /// Loads the number under a key; 0 if there is none.

@@ -6,6 +6,7 @@
 
 mod config;
 mod placement;
+mod rule_groups;
 
 use bytes::Bytes;
 use kiva_api::placement::{StoreInfo, StoreStatus};
@@ -33,6 +34,7 @@ pub use kiva_api::wire::{
     encode_region as region_to_wire,
 };
 pub use placement::*;
+pub use rule_groups::*;
 
 const MISSING: &str = "is missing";
 const ZERO: &str = "is 0, which is no valid id";
@@ -502,6 +504,7 @@ mod tests {
             let _ = (decode_cluster_meta(&bytes), decode_store(&bytes), decode_region(&bytes));
             let _ = (decode_log(&bytes), decode_config(&bytes), decode_member(&bytes));
             let _ = (decode_store_settings(&bytes), decode_rule(&bytes), decode_outcome(&bytes));
+            let _ = (decode_rule_group(&bytes), decode_label_rule(&bytes));
             let _ = (decode_keyspace(&bytes), decode_meta_entry(&[], &bytes));
         }
     }

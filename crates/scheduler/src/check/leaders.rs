@@ -35,6 +35,9 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     let must_move = from.is_overloaded()
         || from.leader_weight == 0
         || !cluster.rules_allow_leader(&report.region, leader.store);
+    if !must_move && !cluster.region_labels.allow_balancing(&report.region.range) {
+        return None;
+    }
     if must_move || from.leads_all() || !is_shared {
         return (must_move || !from.leads_all()).then_some(OperatorPlan::TransferLeader(*to));
     }

@@ -10,11 +10,13 @@ use crate::regions::RegionHeartbeat;
 /// Returns a replacement that places the peers further apart. `None` if there is none, or if the
 /// region needs another repair first.
 pub fn locations(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<OperatorPlan> {
+    let region = &report.region;
     // Checked first, because this function runs for every heartbeat.
-    if cluster.locations.has_no_levels() {
+    if cluster.locations_for(region).has_no_levels()
+        || !cluster.region_labels.allow_balancing(&region.range)
+    {
         return None;
     }
-    let region = &report.region;
     if !cluster.has_desired_peers(region) || !cluster.is_region_healthy(report) {
         return None;
     }

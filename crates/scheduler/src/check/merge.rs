@@ -7,7 +7,8 @@
 //!
 //! Regions are not merged if the cluster has few of them, because they spread the load at no cost;
 //! if they are busy; or across boundaries that the cluster was created with
-//! ([`ApiVersion::fences`](kiva_base::api::ApiVersion::fences)) or that placement rules define.
+//! ([`ApiVersion::fences`](kiva_base::api::ApiVersion::fences)) or that placement rules define;
+//! or if a [label](crate::region_labels) denies it.
 
 use std::sync::Arc;
 
@@ -32,7 +33,10 @@ pub fn merge(
     cluster: &ClusterView,
     regions: &RegionMap,
 ) -> Option<OperatorPlan> {
-    if regions.len() <= MERGE_REGIONS_MIN || !cluster.is_region_healthy(report) {
+    let can_merge = |report: &RegionHeartbeat| {
+        cluster.is_region_healthy(report) && cluster.region_labels.allow_merge(&report.region.range)
+    };
+    if regions.len() <= MERGE_REGIONS_MIN || !can_merge(report) {
         return None;
     }
     let (range, fences) = (&report.region.range, cluster.api_version.required_split_keys());
@@ -43,7 +47,7 @@ pub fn merge(
     let right = Some(range.end()).filter(|key| !is_fence(key));
     let right = right.and_then(|key| regions.by_key(key));
     let fits = |other: &&Arc<RegionHeartbeat>| {
-        cluster.is_region_healthy(other)
+        can_merge(other)
             && other.region.range.merge(range).is_some()
             && report.size_bytes + other.size_bytes <= MERGED_BYTES_MAX
             && report.keys + other.keys <= MERGED_KEYS_MAX

@@ -12,7 +12,8 @@
 //! | too few voters, and a store that can accept a peer | add a voter there |
 //! | a voter is unhealthy or misplaced, and another store can accept a peer | replace it |
 //! | a voter lost its log, and there is no other store | remove it, to add a new one there |
-//! | fewer learners than the rules demand | add one |
+//! | a voter is misplaced, and a learner is on the store that it needs | swap them |
+//! | fewer learners than the rules demand | add one, or move a voter off the store that it needs |
 //!
 //! An orphan learner is one that no rule demands: the rest of an unfinished operator, for example
 //! after a restart of the scheduler. These rules continue from there.
@@ -22,7 +23,7 @@
 
 use std::cmp::Reverse;
 
-use kiva_base::{Peer, PeerRole};
+use kiva_base::{Peer, PeerRole, Region};
 
 use crate::cluster::{ClusterView, PeerHealth, StoreHealth};
 use crate::operator::{OperatorPlan, keeps_majority};
@@ -88,10 +89,31 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
         if blocks_new_peer && keeps_majority(report, cluster, old, None) {
             return Some(OperatorPlan::RemovePeer(*old));
         }
+        let can_vote = |learner: &&Peer| {
+            health(old) == PeerHealth::Misplaced
+                && cluster.is_reliable(report, learner)
+                && cluster.rules_allow(region, Some(old), PeerRole::Voter, learner.store)
+        };
+        if let Some(&new) = learners.iter().find(can_vote) {
+            return Some(OperatorPlan::SwapLearner { new, old: *old });
+        }
     }
-    let lacks_learners = learners.len() < desired.learners;
-    let store = lacks_learners.then(|| cluster.select_store(region, None, PeerRole::Learner));
-    store.flatten().map(OperatorPlan::AddLearner)
+    (learners.len() < desired.learners).then(|| add_learner(region, &voters, cluster))?
+}
+
+/// Returns the plan that adds a learner, or else one that frees a store for it.
+fn add_learner(region: &Region, voters: &[Peer], cluster: &ClusterView) -> Option<OperatorPlan> {
+    if let Some(store) = cluster.select_store(region, None, PeerRole::Learner) {
+        return Some(OperatorPlan::AddLearner(store));
+    }
+    let is_in_the_way = |voter: &&Peer| {
+        cluster.stores.get(&voter.store).is_some_and(|store| store.can_accept_peer())
+            && cluster.rules_allow(region, None, PeerRole::Learner, voter.store)
+    };
+    voters.iter().filter(is_in_the_way).find_map(|old| {
+        let store = cluster.select_store(region, Some(old), PeerRole::Voter)?;
+        Some(OperatorPlan::ReplacePeer { old: *old, store })
+    })
 }
 
 /// Order in which unhealthy peers are replaced.

@@ -20,11 +20,10 @@ use crate::store::StoreView;
 /// Locations of all stores. Clones share the data.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Locations {
-    /// Values of the location labels per store; empty strings for missing labels.
-    stores: Arc<BTreeMap<StoreId, Vec<String>>>,
     /// All labels per store.
     labels: Arc<BTreeMap<StoreId, Vec<(String, String)>>>,
-    depth: usize,
+    /// Names of the location labels, the outermost first.
+    levels: Arc<[String]>,
 }
 
 /// Number of other peers at the same location per level, outermost first. Smaller is better.
@@ -36,14 +35,14 @@ impl Locations {
         labels: &[String],
         stores: impl IntoIterator<Item = (&'a StoreId, &'a StoreView)>,
     ) -> Self {
-        let all: BTreeMap<_, _> = stores.into_iter().map(|(id, it)| (*id, it.labels())).collect();
-        let value = |of: &[(String, String)], label: &String| {
-            let found = of.iter().find(|(name, _)| name == label);
-            found.map(|(_, value)| value.clone()).unwrap_or_default()
-        };
-        let place = |of: &Vec<_>| labels.iter().map(|label| value(of, label)).collect();
-        let stores = all.iter().map(|(id, of)| (*id, place(of))).collect();
-        Self { stores: Arc::new(stores), labels: Arc::new(all), depth: labels.len() }
+        let all = stores.into_iter().map(|(id, it)| (*id, it.labels())).collect();
+        Self { labels: Arc::new(all), levels: labels.into() }
+    }
+
+    /// Returns the locations of the same stores by other location labels.
+    #[must_use]
+    pub fn with_levels(&self, levels: Arc<[String]>) -> Self {
+        Self { labels: self.labels.clone(), levels }
     }
 
     /// Returns the labels of a store.
@@ -53,7 +52,7 @@ impl Locations {
 
     /// Returns true if no location labels are configured.
     pub fn has_no_levels(&self) -> bool {
-        self.depth == 0
+        self.levels.is_empty()
     }
 
     /// Counts the stores of `others` that share each location level with `store`. A missing label
@@ -63,14 +62,21 @@ impl Locations {
         store: StoreId,
         others: impl Iterator<Item = StoreId>,
     ) -> SharedLocations {
-        let mut counts = vec![0; self.depth];
-        let Some(here) = self.stores.get(&store) else { return counts };
-        for there in others.filter_map(|other| self.stores.get(&other)) {
-            let may_share =
-                |(one, two): &(&String, &String)| one == two || one.is_empty() || two.is_empty();
-            let shared = here.iter().zip(there).take_while(may_share).count();
+        let mut counts = vec![0; self.levels.len()];
+        let Some(here) = self.labels.get(&store) else { return counts };
+        for there in others.filter_map(|other| self.labels.get(&other)) {
+            let may_share = |level: &&String| {
+                value(here, level).zip(value(there, level)).is_none_or(|(one, two)| one == two)
+            };
+            let shared = self.levels.iter().take_while(may_share).count();
             counts[..shared].iter_mut().for_each(|count| *count += 1);
         }
         counts
     }
+}
+
+/// Returns the value of a label; `None` if it is missing or empty.
+fn value<'a>(labels: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    let (_, value) = labels.iter().find(|(other, _)| other == name)?;
+    Some(value.as_str()).filter(|value| !value.is_empty())
 }

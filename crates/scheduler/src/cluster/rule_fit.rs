@@ -12,7 +12,11 @@
 use kiva_base::{KeyRange, Peer, PeerId, PeerRole, Region, StoreId};
 
 use super::{ClusterView, Locations};
+use crate::regions::RegionHeartbeat;
 use crate::rules::{Rule, RuleRole};
+
+/// Rule of the slots for the default number of peers.
+static ANY_VOTER: Rule = Rule::any_voters(1);
 
 /// Desired number of peers of a region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +41,26 @@ impl ClusterView {
     pub fn has_desired_peers(&self, region: &Region) -> bool {
         let voters = region.peers.iter().filter(|peer| peer.role == PeerRole::Voter).count();
         self.desired_peers(region) == DesiredPeers { voters, learners: region.peers.len() - voters }
+    }
+
+    /// Returns true if the range, the peers and the leader of a region are as the rules demand.
+    pub fn satisfies_rules(&self, report: &RegionHeartbeat) -> bool {
+        let region = &report.region;
+        let is_placed = |role| self.misplaced_peers(region, role).is_empty();
+        self.has_desired_peers(region)
+            && [PeerRole::Voter, PeerRole::Learner].into_iter().all(is_placed)
+            && report.leader.is_some_and(|leader| self.rules_allow_leader(region, leader.store))
+            && self.rules.split_keys(&region.range).is_empty()
+    }
+
+    /// Returns the locations of the stores by the labels that keep the peers of a region apart.
+    pub fn locations_for(&self, region: &Region) -> Locations {
+        let applied = self.rules.groups().of(&region.range);
+        let mut levels = applied.rules.into_iter().map(|rule| &rule.location_labels);
+        match levels.find(|levels| !levels.is_empty()) {
+            Some(levels) => self.locations.with_levels(levels.clone()),
+            None => self.locations.clone(),
+        }
     }
 
     /// Returns true if no learner is left over from an unfinished operator.
@@ -81,6 +105,10 @@ impl ClusterView {
 
     /// Returns true if the rules allow the region's leader on `store`.
     pub fn rules_allow_leader(&self, region: &Region, store: StoreId) -> bool {
+        let applied = self.rules.groups().of(&region.range);
+        if let Some(leader) = applied.rules.iter().rfind(|rule| rule.is_leader) {
+            return leader.rule.admits(store, &self.locations);
+        }
         let slots = self.rule_slots(&region.range, PeerRole::Voter);
         slots.is_none_or(|slots| {
             let leads =
@@ -94,7 +122,14 @@ impl ClusterView {
         if self.rules.is_empty() {
             return None;
         }
-        let rules = self.rules.of(range, role);
+        let applied = self.rules.groups().of(range);
+        let added = applied.rules.iter().map(|it| &it.rule).filter(|it| it.role.peer() == role);
+        let mut rules = if applied.overrides { Vec::new() } else { self.rules.of(range, role) };
+        let adds_voters = role == PeerRole::Voter && added.clone().next().is_some();
+        if adds_voters && rules.is_empty() && !applied.overrides {
+            rules = vec![&ANY_VOTER; self.replicas];
+        }
+        rules.extend(added);
         let slots = rules.iter().flat_map(|rule| (0..rule.count).map(|_| *rule));
         Some(slots.collect()).filter(|slots: &Vec<_>| !slots.is_empty())
     }

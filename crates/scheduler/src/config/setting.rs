@@ -52,16 +52,15 @@ fn setting_names() -> String {
 /// Maximum duration: a year.
 const MS_MAX: u64 = 365 * 24 * 3_600_000;
 
-/// Maximum of `arriving-max`. Clients that want no limit send the largest value of some integer
-/// type.
-const ARRIVING_UNLIMITED: usize = u32::MAX as usize;
+/// Maximum of a count. Clients that want no limit send the largest value of some integer type.
+const COUNT_UNLIMITED: usize = u32::MAX as usize;
 
 /// Value of `replicas` until it is changed.
 const INITIAL_REPLICAS: &str = "as born";
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self {
             name: "store-down-ms",
             about: "time without heartbeats after which the peers of a store are replaced",
@@ -100,7 +99,7 @@ impl Setting {
             about: "peers that are added to a store at a time, unless it has its own limit",
             get: |config| config.arriving_max.to_string(),
             set: |config, value| {
-                config.arriving_max = number(value, 1..=ARRIVING_UNLIMITED)?;
+                config.arriving_max = number(value, 1..=COUNT_UNLIMITED)?;
                 Ok(())
             },
         },
@@ -109,6 +108,15 @@ impl Setting {
             about: "time for which a region must be small before it is merged",
             get: |config| config.merge_after.as_millis().to_string(),
             set: |config, value| set_ms(&mut config.merge_after, value, 0),
+        },
+        Self {
+            name: "merges-max",
+            about: "regions that are merged at a time; 0 stops merging",
+            get: |config| config.merges_max.to_string(),
+            set: |config, value| {
+                config.merges_max = number(value, 0..=COUNT_UNLIMITED)?;
+                Ok(())
+            },
         },
         Self {
             name: "hot-keys-per-s",
@@ -189,7 +197,7 @@ mod tests {
     #[test]
     fn every_setting_accepts_the_value_it_shows() {
         let mut config = ScheduleConfig::default();
-        let values = ["90000", "zone,host", "5", "2", "0", "77", "60000", "client"];
+        let values = ["90000", "zone,host", "5", "2", "0", "4", "77", "60000", "client"];
         for (setting, value) in Setting::ALL.iter().zip(values) {
             config.set(setting.name, value).unwrap();
             assert_eq!(setting.value(&config), value);

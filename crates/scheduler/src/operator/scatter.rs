@@ -37,9 +37,10 @@ impl ScatterPlanner {
         };
         let candidates = region.peers.iter().filter(stays).map(|peer| peer.store);
         let leads = |store: &StoreId| report.leader.is_some_and(|leader| leader.store == *store);
-        let leader = candidates
-            .chain(moved.map(|(_, store)| store))
-            .min_by_key(|store| (count(&self.leaders, *store), !leads(store), *store))?;
+        let leader = candidates.chain(moved.map(|(_, store)| store)).min_by_key(|store| {
+            let is_allowed = cluster.rules_allow_leader(region, *store);
+            (!is_allowed, count(&self.leaders, *store), !leads(store), *store)
+        })?;
         *self.leaders.entry(leader).or_default() += 1;
         let remaining = region.peers.iter().filter(|peer| Some(peer.id) != removed);
         for store in remaining.map(|peer| peer.store).chain(moved.map(|(_, store)| store)) {

@@ -75,3 +75,55 @@ fn an_invalid_rule_says_why() {
         assert!(error.contains(why), "{error}");
     }
 }
+
+fn change_groups(rules: &mut Rules, changes: Vec<(&str, GroupChange)>) -> Result<(), RequestError> {
+    let changes = changes.into_iter().map(|(name, change)| (name.to_owned(), change));
+    let changed = rules.groups().decide(changes.collect())?;
+    rules.groups_mut().put(changed);
+    Ok(())
+}
+
+fn put(
+    name: &str,
+    level: u32,
+    range: (&'static str, &'static str),
+    overrides: bool,
+) -> GroupChange {
+    let rule = rule(name, level, range, RuleRole::Voter);
+    GroupChange::PutRule(GroupRule {
+        rule,
+        is_leader: false,
+        overrides,
+        location_labels: [].into(),
+    })
+}
+
+#[test]
+fn groups_add_up_in_their_order_until_one_overrides() {
+    let mut rules = Rules::default();
+    let changes = vec![
+        ("extra", GroupChange::Configure { index: 120, overrides: false }),
+        ("extra", put("extra", 0, ("", ""), false)),
+        ("partition", GroupChange::Configure { index: 80, overrides: true }),
+        ("partition", put("partition", 0, ("p", "q"), false)),
+        ("table", GroupChange::Configure { index: 40, overrides: true }),
+        ("table", put("table", 1, ("m", "t"), false)),
+        ("table", put("special", 2, ("r", "s"), true)),
+    ];
+    change_groups(&mut rules, changes).unwrap();
+    let applied = |rules: &Rules, start, end| {
+        let applied = rules.groups().of(&KeyRange::new(start, end).unwrap());
+        let names: Vec<_> = applied.rules.iter().map(|it| it.rule.name.as_str()).collect();
+        (names.join(" "), applied.overrides)
+    };
+    assert_eq!(applied(&rules, "a", "n"), ("extra".into(), false));
+    assert_eq!(applied(&rules, "m", "p"), ("table extra".into(), true));
+    assert_eq!(applied(&rules, "p", "q"), ("partition extra".into(), true));
+    assert_eq!(applied(&rules, "r", "s"), ("special extra".into(), true));
+    assert_eq!(rules.split_keys(&KeyRange::new("m", "s").unwrap()), ["p", "q", "r"]);
+
+    change_groups(&mut rules, vec![("partition", GroupChange::Remove)]).unwrap();
+    assert_eq!(applied(&rules, "p", "q"), ("table extra".into(), true));
+    assert!(rules.has_boundary_at(&"m".into()) && !rules.has_boundary_at(&"p".into()));
+    assert!(change_groups(&mut rules, vec![(OWN_GROUP, GroupChange::Remove)]).is_err());
+}

@@ -58,6 +58,10 @@ impl Scheduler {
 
     /// Lets a client drive garbage collection from now on, instead of the scheduler. Saves unless
     /// that is the case already.
+    pub async fn leave_gc_to_client(&self) -> Result<(), Error> {
+        self.let_client_collect(&mut self.writer().await?).await
+    }
+
     async fn let_client_collect(&self, writer: &mut StateWriterGuard<'_>) -> Result<(), Error> {
         let known = self.saved_config();
         if known.gc_collector == GcCollector::Client {

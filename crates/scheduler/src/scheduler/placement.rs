@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use kiva_api::placement::RegionOrder;
-use kiva_base::{Moment, PeerId, Region, RegionId, StoreId, Timestamp};
+use kiva_base::{KeyRange, Moment, PeerId, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
 use super::{Scheduler, StateWriter};
 use crate::cluster::StoreHealth;
 use crate::config::ScheduleConfig;
-use crate::coordinator::{Coordinator, Event, OperatorView, SchedulingContext};
+use crate::coordinator::{Coordinator, Event, OperatorView, PlacementProgress, SchedulingContext};
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
 use crate::log_loss::{LogReport, StoreLog};
@@ -182,6 +182,11 @@ impl Scheduler {
     pub fn explain_region(&self, region: u64) -> Result<Vec<String>, RequestError> {
         let id = RegionId::new(region).ok_or(InvalidOperator::RegionNotFound(region))?;
         Ok(self.with_context(|coordinator, context| coordinator.explain(id, &context)))
+    }
+
+    /// Returns how far the regions of a range are from their placement rules.
+    pub fn placement_progress(&self, range: &KeyRange) -> PlacementProgress {
+        self.with_context(|coordinator, context| coordinator.progress(range, &context))
     }
 
     /// Returns finished operators, the last first.

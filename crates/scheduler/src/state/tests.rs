@@ -9,7 +9,8 @@ use kiva_engine::memory::MemoryEngine;
 use super::*;
 use crate::config::Task;
 use crate::operator::OperatorStatus;
-use crate::rules::RuleRole;
+use crate::region_labels::{LabelRule, RegionLabel};
+use crate::rules::{GroupRule, RuleRole};
 use crate::store::StoreState;
 
 fn meta() -> ClusterMeta {
@@ -89,6 +90,23 @@ fn saved_state_is_loaded() {
         count: 2,
         constraints: vec!["zone!=a|b".parse().unwrap(), "disk".parse().unwrap()],
     };
+    let group = |name: &str| {
+        let location_labels = ["zone".to_owned()].into();
+        let rule =
+            GroupRule { rule: rule(name), is_leader: true, overrides: true, location_labels };
+        let rules = [(name.to_owned(), Arc::new(rule))].into();
+        (name.to_owned(), RuleGroup { index: 40, overrides: true, rules })
+    };
+    let label_rule = |name: &str| LabelRule {
+        name: name.to_owned(),
+        index: 2,
+        labels: [None, Some(Duration::ZERO)]
+            .map(|ttl| RegionLabel { key: "schedule".to_owned(), value: "deny".to_owned(), ttl })
+            .into(),
+        ranges: vec![KeyRange::new("a", "").unwrap()],
+        start_ms: 5,
+    };
+    let patch = |removed, put| StateCommand::PatchRegionLabels(LabelPatch { removed, put });
     let outcome = |number| OperatorOutcome {
         number,
         region: RegionId::new(7).unwrap(),
@@ -121,6 +139,10 @@ fn saved_state_is_loaded() {
         StateCommand::PutRule(rule("near")),
         StateCommand::PutRule(rule("far")),
         StateCommand::RemoveRule("near".to_owned()),
+        StateCommand::PutRuleGroups([group("one"), group("two")].into()),
+        StateCommand::PutRuleGroups([("one".to_owned(), RuleGroup::default())].into()),
+        patch([].into(), vec![label_rule("one"), label_rule("two")]),
+        patch(["one".to_owned()].into(), Vec::new()),
         StateCommand::PutKeyspace(Keyspaces::default().create("orders", 8).unwrap()),
         StateCommand::PutOperatorOutcomes([0, 1, OPERATOR_HISTORY_MAX].map(outcome).into()),
         StateCommand::AdvanceSafePoint(Timestamp(8)),
@@ -139,6 +161,8 @@ fn saved_state_is_loaded() {
     assert_eq!(loaded.store_log(store(3).id), StoreLog { position: 70, lost_below: 9 });
     assert_eq!(loaded.config(), state.config());
     assert_eq!(loaded.rules(), state.rules());
+    assert_eq!(loaded.rules().groups().iter().collect::<Vec<_>>(), [("two", &group("two").1)]);
+    assert_eq!(loaded.region_labels().iter().collect::<Vec<_>>(), [&label_rule("two")]);
     assert_eq!(loaded.keyspaces(), state.keyspaces());
     assert_eq!(loaded.keyspaces().named("orders").unwrap().id, 1);
     // The last entry has overwritten the record of the first.

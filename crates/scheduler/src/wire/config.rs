@@ -100,7 +100,7 @@ pub fn decode_rule(body: &[u8]) -> Result<Rule, RecordError> {
     Ok(parse_rule(RuleSpec::decode(kivapb::Rule::decode(body)?)?)?)
 }
 
-fn rule_spec(rule: &Rule) -> RuleSpec {
+pub(super) fn rule_spec(rule: &Rule) -> RuleSpec {
     RuleSpec {
         name: rule.name.clone(),
         level: rule.level,

@@ -19,8 +19,9 @@ use kiva_base::{
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind};
+use kiva_scheduler::region_labels::{LabelPatch, LabelRule, RegionLabel};
 use kiva_scheduler::regions::DownPeer;
-use kiva_scheduler::rules::{Rule, RuleRole};
+use kiva_scheduler::rules::{GroupChange, GroupRule, Rule, RuleRole};
 use kiva_scheduler::{
     Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreSettings,
     StoreState, StoreStats,
@@ -70,6 +71,9 @@ impl goldenscript::Runner for Runner {
             "pause" => self.pause(args, true)?,
             "resume" => self.pause(args, false)?,
             "rule" => self.rule(args)?,
+            "group" => self.group(args)?,
+            "progress" => vec![format!("{:?}", self.scheduler.placement_progress(&KeyRange::ALL))],
+            "label" => self.label(args)?,
             "configure" => self.configure(args)?,
             "cancel" => self.cancel(args)?,
             "explain" => self.explain(args)?,
@@ -338,17 +342,20 @@ impl Runner {
     }
 
     /// `rule NAME [count=N] [role=follower|learner] [level=N] [range=RANGE] [on=CONSTRAINT]`: adds
-    /// a placement rule, or removes it if its count is 0.
+    /// a placement rule, or removes it if its count is 0. With `group=NAME` it belongs to that
+    /// group, and may have `role=leader` and `apart=LABEL`.
     fn rule(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
         let (count, level) = (args.number_or("count", 1)?, args.number_or("level", 0)?);
         let (role, on, range) = (args.text("role"), args.text("on"), args.text("range"));
+        let (group, apart) = (args.text("group"), args.text("apart"));
+        let is_leader = role == Some("leader");
         let name = args.next("a name")?.to_owned();
         args.finish()?;
         if count == 0 {
             return Ok(refused(done(self.scheduler.remove_rule(&name))));
         }
         let role = match role {
-            None => RuleRole::Voter,
+            None | Some("leader") => RuleRole::Voter,
             Some("follower") => RuleRole::Follower,
             Some("learner") => RuleRole::Learner,
             Some(other) => return Err(format!("unknown role {other}").into()),
@@ -356,7 +363,38 @@ impl Runner {
         let range = range.map_or(Ok(KeyRange::ALL), parse_range)?;
         let constraints = on.into_iter().map(str::parse).collect::<Result<_, _>>()?;
         let rule = Rule { name, level, range, role, count, constraints };
-        Ok(refused(done(self.scheduler.put_rule(rule))))
+        let Some(group) = group else { return Ok(refused(done(self.scheduler.put_rule(rule)))) };
+        let location_labels = list::<String>(apart)?.into();
+        let rule = GroupRule { rule, is_leader, overrides: false, location_labels };
+        Ok(self.change_group(group, GroupChange::PutRule(rule)))
+    }
+
+    /// `group NAME [index=N]`: makes a rule group override earlier ones, or removes it if it has no
+    /// index.
+    fn group(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
+        let change = match args.number_or("index", 0)? {
+            0 => GroupChange::Remove,
+            index => GroupChange::Configure { index, overrides: true },
+        };
+        let name = args.next("a name")?;
+        args.finish()?;
+        Ok(self.change_group(name, change))
+    }
+
+    fn change_group(&self, name: &str, change: GroupChange) -> Vec<String> {
+        refused(done(self.scheduler.change_rule_groups(vec![(name.to_owned(), change)])))
+    }
+
+    /// `label KEY VALUE RANGE [seconds=N]`: labels the regions of a range, for this time.
+    fn label(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
+        let ttl = args.text("seconds").map(str::parse).transpose()?.map(Duration::from_secs);
+        let (key, value) = (args.next("a key")?.to_owned(), args.next("a value")?.to_owned());
+        let ranges = vec![parse_range(args.next("a range")?)?];
+        args.finish()?;
+        let (name, labels) = (key.clone(), vec![RegionLabel { key, value, ttl }]);
+        let put = vec![LabelRule { name, index: 0, labels, ranges, start_ms: 0 }];
+        let patch = LabelPatch { put, ..LabelPatch::default() };
+        Ok(refused(done(self.scheduler.patch_region_labels(patch))))
     }
 
     /// `configure STORE [leaders=PERCENT] [data=PERCENT] [limit=N] [zone=VALUE]`: changes the

@@ -6,6 +6,7 @@ use kiva_base::{
 };
 
 use super::*;
+use crate::region_labels::{LabelPatch, LabelRule, RegionLabel};
 
 const COUNT: u64 = MERGE_REGIONS_MIN as u64 + 8;
 
@@ -101,6 +102,26 @@ fn regions_are_not_merged_across_initial_boundaries() {
     regions.observe(last).unwrap();
     assert_eq!(plan(&regions, COUNT), None);
     assert_eq!(plan(&regions, COUNT - 1), into(COUNT - 2));
+}
+
+#[test]
+fn the_label_with_the_highest_index_can_deny_merges() {
+    let rule = |index: u32, label: &str, value: &str, (first, last): (u64, u64)| LabelRule {
+        name: index.to_string(),
+        index,
+        labels: vec![RegionLabel { key: label.to_owned(), value: value.to_owned(), ttl: None }],
+        ranges: vec![KeyRange::new(key(first - 1), key(last)).unwrap()],
+        start_ms: 0,
+    };
+    let put = vec![
+        rule(1, "merge_option", "deny", (2, 5)),
+        rule(2, "merge_option", "allow", (4, 5)),
+        rule(3, "schedule", "deny", (6, 6)),
+    ];
+    let (regions, mut cluster) = (row(&[1, 2, 3]), ClusterView::healthy(4, 3));
+    Arc::make_mut(&mut cluster.region_labels).apply(LabelPatch { put, ..LabelPatch::default() });
+    let plans: Vec<_> = regions.iter().take(7).map(|it| merge(it, &cluster, &regions)).collect();
+    assert_eq!(plans, [None, None, None, into(5), into(4), None, into(8)]);
 }
 
 #[test]

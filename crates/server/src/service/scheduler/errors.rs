@@ -38,6 +38,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::InvalidKeyspace { .. }
         | RequestError::InvalidSetting(_)
         | RequestError::InvalidRule { .. }
+        | RequestError::ChangeTooLarge { .. }
         | RequestError::InvalidStoreSettings { .. }
         | RequestError::Malformed(_) => ErrorType::InvalidValue,
         RequestError::TaskNotFound { .. }
