@@ -6,12 +6,17 @@
 //! | `regions` | `regions…`, `region/id/ID`, `region/key/KEY`, `stats/region`, `hotspot/…` |
 //! | `stores` | `stores`, `store/ID` with `label`, `weight` and `limit` |
 //! | `keyspaces` | `keyspaces`, under `/pd/api/v2` |
-//! | `scheduling` | `operators`, `schedulers`, `checker/NAME`, `config`, `config/rules` |
+//! | `scheduling` | `operators`, `schedulers`, `checker/NAME`, `config` |
+//! | `rules` | `config/rule…`, `config/placement-rule`, `regions/replicated` |
+//! | `region_labels` | `config/region-label/…` |
 
 mod json_body;
 mod keyspaces;
 mod query;
+mod region_labels;
 mod regions;
+mod rule_json;
+mod rules;
 mod scheduling;
 pub(crate) mod store_config;
 mod stores;
@@ -19,7 +24,7 @@ mod time;
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
+use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::header::SERVER;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -30,13 +35,14 @@ use serde_json::{Value, json};
 
 use self::time::{date_to_text, duration_to_text};
 use crate::REPORTED_VERSION;
-use crate::limits::RESOLVED_TS_INTERVAL;
+use crate::limits::{RESOLVED_TS_INTERVAL, RULES_BODY_MAX};
 use crate::service::scheduler::SchedulerService;
 
 const MIB: u64 = 1024 * 1024;
 
 /// Routes of the scheduler's port.
 pub fn routes(service: SchedulerService) -> Router {
+    let rules = rules::routes().merge(region_labels::routes());
     let known = Router::new()
         .route("/health", get(members_health))
         .route("/members", get(members))
@@ -50,6 +56,7 @@ pub fn routes(service: SchedulerService) -> Router {
         .route("/min-resolved-ts/{store}", get(min_resolved_ts_of))
         .route("/ping", get(|| async {}))
         .merge(regions::routes())
+        .merge(rules.layer(DefaultBodyLimit::max(RULES_BODY_MAX)))
         .merge(stores::routes())
         .merge(scheduling::routes());
     Router::new()

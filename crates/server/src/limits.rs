@@ -319,6 +319,13 @@ pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
 /// Time without a leader after which requests that require one end: several elections.
 pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
+/// Maximum length of the name of a resource group in bytes: the 64 characters of an SQL identifier.
+pub const RESOURCE_GROUP_NAME_MAX: usize = 256;
+
+/// Maximum size of an HTTP request with placement rules or labels: those of a table with 8,192
+/// partitions arrive together.
+pub const RULES_BODY_MAX: usize = 12 * 1024 * 1024;
+
 const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());
 const _: () = assert!(STREAM_WINDOW <= CONNECTION_WINDOW);
 const _: () = assert!(REQUEST_SIZE_MAX <= RESPONSE_SIZE_MAX);

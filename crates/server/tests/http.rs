@@ -172,6 +172,7 @@ async fn regions_are_found_by_binary_keys() {
 
     let first = client.get("regions/key?key=&end_key=&limit=1");
     assert_eq!((&first["count"], &first["regions"][0]["id"]), (&json!(1), &all[0]["id"]));
+    assert_eq!(client.get("regions/key?key=&end_key=&limit=-1")["count"], count);
     let neighbours = client.get(&format!("regions/sibling/{}", behind["id"]));
     assert_eq!(neighbours["regions"][0]["id"], before["id"]);
     assert_eq!(client.get("regions/check/empty-region")["count"], count);
@@ -225,6 +226,7 @@ fn a_client_can_detect_versions_and_settings() {
     assert_eq!(status, 200);
     assert_eq!(config["storage"]["api-version"], 1);
     assert_eq!(config["storage"]["enable-ttl"], true);
+    assert_eq!(config["log-backup"], json!({ "enable": false, "max-flush-interval": "3m" }));
     assert_eq!(config["coprocessor"]["region-split-size"], "256MiB");
 }
 
@@ -257,4 +259,87 @@ fn stores_report_their_resolved_timestamp() {
     assert_ne!(of_one["min_resolved_ts"], 0);
     let (status, error) = send(client.0, "GET", "/pd/api/v1/min-resolved-ts?scope=all", "");
     assert_eq!(status, 400, "{error}");
+}
+
+/// The requests of TiDB for a table with a placement policy.
+#[test]
+fn a_bundle_of_rules_is_read_back_and_carried_out() {
+    let cluster = Cluster::start("1");
+    let client = HttpClient(cluster.scheduler_address);
+    let store = client.wait("stores", |it| leads(&it["stores"][0]))["stores"][0]["store"].clone();
+    let (start, end) = ("7400000000000000f8", "7500000000000000f8");
+    let bundle = json!({
+        "group_id": "TiDB_DDL_7", "group_index": 40, "group_override": true,
+        "rules": [{
+            "group_id": "TiDB_DDL_7", "id": "table_rule_7_0", "index": 40, "override": false,
+            "start_key": start, "end_key": end, "role": "leader", "count": 1,
+            "label_constraints": [{ "key": "disk", "op": "in", "values": ["ssd"] }],
+            "location_labels": ["zone"],
+        }],
+    });
+    let put = |bundle: &Value| client.post("config/placement-rule?partial=true", json!([bundle]));
+    assert_eq!(put(&bundle).0, 200);
+    for (field, value) in [
+        ("/rules/0/count", json!(2)),
+        ("/rules/0/role", json!("king")),
+        ("/rules/0/end_key", json!("00")),
+        ("/rules/0/label_constraints/0/values", json!(["a|b"])),
+        ("/group_id", json!("pd")),
+    ] {
+        let mut bad = bundle.clone();
+        *bad.pointer_mut(field).unwrap() = value;
+        assert_eq!(put(&bad).0, 400, "{field}");
+    }
+    assert_eq!(client.get("config/placement-rule/TiDB_DDL_7"), bundle);
+
+    let progress = format!("regions/replicated?startKey={start}&endKey={end}");
+    client.wait(&progress, |state| state == "PENDING");
+    assert_eq!(
+        client.post(&format!("store/{}/label", store["id"]), json!({ "disk": "ssd" })).0,
+        200
+    );
+    client.wait(&progress, |state| state == "REPLICATED");
+    let region = client.get(&format!("region/key/{start}?format=hex"));
+    assert_eq!(region["end_key"], end.to_uppercase());
+
+    let removal = json!({ "group_id": "TiDB_DDL_7", "id": "table_", "role": "", "action": "del",
+        "delete_by_id_prefix": true });
+    assert_eq!(client.post("config/rules/batch", json!([removal])).0, 200);
+    assert_eq!(client.get("config/rules/group/TiDB_DDL_7"), json!([]));
+    assert_eq!(client.get("config/rule_group/TiDB_DDL_7")["index"], 40);
+    assert_eq!(put(&json!({ "group_id": "TiDB_DDL_7", "rules": null })).0, 200);
+    assert_eq!(
+        client.get("config/rule_groups"),
+        json!([{ "id": "pd", "index": 0, "override": false }])
+    );
+}
+
+/// TiDB labels tables with their attributes, and an index while it imports it.
+#[test]
+fn region_labels_are_read_back_until_they_are_deleted_or_expire() {
+    let cluster = Cluster::start("1");
+    let client = HttpClient(cluster.scheduler_address);
+    let rule = |id: &str, ttl: &str| {
+        json!({
+            "id": id, "index": 2, "rule_type": "key-range",
+            "labels": [{ "key": "schedule", "value": "deny", "ttl": ttl }],
+            "data": [{ "start_key": "74ff", "end_key": "" }],
+        })
+    };
+    let request = |method, path: &str, body: Value| {
+        send(client.0, method, &format!("/pd/api/v1/config/region-label/{path}"), &body.to_string())
+    };
+    let table = rule("schema/test/t", "5m0s");
+    assert_eq!(request("POST", "rule", table.clone()).0, 200);
+    assert_eq!(request("POST", "rule", rule("bad", "soon")).0, 400);
+    assert_eq!(request("PATCH", "rules", json!({ "sets": [rule("import", "1ms")] })).0, 200);
+    client.wait("config/region-label/rules", |all| *all == json!([table]));
+    assert_eq!(client.get("config/region-label/rule/schema%2Ftest%2Ft"), table);
+    assert_eq!(request("GET", "rules/ids", json!(["import", "schema/test/t"])).1, json!([table]));
+    let patch = json!({ "sets": null, "deletes": ["schema/test/t", "import"] });
+    assert_eq!(request("PATCH", "rules", patch).0, 200);
+    assert_eq!(client.get("config/region-label/rules"), json!([]));
+
+    assert_eq!(client.post("config/schedule", json!({ "merge-schedule-limit": 0 })).0, 200);
+    assert_eq!(client.get("config/schedule")["merge-schedule-limit"], 0);
 }

@@ -39,22 +39,35 @@ impl UrlQuery {
 
     /// Decodes a key: raw bytes, or hexadecimal digits with `format=hex`.
     pub(super) fn key(&self, bytes: &[u8]) -> Result<Bytes, RequestError> {
-        if self.text("format") != "hex" {
-            return Ok(Bytes::copy_from_slice(bytes));
+        match self.text("format") {
+            "hex" => from_hex(bytes),
+            _ => Ok(Bytes::copy_from_slice(bytes)),
         }
-        let digits = |pair: &[u8]| match *pair {
-            [high, low] => byte(high, low),
-            _ => None,
-        };
-        let key: Option<Bytes> = bytes.chunks(2).map(digits).collect();
-        key.ok_or(invalid("key", "is not hex"))
     }
 
     /// Range between two parameters. A missing one leaves its side unbounded.
     pub(super) fn range(&self, start: &str, end: &str) -> Result<KeyRange, RequestError> {
         let key = |name| self.key(self.get(name).unwrap_or_default());
-        KeyRange::new(key(start)?, key(end)?).ok_or(invalid("end_key", "is below the start"))
+        range(key(start)?, key(end)?)
     }
+}
+
+/// Range between two keys in hexadecimal digits.
+pub(super) fn hex_range(start: &str, end: &str) -> Result<KeyRange, RequestError> {
+    range(from_hex(start.as_bytes())?, from_hex(end.as_bytes())?)
+}
+
+fn range(start: Bytes, end: Bytes) -> Result<KeyRange, RequestError> {
+    KeyRange::new(start, end).ok_or(invalid("end_key", "is below the start"))
+}
+
+fn from_hex(text: &[u8]) -> Result<Bytes, RequestError> {
+    let digits = |pair: &[u8]| match *pair {
+        [high, low] => byte(high, low),
+        _ => None,
+    };
+    let key: Option<Bytes> = text.chunks(2).map(digits).collect();
+    key.ok_or(invalid("key", "is not hex"))
 }
 
 /// Last segment of the path, which may have any bytes.

@@ -111,12 +111,17 @@ async fn by_key(State(service): State<SchedulerService>, uri: Uri) -> Result<Res
     Ok(one(service.scheduler().region_by_key(&key)?))
 }
 
-/// Regions from `key` to `end_key`, at most `limit`.
+/// Regions from `key` to `end_key`, at most `limit`; -1 means all.
 async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
     let query = query::UrlQuery::of(&uri)?;
-    let limit = query.number("limit")?.map_or(default_limit(), |limit| limit as usize);
+    let limit = match query.text("limit") {
+        "-1" => usize::MAX,
+        _ => {
+            query.number("limit")?.map_or(default_limit(), |it| REGIONS_LISTED_MAX.min(it as usize))
+        }
+    };
     let range = query.range("key", "end_key")?;
-    Ok(list(&service.scheduler().regions(&range, limit.min(REGIONS_LISTED_MAX))?))
+    Ok(list(&service.scheduler().regions(&range, limit)?))
 }
 
 /// Regions before and after another one.

@@ -1,4 +1,4 @@
-//! Operators, schedulers, settings and placement rules.
+//! Operators, schedulers and settings.
 
 use std::time::Duration;
 
@@ -7,18 +7,15 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use kiva_base::KeyRange;
 use kiva_scheduler::config::Task;
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind, OperatorStatus};
-use kiva_scheduler::rules::{Rule, RuleRole};
 use kiva_scheduler::{RequestError, ScheduleConfig};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
-use super::regions::hex;
 use super::time::{duration, duration_to_text};
 use super::{HttpError, HttpResult};
 use crate::service::scheduler::SchedulerService;
@@ -33,8 +30,6 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/config", get(config).post(set_config))
         .route("/config/schedule", get(schedule_config).post(set_config))
         .route("/config/replicate", get(replication_config).post(set_config))
-        .route("/config/rules", get(rules))
-        .route("/config/rules/group/{group}", get(rules_of))
 }
 
 fn operator_to_json(view: &OperatorView) -> Value {
@@ -102,9 +97,6 @@ async fn add_operator(
     instruction.into_iter().for_each(|instruction| service.send_instruction(instruction));
     Ok(Json("The operator is created.").into_response())
 }
-
-/// Group of all placement rules.
-const GROUP: &str = "pd";
 
 /// PD's names of the scheduler's tasks.
 const SCHEDULERS: [(&str, Task); 3] = [
@@ -191,6 +183,7 @@ fn schedule(config: &ScheduleConfig) -> Value {
     json!({
         "max-store-down-time": duration_to_text(config.store_down),
         "max-pending-peer-count": config.arriving_max,
+        "merge-schedule-limit": config.merges_max,
         "split-merge-interval": duration_to_text(config.merge_after),
     })
 }
@@ -242,56 +235,9 @@ fn setting(name: &str, value: &Value) -> (String, String) {
         "max-store-down-time" => ("store-down-ms", ms()),
         "split-merge-interval" => ("merge-after-ms", ms()),
         "max-pending-peer-count" => ("arriving-max", value),
+        "merge-schedule-limit" => ("merges-max", value),
         "max-replicas" => ("replicas", value),
         name => (name, value),
     };
     (name.to_owned(), value)
-}
-
-async fn rules(State(service): State<SchedulerService>) -> Json<Value> {
-    let rules = service.scheduler().rules();
-    if rules.is_empty() {
-        // Rule that applies when none is configured.
-        let all = Rule {
-            name: "default".to_owned(),
-            level: 0,
-            range: KeyRange::ALL,
-            role: RuleRole::Voter,
-            count: service.scheduler().replicas(),
-            constraints: Vec::new(),
-        };
-        return Json([rule(&all)].into_iter().collect());
-    }
-    Json(rules.iter().map(rule).collect())
-}
-
-/// Rules of a group. All rules belong to one group, so others are empty.
-async fn rules_of(service: State<SchedulerService>, Path(group): Path<String>) -> Json<Value> {
-    if group == GROUP { rules(service).await } else { Json(json!([])) }
-}
-
-fn rule(rule: &Rule) -> Value {
-    let constraint = |it: &kiva_scheduler::rules::Constraint| {
-        let op = match (it.is_negated, it.values.is_empty()) {
-            (false, false) => "in",
-            (true, false) => "notIn",
-            (false, true) => "exists",
-            (true, true) => "notExists",
-        };
-        json!({ "key": it.label, "op": op, "values": it.values })
-    };
-    json!({
-        "group_id": GROUP,
-        "id": rule.name,
-        "index": rule.level,
-        "start_key": hex(rule.range.start()),
-        "end_key": hex(rule.range.end()),
-        "role": match rule.role {
-            RuleRole::Voter => "voter",
-            RuleRole::Follower => "follower",
-            RuleRole::Learner => "learner",
-        },
-        "count": rule.count,
-        "label_constraints": rule.constraints.iter().map(constraint).collect::<Vec<_>>(),
-    })
 }

@@ -32,6 +32,9 @@ pub(crate) fn config(config: &StoreConfig, api: ApiVersion, cache_bytes: u64) ->
             "region-max-keys": config.region_max_keys,
             "region-split-keys": config.region_piece_keys,
         },
+        // There is no log backup. TiDB reads the interval every minute all the same, and warns if
+        // it is missing.
+        "log-backup": { "enable": false, "max-flush-interval": "3m" },
         "memory-usage-limit": size(config.memory_bytes),
     })
 }

@@ -15,7 +15,7 @@
 //! | `meta_storage` | shared key-value pairs of clients |
 //! | `query_region` | lookup of many regions at a time |
 //! | `regions` | regions in the form for each kind of client |
-//! | `resource_groups` | resource control, without limits |
+//! | `resource_groups` | resource groups and their quotas |
 //! | `split` | ids for new regions, and splits requested by clients |
 //! | `stream` | streams of timestamps and region heartbeats |
 //!

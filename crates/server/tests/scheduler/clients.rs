@@ -11,6 +11,7 @@ use kiva_proto::etcdserverpb::CompactionRequest;
 use kiva_proto::etcdserverpb::cluster_client::ClusterClient as EtcdClusterClient;
 use kiva_proto::etcdserverpb::kv_client::KvClient;
 use kiva_proto::etcdserverpb::{MemberListRequest, PutRequest as EtcdPutRequest, RangeRequest};
+use kiva_proto::kivapb::ChangeWaysRequest;
 use kiva_proto::meta_storagepb::event::EventType;
 use kiva_proto::meta_storagepb::meta_storage_client::MetaStorageClient;
 use kiva_proto::meta_storagepb::{
@@ -20,8 +21,10 @@ use kiva_proto::pdpb::EventType as EventKind;
 use kiva_proto::resource_manager::resource_manager_client::ResourceManagerClient;
 use kiva_proto::resource_manager::token_bucket_request::RequestRu;
 use kiva_proto::resource_manager::{
-    GetResourceGroupRequest, KeyspaceIdValue, ListResourceGroupsRequest, PutResourceGroupRequest,
-    RequestUnitItem, ResourceGroup, TokenBucketRequest, TokenBucketsRequest, keyspace_id_value,
+    Consumption, DeleteResourceGroupRequest, GetResourceGroupRequest, GroupRequestUnitSettings,
+    KeyspaceIdValue, ListResourceGroupsRequest, PutResourceGroupRequest, RequestUnitItem,
+    ResourceGroup, TokenBucket, TokenBucketRequest, TokenBucketsRequest, TokenLimitSettings,
+    keyspace_id_value,
 };
 use tonic::Status;
 use tower::ServiceExt;
@@ -308,7 +311,7 @@ async fn an_external_timestamp_only_moves_forward() {
 }
 
 #[tokio::test]
-async fn there_is_one_resource_group_and_it_has_no_limit() {
+async fn resource_groups_are_stored_and_limit_the_granted_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let world = TestScheduler::start(dir.path()).await;
     let mut client = ResourceManagerClient::new(world.channel.clone());
@@ -329,25 +332,78 @@ async fn there_is_one_resource_group_and_it_has_no_limit() {
     let found = client.get_resource_group(get("default")).await.unwrap().into_inner();
     assert_eq!(found.group.as_ref(), Some(group));
     let other = client.get_resource_group(get("other")).await.unwrap().into_inner();
-    assert!(other.error.unwrap().message.contains("there is only `default`"));
-    let made = ResourceGroup { name: "other".to_owned(), ..group.clone() };
-    let made = client.add_resource_group(PutResourceGroupRequest { group: Some(made) }).await;
-    assert!(made.unwrap().into_inner().error.is_some());
+    assert!(other.error.unwrap().message.contains("resource group does not exist"));
 
-    let ask = |name: &str, value| TokenBucketRequest {
+    let limit = TokenLimitSettings { fill_rate: 10, burst_limit: 10, max_tokens: 0.0 };
+    let r_u = Some(TokenBucket { settings: Some(limit), tokens: 0.0 });
+    let made = ResourceGroup {
+        name: "batch".to_owned(),
+        r_u_settings: Some(GroupRequestUnitSettings { r_u }),
+        runaway_settings: Some(Bytes::from_static(b"\x10\x03")),
+        ..group.clone()
+    };
+    let put = PutResourceGroupRequest { group: Some(made.clone()) };
+    assert!(client.modify_resource_group(put.clone()).await.unwrap().into_inner().error.is_some());
+    assert_eq!(client.add_resource_group(put).await.unwrap().into_inner().error, None);
+    let groups = client.list_resource_groups(list).await.unwrap().into_inner().groups;
+    assert_eq!(groups, [made.clone(), group.clone()]);
+    // Clients watch this key.
+    let stored = GetRequest { key: "resource_group/settings/batch".into(), ..Default::default() };
+    let stored = MetaStorageClient::new(world.channel.clone()).get(stored).await.unwrap();
+    assert_eq!(stored.into_inner().kvs[0].value, prost::Message::encode_to_vec(&made));
+
+    let consumed = Some(Consumption { r_r_u: 3.0, w_r_u: 4.0 });
+    let ask = |name: &str| TokenBucketRequest {
         resource_group_name: name.to_owned(),
-        ru_items: Some(RequestRu { request_r_u: vec![RequestUnitItem { r#type: 0, value }] }),
+        ru_items: Some(RequestRu { request_r_u: vec![RequestUnitItem { r#type: 0, value: 70.0 }] }),
+        consumption_since_last_request: consumed,
         ..TokenBucketRequest::default()
     };
-    let requests = vec![ask("default", 70.0), ask("other", 1.0)];
-    let requests = TokenBucketsRequest { requests, ..TokenBucketsRequest::default() };
+    let requests = ["default", "other", "batch"].map(ask).into();
+    let requests =
+        TokenBucketsRequest { requests, target_request_period_ms: 5_000, client_unique_id: 1 };
     let (sender, receiver) = mpsc::channel(1);
     let granted = client.acquire_token_buckets(ReceiverStream::new(receiver)).await.unwrap();
     sender.send(requests).await.unwrap();
     let granted = granted.into_inner().message().await.unwrap().unwrap().responses;
-    let [granted] = &granted[..] else { panic!("{granted:?}") };
-    let tokens = granted.granted_r_u_tokens[0].granted_tokens.unwrap();
-    assert_eq!((tokens.tokens, tokens.settings.unwrap().burst_limit), (70.0, -1));
+    let granted = granted.iter().map(|response| {
+        let grant = response.granted_r_u_tokens[0];
+        let bucket = grant.granted_tokens.unwrap();
+        (bucket.tokens, grant.trickle_time_ms, bucket.settings.unwrap().burst_limit)
+    });
+    assert_eq!(granted.collect::<Vec<_>>(), [(70.0, 0, -1), (50.0, 5_000, 10)]);
+    let with_stats = GetResourceGroupRequest { with_ru_stats: true, ..get("batch") };
+    let found = client.get_resource_group(with_stats).await.unwrap().into_inner();
+    assert_eq!(found.group.unwrap().ru_stats, consumed);
+
+    for (name, is_deleted) in [("batch", true), ("default", false)] {
+        let delete = DeleteResourceGroupRequest { resource_group_name: name.into(), keyspace_id };
+        let error = client.delete_resource_group(delete).await.unwrap().into_inner().error;
+        let found = client.get_resource_group(get(name)).await.unwrap().into_inner().group;
+        assert_eq!((error.is_none(), found.is_none()), (is_deleted, is_deleted), "{name}");
+    }
+}
+
+/// TiDB may have its garbage collection switched off, and then never calls that interface.
+#[tokio::test]
+async fn a_database_drives_garbage_collection_from_its_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let world = TestScheduler::start(dir.path()).await;
+    let collector = async || {
+        let request = ChangeWaysRequest { header: world.header(), change: None };
+        let mut cluster = ClusterClient::new(world.channel.clone());
+        let settings = cluster.change_ways(request).await.unwrap().into_inner().settings;
+        settings.into_iter().find(|setting| setting.name == "gc-collector").unwrap().value
+    };
+    let mut pairs = MetaStorageClient::new(world.channel.clone());
+    let get = |key: &'static str| GetRequest { key: key.into(), ..Default::default() };
+    pairs.get(get("resource_group/other")).await.unwrap();
+    assert_eq!(collector().await, "scheduler");
+    for _ in 0..2 {
+        let found = pairs.get(get("resource_group/controller")).await.unwrap().into_inner().kvs;
+        assert_eq!((&found[0].value[..], found[0].version), (&b"{}"[..], 1));
+    }
+    assert_eq!(collector().await, "client");
 }
 
 /// First reads below a timestamp are forbidden, then old versions are deleted.

@@ -18,6 +18,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::SchedulerService;
+use super::resource_groups::CONTROLLER_KEY;
 use super::stream::not_leader;
 use crate::service::etcd::status;
 
@@ -108,6 +109,9 @@ impl MetaStorage for SchedulerService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let GetRequest { header, key, range_end, limit, revision } = request.into_inner();
         self.storage_check(header)?;
+        if key == CONTROLLER_KEY {
+            self.on_database_start().await?;
+        }
         let (member, key) = (self.pairs().await?, start(key, &range_end));
         let range = etcd::RangeRequest { key, range_end, limit, revision, ..Default::default() };
         Ok(Response::new(match or_refusal(member.range(&Caller::default(), range).await)? {

@@ -79,7 +79,7 @@ pub(super) fn timestamp_to_wire(timestamp: Timestamp) -> WireTimestamp {
 }
 
 /// Any failure ends the stream: clients would read a response without a timestamp as a valid one.
-fn ends_stream(error: Error) -> Status {
+pub(super) fn ends_stream(error: Error) -> Status {
     match error {
         Error::Rejected(RequestError::TimestampsExhausted) => {
             Status::resource_exhausted(error.to_string())
