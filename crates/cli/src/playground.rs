@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::future::BoxFuture;
+use kiva_base::api_version::ApiVersion;
 use kiva_net::Listener;
 use kiva_node::{ClusterListeners, ClusterOpenError, ClusterOptions, OwnedSetting, Servers};
 use tempfile::TempDir;
@@ -199,6 +200,18 @@ impl From<ClusterOpenError> for CliError {
 impl ServerHandle for Playground {
     fn addresses(&self) -> Vec<SocketAddr> {
         self.servers.addresses()
+    }
+
+    fn hint(&self) -> Option<String> {
+        let addresses: Vec<_> = self.addresses().iter().map(SocketAddr::to_string).collect();
+        (self.servers.api_version() == ApiVersion::V1).then(|| {
+            format!(
+                "for a SQL prompt, run each of these in another terminal:\n  \
+             tidb-server --store tikv --path {} --host 127.0.0.1 --status-host 127.0.0.1\n  \
+             mysql -h 127.0.0.1 -P 4000 -u root",
+                addresses.join(",")
+            )
+        })
     }
 
     /// After a restart the regions have to elect leaders first.

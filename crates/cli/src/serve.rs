@@ -14,6 +14,7 @@ use kiva_server::store::StoreStartError;
 use tracing::info;
 
 use crate::exit::{CliError, ExitStatus};
+use crate::output::note;
 use crate::runtime::block_on;
 use crate::signals::Signals;
 
@@ -21,6 +22,10 @@ use crate::signals::Signals;
 pub(crate) trait ServerHandle: Send + 'static {
     /// Returns the addresses for the `ready` line.
     fn addresses(&self) -> Vec<SocketAddr>;
+    /// Returns the note for people that precedes the `ready` line.
+    fn hint(&self) -> Option<String> {
+        None
+    }
     /// Resolves when the server can answer requests.
     fn ready(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
@@ -55,6 +60,9 @@ pub(crate) fn until_signal<R: ServerHandle>(
         };
         let serving = async {
             started.ready().await;
+            if let Some(hint) = started.hint() {
+                note(&hint);
+            }
             match announce(&started.addresses()) {
                 Ok(()) => std::future::pending().await,
                 Err(failure) => failure,

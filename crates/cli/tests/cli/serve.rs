@@ -22,7 +22,9 @@ fn a_playground_exits_with_zero_on_a_signal_and_leaves_no_files() {
         server.ctl(&["raw", "put", "k", "v"]).done();
         let directory = server.temporary().pop().expect("a data directory");
         assert!(directory.join("store-2").is_dir());
+        let command = format!("tidb-server --store tikv --path {} ", server.address);
         let StoppedServer { status, stdout, stderr, left } = server.signal(signal);
+        assert!(stderr.contains(&command) && stderr.contains("mysql -h"), "{stderr}");
         assert!(left.is_empty(), "what is temporary is removed at the end: {left:?}");
         assert_eq!(status.code(), Some(0), "{stderr}");
         assert_eq!(stdout, "", "the ready line is all it prints");
