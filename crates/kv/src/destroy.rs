@@ -40,6 +40,9 @@ impl Executor {
     async fn destroy_in_family(&self, cf: Cf, range: KeyRange) -> Result<(), Error> {
         let mut remaining = Some(range);
         while let Some(range) = remaining.take().filter(|range| !range.is_empty()) {
+            // A large table takes minutes. A turn through the pool lets the caller's thread serve
+            // its connections; the chunk itself would wait there with all latches.
+            self.run_blocking(|| ()).await.map_err(|_| Error::Unknown)?;
             let _latches = self.latches().acquire(LatchScope::All).await;
             let engine = self.router().engine();
             let mut batch = WriteBatch::new();
