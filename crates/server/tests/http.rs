@@ -107,11 +107,11 @@ fn settings_are_changed_together_or_not_at_all() {
     let client = HttpClient(cluster.scheduler_address);
     let before = client.get("config/schedule");
     // The second setting is unknown: settings are applied in the order of their names.
-    let changes = json!({ "max-pending-peer-count": 7, "merge-schedule-limit": 0 });
+    let changes = json!({ "max-pending-peer-count": 7, "replica-schedule-limit": 0 });
     for path in ["config", "config?ttlSecond=60", "config/schedule"] {
         let (status, error) = client.post(path, changes.clone());
         assert_eq!(status, 400, "{error}");
-        assert!(error["error"].as_str().unwrap().contains("merge-schedule-limit"), "{error}");
+        assert!(error["error"].as_str().unwrap().contains("replica-schedule-limit"), "{error}");
         assert_eq!(client.get("config/schedule"), before, "{path}");
     }
     for (time, expected) in [("1h", "1h0m0s"), ("30m0s", "30m0s"), ("90s", "1m30s")] {
