@@ -1,5 +1,6 @@
 //! `ANALYZE TABLE`: samples and sketches, from which TiDB builds its statistics.
 
+mod columns;
 mod index;
 mod sketch;
 
@@ -25,6 +26,7 @@ use sketch::{DistinctSketch, hash};
 
 /// Values of `AnalyzeType`.
 const INDEX: i32 = 0;
+const COLUMN: i32 = 1;
 const COMMON_HANDLE: i32 = 2;
 const FULL_SAMPLING: i32 = 5;
 
@@ -34,13 +36,15 @@ pub(crate) fn run(
     request: AnalyzeReq,
     seed: u64,
 ) -> Result<Response> {
-    let options = ScanOptions { key_only: request.tp != FULL_SAMPLING, ..Default::default() };
+    let key_only = matches!(request.tp, INDEX | COMMON_HANDLE);
+    let options = ScanOptions { key_only, ..Default::default() };
     let mut scanner = RangeScanner::new(snapshot, ranges, options);
     let data = match (request.tp, request.idx_req, request.col_req) {
         (INDEX | COMMON_HANDLE, Some(it), _) => index::analyze(&mut scanner, &it)?.encode_to_vec(),
+        (COLUMN, _, Some(it)) => columns::analyze(&mut scanner, it, seed)?.encode_to_vec(),
         (FULL_SAMPLING, _, Some(it)) => {
             let row_collector = Some(sample(&mut scanner, it, seed)?);
-            AnalyzeColumnsResp { row_collector }.encode_to_vec()
+            AnalyzeColumnsResp { row_collector, ..Default::default() }.encode_to_vec()
         }
         (other, ..) => return Err(Error::Unsupported(format!("statistics of type {other}"))),
     };
@@ -56,6 +60,7 @@ struct ColumnFigures {
 }
 
 /// Rows with the largest random weights, or each row with a probability.
+#[derive(Clone)]
 struct Sampler {
     size_max: usize,
     rate: f64,
@@ -68,7 +73,7 @@ fn sample(
     request: AnalyzeColumnsReq,
     seed: u64,
 ) -> Result<RowSampleCollector> {
-    let count = request.columns_info.len();
+    let (count, mut sampler) = (request.columns_info.len(), Sampler::new(&request));
     let groups = Vec::from_iter(request.column_groups.into_iter().map(|it| it.column_offsets));
     let is_column = |offset: &i64| (0..count as i64).contains(offset);
     if count.max(groups.len()) > COLUMNS_MAX || !groups.iter().flatten().all(is_column) {
@@ -83,12 +88,6 @@ fn sample(
     let empty =
         ColumnFigures { nulls: 0, size: 0, distinct: DistinctSketch::new(request.sketch_size) };
     let (mut figures, mut rows) = (vec![empty; count + groups.len()], 0);
-    let mut sampler = Sampler {
-        size_max: usize::try_from(request.sample_size).unwrap_or_default(),
-        rate: request.sample_rate,
-        rows: BTreeMap::new(),
-        size: 0,
-    };
     let (mut datums, mut keys) = (vec![Vec::new(); count], vec![Vec::new(); count]);
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         let random = Vec::from_iter(pairs.iter().map(|(key, _)| hash(key, seed as u32).0));
@@ -153,7 +152,12 @@ impl ColumnFigures {
 }
 
 impl Sampler {
-    fn offer(&mut self, datums: &[Vec<u8>], weight: i64, number: i64) -> Result<()> {
+    fn new(request: &AnalyzeColumnsReq) -> Self {
+        let size_max = usize::try_from(request.sample_size).unwrap_or_default();
+        Self { size_max, rate: request.sample_rate, rows: BTreeMap::new(), size: 0 }
+    }
+
+    fn offer(&mut self, datums: &[impl AsRef<[u8]>], weight: i64, number: i64) -> Result<()> {
         let size =
             |row: &[Bytes]| row.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
         let is_taken = match self.size_max {
@@ -162,7 +166,7 @@ impl Sampler {
             _ => self.rows.first_key_value().is_some_and(|((least, _), _)| weight > *least),
         };
         if is_taken {
-            let row = Vec::from_iter(datums.iter().map(|datum| Bytes::copy_from_slice(datum)));
+            let row = Vec::from_iter(datums.iter().map(|it| Bytes::copy_from_slice(it.as_ref())));
             self.size += size(&row);
             self.rows.insert((weight, number), row);
         }

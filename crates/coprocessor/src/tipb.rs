@@ -281,12 +281,18 @@ pub struct AnalyzeColumnGroup {
 /// Request for the statistics of a table.
 #[derive(Clone, PartialEq, Message)]
 pub struct AnalyzeColumnsReq {
+    #[prost(int64, tag = 1)]
+    pub bucket_size: i64,
     #[prost(int64, tag = 2)]
     pub sample_size: i64,
     #[prost(int64, tag = 3)]
     pub sketch_size: i64,
     #[prost(message, repeated, tag = 4)]
     pub columns_info: Vec<ColumnInfo>,
+    #[prost(int32, tag = 5)]
+    pub cmsketch_depth: i32,
+    #[prost(int32, tag = 6)]
+    pub cmsketch_width: i32,
     #[prost(int64, repeated, tag = 7)]
     pub primary_column_ids: Vec<i64>,
     #[prost(int64, repeated, tag = 9)]
@@ -341,9 +347,13 @@ pub struct RowSampleCollector {
     pub total_size: Vec<i64>,
 }
 
-/// Statistics of a table.
+/// Statistics of a table: of each column and the primary key, or of whole rows.
 #[derive(Clone, PartialEq, Message)]
 pub struct AnalyzeColumnsResp {
+    #[prost(message, repeated, tag = 1)]
+    pub collectors: Vec<SampleCollector>,
+    #[prost(message, optional, tag = 2)]
+    pub pk_hist: Option<Histogram>,
     #[prost(message, optional, tag = 3)]
     pub row_collector: Option<RowSampleCollector>,
 }
@@ -386,13 +396,21 @@ pub struct CmSketch {
     pub rows: Vec<CmSketchRow>,
 }
 
-/// Figures of all entries of an index.
+/// Figures of all entries of an index, or of all values of a column with samples of them.
 #[derive(Clone, PartialEq, Message)]
 pub struct SampleCollector {
+    #[prost(bytes = "bytes", repeated, tag = 1)]
+    pub samples: Vec<Bytes>,
+    #[prost(int64, tag = 2)]
+    pub null_count: i64,
     #[prost(int64, tag = 3)]
     pub count: i64,
     #[prost(message, optional, tag = 4)]
     pub fm_sketch: Option<FmSketch>,
+    #[prost(message, optional, tag = 5)]
+    pub cm_sketch: Option<CmSketch>,
+    #[prost(int64, tag = 6)]
+    pub total_size: i64,
 }
 
 /// Statistics of an index.

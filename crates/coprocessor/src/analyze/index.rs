@@ -2,26 +2,17 @@
 
 use bytes::Bytes;
 
-use super::sketch::{DistinctSketch, hash};
+use super::sketch::{CountMinSketch, DistinctSketch};
 use crate::codec::{HANDLE_OFFSET, INDEX_DATUMS_OFFSET, datum, table_key};
 use crate::error::{Error, Result};
-use crate::limits::SKETCH_COUNTERS_MAX;
 use crate::scan::RangeScanner;
-use crate::tipb::{
-    AnalyzeIndexReq, AnalyzeIndexResp, Bucket, CmSketch, CmSketchRow, Histogram, SampleCollector,
-};
+use crate::tipb::{AnalyzeIndexReq, AnalyzeIndexResp, Bucket, Histogram, SampleCollector};
 
 pub(super) fn analyze(
     scanner: &mut RangeScanner<'_>,
     request: &AnalyzeIndexReq,
 ) -> Result<AnalyzeIndexResp> {
-    let [depth, width] =
-        [request.cmsketch_depth, request.cmsketch_width].map(|it| it.max(0) as usize);
-    if depth * width > SKETCH_COUNTERS_MAX {
-        return Err(Error::TooLarge { what: "sketch", limit: 4 * SKETCH_COUNTERS_MAX });
-    }
-    let mut rows =
-        vec![CmSketchRow { counters: vec![0; width] }; if width == 0 { 0 } else { depth }];
+    let mut frequencies = CountMinSketch::new(request.cmsketch_depth, request.cmsketch_width)?;
     let mut histogram = HistogramBuilder::new(request.bucket_size);
     let mut distinct = DistinctSketch::new(request.sketch_size);
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
@@ -30,11 +21,7 @@ pub(super) fn analyze(
             // The count-min sketch has every prefix of the columns.
             for _ in 0..request.num_columns {
                 end = datums.len() - datum::skip(&datums[end..], 1)?.len();
-                let (mut position, step) = hash(&datums[..end], 0);
-                for CmSketchRow { counters } in &mut rows {
-                    let counter = &mut counters[(position % width as u64) as usize];
-                    (*counter, position) = (counter.saturating_add(1), position.wrapping_add(step));
-                }
+                frequencies.add(&datums[..end]);
             }
             distinct.add(&datums[..end]);
             histogram.add(&datums[..end]);
@@ -42,9 +29,9 @@ pub(super) fn analyze(
     }
     let (count, fm_sketch) = (scanner.scanned as i64, Some(distinct.into_message()));
     Ok(AnalyzeIndexResp {
-        hist: Some(histogram.histogram),
-        cms: Some(CmSketch { rows }),
-        collector: Some(SampleCollector { count, fm_sketch }),
+        hist: Some(histogram.into_message()),
+        cms: Some(frequencies.into_message()),
+        collector: Some(SampleCollector { count, fm_sketch, ..Default::default() }),
     })
 }
 
@@ -55,14 +42,14 @@ fn datums(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Histogram whose buckets double in depth whenever all of them are full.
-struct HistogramBuilder {
+pub(super) struct HistogramBuilder {
     histogram: Histogram,
     buckets_max: usize,
     depth: i64,
 }
 
 impl HistogramBuilder {
-    fn new(buckets_max: i64) -> Self {
+    pub(super) fn new(buckets_max: i64) -> Self {
         Self {
             histogram: Histogram::default(),
             buckets_max: buckets_max.clamp(1, 1 << 16) as usize,
@@ -70,7 +57,7 @@ impl HistogramBuilder {
         }
     }
 
-    fn add(&mut self, value: &[u8]) {
+    pub(super) fn add(&mut self, value: &[u8]) {
         if let Some(last) = self.histogram.buckets.last_mut().filter(|it| it.upper_bound == value) {
             (last.count, last.repeats) = (last.count + 1, last.repeats + 1);
             return;
@@ -95,6 +82,10 @@ impl HistogramBuilder {
             None => new,
         };
         buckets.push(bucket);
+    }
+
+    pub(super) fn into_message(self) -> Histogram {
+        self.histogram
     }
 
     fn is_last_full(&self) -> bool {

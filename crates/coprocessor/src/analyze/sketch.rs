@@ -1,9 +1,10 @@
-//! Sketch of the number of distinct values, after Flajolet and Martin.
+//! Sketches: of the number of distinct values after Flajolet and Martin, and of their frequencies.
 
 use std::collections::BTreeSet;
 
+use crate::error::{Error, Result};
 use crate::limits::SKETCH_COUNTERS_MAX;
-use crate::tipb::FmSketch;
+use crate::tipb::{CmSketch, CmSketchRow, FmSketch};
 
 /// Returns the hash that TiDB uses for its sketches, if the seed is zero.
 pub(super) fn hash(bytes: &[u8], seed: u32) -> (u64, u64) {
@@ -32,7 +33,51 @@ impl DistinctSketch {
         }
     }
 
+    /// Bytes of the hashes.
+    pub(super) fn memory(&self) -> usize {
+        self.hashes.len() * size_of::<u64>()
+    }
+
     pub(super) fn into_message(self) -> FmSketch {
         FmSketch { mask: self.mask, hashset: self.hashes.into_iter().collect() }
+    }
+}
+
+/// Count-min sketch: a value adds one to a counter of each row, chosen by its hash.
+#[derive(Clone)]
+pub(super) struct CountMinSketch {
+    rows: Vec<CmSketchRow>,
+}
+
+impl CountMinSketch {
+    pub(super) fn new(depth: i32, width: i32) -> Result<Self> {
+        let [depth, width] = [depth, width].map(|it| it.max(0) as usize);
+        if depth * width > SKETCH_COUNTERS_MAX {
+            return Err(Error::TooLarge { what: "sketch", limit: 4 * SKETCH_COUNTERS_MAX });
+        }
+        Ok(Self {
+            rows: match depth * width {
+                0 => Vec::new(),
+                _ => vec![CmSketchRow { counters: vec![0; width] }; depth],
+            },
+        })
+    }
+
+    pub(super) fn add(&mut self, value: &[u8]) {
+        let (mut position, step) = hash(value, 0);
+        for CmSketchRow { counters } in &mut self.rows {
+            let at = (position % counters.len() as u64) as usize;
+            counters[at] = counters[at].saturating_add(1);
+            position = position.wrapping_add(step);
+        }
+    }
+
+    /// Bytes of the rows.
+    pub(super) fn memory(&self) -> usize {
+        self.rows.iter().map(|it| size_of_val(it) + size_of_val(&it.counters[..])).sum()
+    }
+
+    pub(super) fn into_message(self) -> CmSketch {
+        CmSketch { rows: self.rows }
     }
 }

@@ -267,6 +267,41 @@ fn statistics_count_all_rows_and_sample_some() {
 }
 
 #[test]
+fn statistics_of_single_columns_leave_out_null_and_the_primary_key() {
+    let analyze = |columns_info: &[ColumnInfo], cmsketch_width| {
+        let col_req = AnalyzeColumnsReq {
+            bucket_size: 4,
+            sample_size: 7,
+            sketch_size: 1_000,
+            columns_info: columns_info.into(),
+            cmsketch_depth: 2,
+            cmsketch_width,
+            ..Default::default()
+        };
+        let request = request(104, &AnalyzeReq { tp: 1, col_req: Some(col_req), idx_req: None });
+        let response = table().execute(&request);
+        response.map(|response| AnalyzeColumnsResp::decode(response.data).unwrap())
+    };
+    let columns = scan(false).tbl_scan.unwrap().columns;
+    let found = analyze(&columns, 64).unwrap();
+    let histogram = found.pk_hist.unwrap();
+    assert_eq!(Vec::from_iter(histogram.buckets.iter().map(|it| it.count)), [32, 64, 96, 100]);
+    assert_eq!((histogram.ndv, &histogram.buckets[1].lower_bound[..]), (100, &[8, 2 * 32][..]));
+    let [amount, name] = &found.collectors[..] else { panic!("{:?}", found.collectors) };
+    assert_eq!((amount.count, amount.null_count, amount.total_size), (90, 10, 90));
+    assert_eq!(amount.fm_sketch.as_ref().unwrap().hashset.len(), 90);
+    assert_eq!(Vec::from_iter(name.samples.iter().map(|it| &it[..2])), [[2, 2]; 7]);
+    let mut counters = name.cm_sketch.as_ref().unwrap().rows[1].counters.clone();
+    counters.sort_unstable();
+    assert_eq!(counters[60..], [0, 33, 33, 34]);
+
+    let without_key = analyze(&columns[1..], 64).unwrap();
+    assert_eq!((without_key.pk_hist, without_key.collectors), (None, found.collectors));
+    let too_large = analyze(&vec![columns[1].clone(); 100], 1 << 19);
+    assert!(matches!(too_large, Err(Error::TooLarge { .. })), "{too_large:?}");
+}
+
+#[test]
 fn a_checksum_is_the_crc_of_key_and_value() {
     let table = Table([("x234".into(), "56789".into())].into());
     let rule = Some(ChecksumRewriteRule { old_prefix: "1".into(), new_prefix: "x".into() });
