@@ -9,7 +9,7 @@ use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::MethodDescriptorProto;
 
 /// Root files of the compilation. They import all other files.
-const ROOTS: [&str; 12] = [
+const ROOTS: &[&str] = &[
     "echopb.proto",
     "etcdserverpb/watch.proto",
     "import_sstpb.proto",
@@ -21,7 +21,9 @@ const ROOTS: [&str; 12] = [
     "meta_storagepb.proto",
     "pdpb/pd.proto",
     "resource_manager.proto",
+    "schedulerpb.proto",
     "tikvpb.proto",
+    "tinykvpb.proto",
 ];
 
 /// Large response fields that are rarely set. They are boxed, so that moving a value or a pair does

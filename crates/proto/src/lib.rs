@@ -12,6 +12,8 @@
 //!  import_sstpb bulk import
 //!  errorpb      region errors
 //!  pdpb         service of the scheduler
+//!  tinykvpb, schedulerpb
+//!               both services in the protocol of TinyKV
 //!  keyspacepb   keyspaces
 //!  meta_storagepb, resource_manager
 //!               pairs shared by clients, and resource groups
@@ -164,6 +166,18 @@ pub mod resource_manager {
 #[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
 pub mod tikvpb {
     tonic::include_proto!("tikvpb");
+}
+
+/// Service of a store in the protocol of TinyKV.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod tinykvpb {
+    tonic::include_proto!("tinykvpb");
+}
+
+/// Service of the scheduler in the protocol of TinyKV.
+#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
+pub mod schedulerpb {
+    tonic::include_proto!("schedulerpb");
 }
 
 /// Users and roles of etcd's API.

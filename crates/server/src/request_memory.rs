@@ -41,7 +41,8 @@ impl BusyRefusal {
 
 /// True for methods with values in their requests.
 pub(crate) fn may_be_large(path: &str) -> bool {
-    let method = path.strip_prefix("/tikvpb.Tikv/").unwrap_or_default();
+    let services = ["/tikvpb.Tikv/", "/tinykvpb.TinyKv/"];
+    let method = services.iter().find_map(|it| path.strip_prefix(it)).unwrap_or_default();
     matches!(method, "RawPut" | "RawBatchPut" | "RawCompareAndSwap" | "KvPrewrite" | "KvFlush")
 }
 

@@ -8,5 +8,6 @@ pub mod keyspace;
 pub mod replicas;
 pub mod scheduler;
 pub mod store;
+pub(crate) mod tinykv;
 
 pub(crate) use kiva_proto::is_client_streaming;

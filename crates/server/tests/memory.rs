@@ -21,6 +21,7 @@ use kiva_proto::tikvpb::batch_commands_request::Request as BatchRequest;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use kiva_proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use prost::Message;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -75,6 +76,8 @@ async fn incoming_requests_are_limited() {
     let (started, busy) = fill(&cluster, &large).await;
     assert_eq!(busy.reason, "incoming writes take 80000000 bytes");
     assert!(busy.backoff_ms > 0);
+    let refused = TinyKvClient::new(cluster.channel().await).raw_put(large.clone()).await.unwrap();
+    assert!(refused.into_inner().region_error.is_some_and(|it| it.server_is_busy.is_some()));
     let small = put(&context, "k", "v");
     let response = store.raw_put(small.clone()).await.unwrap().into_inner();
     assert_eq!(response, RawPutResponse::default());

@@ -3,6 +3,8 @@
 mod cluster;
 #[path = "store/import.rs"]
 mod import;
+#[path = "store/tinykv.rs"]
+mod tinykv;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -140,6 +140,7 @@ impl SchedulerService {
             .add_service(ClusterServer::new(self.clone()))
             .add_service(MetaStorageServer::new(self.clone()))
             .add_service(ResourceManagerServer::new(self.clone()))
+            .add_service(super::tinykv::scheduler_server(self.clone()))
             .add_service(health)
     }
 

@@ -42,6 +42,7 @@ use crate::scheduler_client::{
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
 use crate::service::store::StoreService;
+use crate::service::tinykv;
 use crate::start_error::io_error;
 use crate::transport::{LocalStore, TransportOptions};
 use crate::wake_batch::WakeBatch;
@@ -291,8 +292,10 @@ impl<'a> StoreStart<'a> {
             let (reporter, health_service) = tonic_health::server::health_reporter();
             drop(reporter);
             let import = service.import_server(importer.clone());
+            let tinykv = tinykv::store_server(service.clone());
             let grpc = Routes::new(service.into_server())
                 .add_service(import)
+                .add_service(tinykv)
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())
                 .add_service(health_service);
