@@ -10,9 +10,9 @@ use crate::regions::RegionHeartbeat;
 pub enum PlacementProgress {
     /// Peers and leaders are where the rules want them.
     Replicated,
-    /// They are being moved.
+    /// Peers or leaders are being moved.
     InProgress,
-    /// Nothing can be done now, for example because no store has the labels.
+    /// No move is possible now, for example because no store has the labels.
     Pending,
 }
 

@@ -106,7 +106,7 @@ async fn all(State(service): Service) -> Json<Vec<LabelRuleJson>> {
     Json(service.scheduler().region_labels().iter().map(LabelRuleJson::of).collect())
 }
 
-/// Those of the rules named in the body that exist.
+/// Returns the existing rules among those named in the body.
 async fn named(
     State(service): Service,
     JsonBody(ids): JsonBody<BTreeSet<String>>,
