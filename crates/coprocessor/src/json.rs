@@ -3,7 +3,7 @@
 //! ```text
 //!  document   type │ value
 //!  array      count(4) │ size(4) │ { type │ offset(4) } │ values
-//!  object     count(4) │ size(4) │ { offset(4) │ length(2) } │ { type │ offset(4) } │ keys │ values
+//!  object     count(4) │ size(4) │ { offset(4) │ size(2) } │ { type │ offset(4) } │ keys │ values
 //! ```
 //!
 //! Numbers are little-endian, offsets count from the start of their array or object, and keys

@@ -51,9 +51,9 @@ pub(crate) struct FieldType {
     /// MySQL's code of the type as it was declared, which JSON keeps with a value.
     pub(crate) code: u8,
     pub(crate) is_unsigned: bool,
-    /// Whether an integer becomes `true` or `false` in JSON.
+    /// True for an integer that becomes `true` or `false` in JSON.
     pub(crate) is_boolean: bool,
-    /// Whether a cast to this type parses a string, instead of making it a JSON string.
+    /// True if a cast to this type parses a string, instead of making it a JSON string.
     pub(crate) parses_json: bool,
     pub(crate) is_nullable: bool,
     /// Digits, characters or bits, if they are limited.
