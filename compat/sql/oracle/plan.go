@@ -24,12 +24,7 @@ func projectSortKeys(plan *tipb.DAGRequest) bool {
 	for _, key := range last.TopN.OrderBy {
 		results = append(results, widened(key.Expr))
 	}
-	// TiDB computes the functions of vectors in a projection of its own, which hides the scan.
-	inputs := scan.Columns
-	if plan.Executors[len(plan.Executors)-2].Projection != nil {
-		inputs = nil
-	}
-	for position, it := range inputs {
+	for position, it := range scan.Columns {
 		results = append(results, &tipb.Expr{
 			Tp:  tipb.ExprType_ColumnRef,
 			Val: codec.EncodeInt(nil, int64(position)),

@@ -65,7 +65,9 @@ class Statements:
 
     def function(self):
         """Returns a query for whose sort key the oracle records the value in each row."""
-        return (f"select /*+ limit_to_cop() */ /* project */ id from t use index () "
+        # TiDB would compute a function of vectors in a projection of its own, which hides the scan.
+        hints = "limit_to_cop(), set_var(tidb_opt_projection_push_down = 0)"
+        return (f"select /*+ {hints} */ /* project */ id from t use index () "
                 f"order by ({self.value()}), id limit 1000")
 
     def plan(self):
