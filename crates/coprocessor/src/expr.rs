@@ -12,8 +12,6 @@ mod cast;
 mod compare;
 mod control;
 mod date;
-#[cfg(test)]
-mod examples;
 mod hash;
 mod json;
 mod kernel;
@@ -24,6 +22,8 @@ mod regexp;
 mod row;
 mod signature;
 mod string;
+#[cfg(test)]
+mod tests;
 mod uuid;
 mod vector;
 

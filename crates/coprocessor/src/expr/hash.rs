@@ -56,7 +56,7 @@ fn uncompressed_length(call: &mut Call<'_>) -> Result<Kernel> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::check;
+    use super::super::tests::check;
 
     #[test]
     fn hashes_have_the_values_of_their_standards() {

@@ -141,7 +141,7 @@ fn matches(text: &[char], tokens: &[Token], collation: Collation) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::{check, check_in};
+    use super::super::tests::{check, check_in};
 
     #[test]
     fn patterns_match_whole_texts() {

@@ -212,7 +212,7 @@ fn format_in(number: i128, radix: u64) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::check;
+    use super::super::tests::check;
 
     #[test]
     fn decimals_round_away_from_zero_and_reals_to_even() {

@@ -153,7 +153,7 @@ fn expand(
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::{check, check_in};
+    use super::super::tests::{check, check_in};
 
     #[test]
     fn patterns_have_the_syntax_of_re2() {

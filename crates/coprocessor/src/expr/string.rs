@@ -291,7 +291,7 @@ fn compare(call: &mut Call<'_>) -> Result<Kernel> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::{Example, check, check_in, evaluate};
+    use super::super::tests::{Example, check, check_in, evaluate};
 
     #[test]
     fn parts_count_characters_or_bytes() {

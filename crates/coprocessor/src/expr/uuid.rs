@@ -84,7 +84,7 @@ fn timestamp(uuid: u128) -> Option<Decimal> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::examples::check;
+    use super::super::tests::check;
     use super::*;
 
     #[test]

@@ -66,7 +66,7 @@ pub(super) fn truth() -> Kernel {
 
 #[cfg(test)]
 mod tests {
-    use crate::expr::examples::check;
+    use crate::expr::tests::check;
 
     #[test]
     fn distances_have_single_precision_and_need_equal_dimensions() {

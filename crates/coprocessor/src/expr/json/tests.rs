@@ -1,6 +1,6 @@
 //! Rules of the functions for `NULL`, truth and wrong arguments.
 
-use crate::expr::examples::{check, check_json};
+use crate::expr::tests::{check, check_json};
 
 #[test]
 fn null_is_a_value_in_a_document_but_no_path_or_key() {
