@@ -1,9 +1,9 @@
 //! Bulk import: sorted pairs are uploaded to a file, and then ingested through the Raft log.
 //!
 //! An [`Upload`] changes no data, and is neither replicated nor durable: a client whose upload is
-//! missing sends it again. [`Importer::ingest`] writes it chunk by chunk with ordinary proposals, so
-//! it is not atomic. After an error some of its pairs may be committed, and a repetition writes the
-//! same versions again. Decision 18 has the reasons.
+//! missing sends it again. [`Importer::ingest`] writes it chunk by chunk with ordinary proposals,
+//! so it is not atomic. After an error some of its pairs may be committed, and a repetition writes
+//! the same versions again. Decision 18 has the reasons.
 
 mod commands;
 mod ingest;

@@ -1,8 +1,8 @@
 //! Import: writes committed versions directly, without locks and without a conflict check.
 //!
 //! The client guarantees that no transaction uses the keys meanwhile: TiDB fills an index that is
-//! not public yet, or an empty table. The batch depends on the request alone, so a repetition writes
-//! the same records again.
+//! not public yet, or an empty table. The batch depends on the request alone, so a repetition
+//! writes the same records again.
 
 use bytes::Bytes;
 use kiva_base::{EncodedKey, Key, Timestamp};

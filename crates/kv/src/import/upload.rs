@@ -24,7 +24,7 @@ pub struct Upload {
     id: UploadId,
     executor: Executor,
     file: UploadFile,
-    /// Pairs that are not in the file yet. The batch serves as their encoding, and is never applied.
+    /// Pairs that are not in the file yet. The batch is their encoding, and is never applied.
     buffer: WriteBatch,
     /// Greatest key so far.
     last_key: Option<Key>,
