@@ -63,7 +63,8 @@
 //!
 //! **[Rollback](mod@rollback)**, **[heartbeat](mod@heartbeat)**, **[scan lock](mod@scan_lock)** and
 //! **[cleanup](mod@cleanup)** support these, and **[gc]** finds versions that no read needs any
-//! more. An **[import]** writes committed versions without a transaction.
+//! more. An **[import]** writes committed versions without a transaction, and a **[flashback]**
+//! restores old ones that way.
 //!
 //! # The records
 //!
@@ -137,6 +138,7 @@ pub mod check_status;
 pub mod cleanup;
 pub mod commit;
 pub mod duplicates;
+pub mod flashback;
 pub mod get;
 pub mod heartbeat;
 pub mod import;
@@ -160,6 +162,7 @@ pub use check_status::check_status;
 pub use cleanup::cleanup;
 pub use commit::commit;
 pub use duplicates::{Duplicate, FindDuplicates, FoundDuplicates, find_duplicates};
+pub use flashback::{FindOldValues, OldValues, find_old_values};
 pub use get::get;
 pub use heartbeat::heartbeat;
 pub use import::{WriteVersions, write_versions};
