@@ -110,6 +110,20 @@ pub enum RegionError {
         /// The requested region.
         region: RegionId,
     },
+    /// The region is prepared for a flashback, and serves only reads from before its start.
+    #[error("region {region} is in flashback since {start_ts}: retry when that has finished")]
+    FlashbackInProgress {
+        /// The requested region.
+        region: RegionId,
+        /// Start timestamp of the flashback.
+        start_ts: Timestamp,
+    },
+    /// The region was not prepared for this flashback, or has finished it.
+    #[error("region {region} is not prepared for this flashback")]
+    FlashbackNotPrepared {
+        /// The requested region.
+        region: RegionId,
+    },
     /// The disk is full; reads and deletes still work.
     #[error("the disk of store {store} is full: {reason}")]
     DiskFull {

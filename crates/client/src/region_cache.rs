@@ -271,12 +271,12 @@ pub(crate) fn recovery_action(error: &RegionError) -> RecoveryAction<'_> {
         RegionError::KeyNotInRegion { .. }
         | RegionError::StoreNotMatch { .. }
         | RegionError::Other(_) => RecoveryAction::InvalidateStore(BackoffKind::Soon),
-        RegionError::ServerIsBusy { .. } | RegionError::DiskFull { .. } => {
-            RecoveryAction::Wait(BackoffKind::Busy)
-        }
-        RegionError::EntryTooLarge { .. } | RegionError::ResponseTooLarge { .. } => {
-            RecoveryAction::Fail
-        }
+        RegionError::ServerIsBusy { .. }
+        | RegionError::DiskFull { .. }
+        | RegionError::FlashbackInProgress { .. } => RecoveryAction::Wait(BackoffKind::Busy),
+        RegionError::EntryTooLarge { .. }
+        | RegionError::ResponseTooLarge { .. }
+        | RegionError::FlashbackNotPrepared { .. } => RecoveryAction::Fail,
     }
 }
 

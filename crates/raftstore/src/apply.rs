@@ -18,12 +18,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_base::map::SeededMap;
-use kiva_base::{Region, RegionError, RegionId, StoreId, Timestamp};
+use kiva_base::{Epoch, Region, RegionError, RegionId, StoreId, Timestamp};
 use kiva_engine::{Engine, EngineError, Size, WriteBatch};
 use kiva_raft::{Entries, Entry, EntryId, Index, MembershipChange, Payload};
 use kiva_raftlog::{Log, RegionLog};
 
 use crate::command::LogCommand;
+use crate::flashback::{FlashbackStep, apply_flashback_step};
 use crate::flaw::{StoreFlaw, StoreFlaws};
 use crate::limits::APPLY_BATCH_MAX;
 use crate::membership;
@@ -394,7 +395,25 @@ impl ApplyDelegate {
                 let outcome = self.merge(&step, out)?;
                 Ok(outcome.map_err(ProposalError::from))
             }
+            LogCommand::Flashback(epoch, step) => {
+                Ok(self.flashback(epoch, step, out).map_err(ProposalError::from))
+            }
         }
+    }
+
+    fn flashback(
+        &mut self,
+        epoch: Epoch,
+        step: FlashbackStep,
+        out: &mut EntryOutput<'_>,
+    ) -> Result<(), RegionError> {
+        let record = Arc::new(apply_flashback_step(&self.record, epoch, step)?);
+        meta::save_region(&record, out.batch);
+        self.set_record(record.clone());
+        let (region, version) = (record.region.id, self.version);
+        out.range_changes.push(RegionEvent::Flashback { region, version });
+        out.changes.push(RegionChange::Flashback(record));
+        Ok(())
     }
 
     /// Applies a merge step. The target takes over its neighbour in one batch, which also removes

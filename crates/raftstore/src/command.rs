@@ -8,6 +8,7 @@
 //!          4 merge        body = kind(1) conf_ver(8) version(8) [region(8) varint(length) record]
 //!                                or 5 region(8) all_destroyed(1)
 //!          5 compare      body = vanished_ms(8)
+//!          6 flashback    body = kind(1) conf_ver(8) version(8) start_ts(8)
 //! piece  = varint(length) start region(8) varint(count) peer(8)*
 //! change = conf_ver(8) varint(count) change*                 change = kind(1) peer(17)
 //! ```
@@ -26,6 +27,7 @@ use kiva_engine::{HEADROOM, WriteBatch};
 use kiva_raft::{Change, EntryId, Index, Term};
 use smallvec::SmallVec;
 
+use crate::flashback::{self, FlashbackStep};
 use crate::limits::ENTRY_SIZE_MAX;
 use crate::merge::{self, decode_step, encode_step};
 use crate::meta::{FieldReader, encode_peer, node_id};
@@ -36,6 +38,7 @@ const COMPACT_LOG: u8 = 2;
 const SPLIT: u8 = 3;
 const MERGE: u8 = 4;
 const COMPARE: u8 = 5;
+const FLASHBACK: u8 = 6;
 
 const ADD_VOTER: u8 = 1;
 const ADD_LEARNER: u8 = 2;
@@ -66,6 +69,8 @@ pub enum LogCommand<'a> {
         /// Data that may have expired by this moment is ignored, in milliseconds since 1970.
         vanished_ms: u64,
     },
+    /// Begins or ends a flashback, if the region has this epoch.
+    Flashback(Epoch, FlashbackStep),
 }
 
 impl<'a> LogCommand<'a> {
@@ -102,6 +107,11 @@ impl<'a> LogCommand<'a> {
                 reader.end()?;
                 Ok(Self::Compare { vanished_ms })
             }
+            FLASHBACK => {
+                let (epoch, step) = flashback::decode_step(&mut reader)?;
+                reader.end()?;
+                Ok(Self::Flashback(epoch, step))
+            }
             _ => Err(DecodeError::Malformed("an unknown kind of command")),
         }
     }
@@ -126,6 +136,13 @@ impl<'a> LogCommand<'a> {
     pub fn merge(step: &merge::MergeStep) -> Bytes {
         let mut bytes = vec![MERGE];
         encode_step(step, &mut bytes);
+        bytes.into()
+    }
+
+    /// Encodes a flashback step.
+    pub fn flashback(epoch: Epoch, step: FlashbackStep) -> Bytes {
+        let mut bytes = vec![FLASHBACK];
+        flashback::encode_step(epoch, step, &mut bytes);
         bytes.into()
     }
 

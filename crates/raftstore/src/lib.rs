@@ -43,6 +43,7 @@
 //! | [`command`], [`wire`] | encoding of log entries and of messages between stores |
 //! | [`registry`], [`options`] | regions of a store, shared by all threads; its options |
 //! | [`split`], [`transport`] | choice of split keys; port to other stores |
+//! | [`flashback`] | state of a flashback, which rules out splits and merges |
 //! | [`merge`], [`snapshot`], [`digest`] | merge rules; snapshots; comparison of replicas |
 //! | [`read_delegate`], [`safe_ts`] | lease reads and stale reads |
 //! | [`proposal`], [`load`], [`log_gc`] | waiting callers; load of a region; log truncation |
@@ -71,6 +72,7 @@ mod background;
 pub mod command;
 pub mod consistency_check;
 pub mod digest;
+pub mod flashback;
 pub mod flaw;
 pub mod gc_watermark;
 pub mod limits;

@@ -39,7 +39,12 @@ pub(crate) fn apply_membership_change(
     let mut epoch = region.epoch;
     epoch.conf_ver += steps.unwrap_or_else(left);
     let region = Region { id: region.id, range: region.range.clone(), epoch, peers };
-    Ok(RegionRecord { region, membership, merge: record.merge.clone() })
+    Ok(RegionRecord {
+        region,
+        membership,
+        merge: record.merge.clone(),
+        flashback: record.flashback,
+    })
 }
 
 fn check(region: &Region, step: &PeerChange) -> Result<(), RegionError> {

@@ -134,6 +134,9 @@ pub(crate) fn apply_merge_step(
 /// Returns an error if the region cannot be split or merged now.
 pub(crate) fn check_can_split_or_merge(record: &RegionRecord) -> Result<(), RegionError> {
     let id = record.region.id;
+    if let Some(start_ts) = record.flashback {
+        return Err(RegionError::FlashbackInProgress { region: id, start_ts });
+    }
     match &record.merge {
         _ if record.membership.is_joint() => {
             Err(RegionError::Other(format!("region {id} is changing its members")))

@@ -126,6 +126,8 @@ pub enum AdminCommand {
     /// Merges the region into this neighbour, if the neighbour has not changed by then. Answered
     /// when the merge has started; the result is visible in the regions.
     Merge(Box<Region>),
+    /// Begins or ends a flashback.
+    Flashback(crate::flashback::FlashbackStep),
 }
 
 /// Status of a peer for administrators and tests.

@@ -11,7 +11,8 @@
 //! Numbers are big-endian; `start` and `end` are a varint length and the bytes; `peers` is a varint
 //! count and `id(8) store(8) role(1)` for each; `members` is a [`Membership`] encoded by
 //! [`kiva_raftlog::codec`]; ring slots have varints. The record of a merging region is followed by
-//! kind(1) and the other region: region(8), a varint length and its record.
+//! kind(1) and the other region: region(8), a varint length and its record. That of a region in
+//! flashback is followed by kind(1) and the start timestamp(8) instead.
 //!
 //! All but the first key change in the same batch as the data they describe, so a snapshot of the
 //! engine belongs to exactly one applied entry. Tombstones are not here but in the log, which is
@@ -44,6 +45,8 @@ pub(crate) use merge_state::{decode_named, encode_named};
 const FORMAT: u8 = 3;
 /// Format without ring slots. Readable, and upgraded when the store starts.
 const PREVIOUS_FORMAT: u8 = 2;
+/// Kind of the end of a record in flashback. Merges use the kinds below it.
+const IN_FLASHBACK: u8 = 4;
 const IDENT_KEY: &[u8] = b"s";
 const REGION_PREFIX: &[u8] = b"r";
 const APPLY_PREFIX: &[u8] = b"a";
@@ -70,6 +73,7 @@ pub struct StoreIdent {
 /// Invariants:
 /// - `membership` lists exactly the ids of the region's peers.
 /// - Both change together, and every change increments `conf_ver`.
+/// - At most one of `merge` and `flashback` is set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegionRecord {
     /// Range, epoch and peers.
@@ -78,6 +82,8 @@ pub struct RegionRecord {
     pub membership: Membership,
     /// State of a merge in progress.
     pub merge: Option<MergeState>,
+    /// Start timestamp of a [flashback](crate::flashback) in progress.
+    pub flashback: Option<Timestamp>,
 }
 
 impl RegionRecord {
@@ -88,7 +94,7 @@ impl RegionRecord {
             peers.map(|peer| node_id(peer.id)).collect::<Vec<_>>()
         };
         let membership = Membership::new(of(PeerRole::Voter), of(PeerRole::Learner));
-        Self { region, membership, merge: None }
+        Self { region, membership, merge: None, flashback: None }
     }
 
     /// Returns the region that this one is merging into.
@@ -364,7 +370,7 @@ fn decode_region_key(key: &[u8]) -> Result<RegionId, DecodeError> {
 
 /// Encodes a region's record, for the engine and for snapshots.
 pub fn encode_region(record: &RegionRecord) -> Vec<u8> {
-    let RegionRecord { region, membership, merge } = record;
+    let RegionRecord { region, membership, merge, flashback } = record;
     let mut bytes = vec![FORMAT];
     bytes.extend_from_slice(&region.epoch.conf_ver.to_be_bytes());
     bytes.extend_from_slice(&region.epoch.version.to_be_bytes());
@@ -376,6 +382,10 @@ pub fn encode_region(record: &RegionRecord) -> Vec<u8> {
     region.peers.iter().for_each(|peer| encode_peer(peer, &mut bytes));
     codec::encode_membership(membership, &mut bytes);
     encode_merge(merge.as_ref(), &mut bytes);
+    if let Some(start_ts) = flashback {
+        bytes.push(IN_FLASHBACK);
+        bytes.extend_from_slice(&start_ts.0.to_be_bytes());
+    }
     bytes
 }
 
@@ -402,8 +412,15 @@ pub fn decode_region(id: RegionId, bytes: &Bytes) -> Result<RegionRecord, Decode
     }
     let mut input = codec::Input::new(bytes.slice(bytes.len() - reader.0.len()..));
     let membership = codec::decode_membership(&mut input)?;
-    let merge = decode_merge(&input.take(input.len(), "a record")?)?;
-    Ok(RegionRecord { region: Region { id, range, epoch, peers }, membership, merge })
+    let (merge, flashback) = match &input.take(input.len(), "a record")?[..] {
+        [IN_FLASHBACK, start_ts @ ..] => {
+            let start_ts =
+                start_ts.try_into().map_err(|_| DecodeError::Malformed("a flashback"))?;
+            (None, Some(Timestamp(u64::from_be_bytes(start_ts))))
+        }
+        rest => (decode_merge(rest)?, None),
+    };
+    Ok(RegionRecord { region: Region { id, range, epoch, peers }, membership, merge, flashback })
 }
 
 fn encode_apply(state: ApplyState) -> Vec<u8> {

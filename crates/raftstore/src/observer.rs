@@ -39,6 +39,13 @@ pub enum RegionEvent<'a> {
         /// The region.
         region: RegionId,
     },
+    /// A flashback has begun or ended, which no lock survives. Reported like [`Self::Shrunk`].
+    Flashback {
+        /// The region.
+        region: RegionId,
+        /// New version of the range.
+        version: u64,
+    },
     /// A follower is about to read at this timestamp. Reported to the leader.
     FollowerRead {
         /// The region.

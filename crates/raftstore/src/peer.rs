@@ -292,6 +292,7 @@ impl PeerFsm {
             leader: None,
             is_serving: false,
             merges_into,
+            flashback: record.as_ref().and_then(|record| record.flashback),
         };
         let clock = PeerClock {
             ticks: 0,
@@ -577,6 +578,7 @@ impl PeerFsm {
                         RegionChange::Members(change) => self.on_member_change(change),
                         RegionChange::Split(pieces) => self.on_split(&pieces),
                         RegionChange::Merge(record) => self.on_merge(record),
+                        RegionChange::Flashback(record) => self.on_flashback(record),
                         RegionChange::Compare(moment) => {
                             self.on_consistency_check(moment, options, out)
                         }
@@ -744,7 +746,8 @@ impl PeerFsm {
         let (term, peer) = (kiva_base::RaftTerm(term.0), self.peer);
         let leader = leader.and_then(|id| self.peer_by_node_id(id));
         let merges_into = self.merges_into().map(|target| target.id);
-        let info = PeerInfo { region, peer, term, leader, is_serving, merges_into };
+        let flashback = self.record.as_ref().and_then(|record| record.flashback);
+        let info = PeerInfo { region, peer, term, leader, is_serving, merges_into, flashback };
         // A leader known by its id only may be listed by the next iteration.
         self.hot.published =
             Some(published).filter(|published| published.leader.is_some() == leader.is_some());

@@ -42,6 +42,8 @@ pub struct PeerInfo {
     pub is_serving: bool,
     /// Target of a merge in progress. Until the merge is decided, the region serves no requests.
     pub merges_into: Option<RegionId>,
+    /// Start timestamp of a [flashback](crate::flashback) in progress.
+    pub flashback: Option<Timestamp>,
 }
 
 impl PeerInfo {

@@ -302,6 +302,11 @@ impl Replica {
         self.info.term
     }
 
+    /// Returns the start timestamp of a flashback in progress.
+    pub fn flashback(&self) -> Option<Timestamp> {
+        self.info.flashback
+    }
+
     /// Counts an access to this encoded key, or to the first key of a scan.
     pub fn count_access(&self, access: Access, stored: &[u8]) {
         self.delegate.accesses().record(access, stored);

@@ -656,7 +656,9 @@ impl StoreLoop {
                         self.on_split(pieces, leads);
                     }
                     RegionChange::Merge(record) => self.on_merge(record),
-                    RegionChange::Members(_) | RegionChange::Compare(_) => {}
+                    RegionChange::Members(_)
+                    | RegionChange::Flashback(_)
+                    | RegionChange::Compare(_) => {}
                 }
             }
         }

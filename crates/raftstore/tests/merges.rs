@@ -1,6 +1,8 @@
 //! Region merges on stores that are not always available.
 
 mod cluster;
+#[path = "merges/flashback.rs"]
+mod flashback;
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, PeerRole, Region, RegionError, RegionId};

@@ -336,7 +336,7 @@ mod tests {
                     }
                     _ => panic!("one change at a time: {changes:?}"),
                 },
-                Some(AdminCommand::Merge(_)) => panic!("there is no region to merge with"),
+                Some(other) => panic!("{other:?} does not change members"),
             }
             assert!(done.len() < 20, "it does not end: {done:?}");
         }

@@ -83,6 +83,16 @@ pub fn encode_region_error(mode: KeyMode, error: RegionError) -> errorpb::Error 
             encoded.proposal_in_merging_mode =
                 Some(errorpb::ProposalInMergingMode { region_id: region.get() });
         }
+        RegionError::FlashbackInProgress { region, start_ts } => {
+            encoded.flashback_in_progress = Some(errorpb::FlashbackInProgress {
+                region_id: region.get(),
+                flashback_start_ts: start_ts.0,
+            });
+        }
+        RegionError::FlashbackNotPrepared { region } => {
+            encoded.flashback_not_prepared =
+                Some(errorpb::FlashbackNotPrepared { region_id: region.get() });
+        }
         RegionError::DiskFull { store, reason } => {
             encoded.disk_full = Some(errorpb::DiskFull { store_id: vec![store.get()], reason });
         }
@@ -157,6 +167,15 @@ fn decode_region_error_field(error: errorpb::Error) -> Option<RegionError> {
     }
     if let Some(error) = error.proposal_in_merging_mode {
         return Some(RegionError::Merging { region: RegionId::new(error.region_id)? });
+    }
+    if let Some(error) = error.flashback_in_progress {
+        return Some(RegionError::FlashbackInProgress {
+            region: RegionId::new(error.region_id)?,
+            start_ts: Timestamp(error.flashback_start_ts),
+        });
+    }
+    if let Some(error) = error.flashback_not_prepared {
+        return Some(RegionError::FlashbackNotPrepared { region: RegionId::new(error.region_id)? });
     }
     if let Some(error) = error.disk_full {
         return Some(RegionError::DiskFull {

@@ -128,6 +128,8 @@ pub enum RegionChange {
     Split(Vec<Arc<RegionRecord>>),
     /// A merge step, which may extend the range.
     Merge(Arc<RegionRecord>),
+    /// The begin or the end of a flashback.
+    Flashback(Arc<RegionRecord>),
     /// No change: the replicas are compared as of this entry.
     Compare(EntryView),
 }

@@ -60,6 +60,12 @@ impl PeerFsm {
         self.record.replace(record)
     }
 
+    /// Updates the region after a flashback step was applied.
+    pub(super) fn on_flashback(&mut self, record: Arc<RegionRecord>) {
+        self.set_record(record);
+        self.clock.ticks_until_report = 0;
+    }
+
     /// Returns true while the region serves no requests because it merges into another one.
     pub(crate) fn is_merge_source(&self) -> bool {
         self.members.is_merge_source

@@ -200,6 +200,10 @@ impl PeerFsm {
                     Err(refusal) => completion.complete(Err(refusal.into())),
                 }
             }
+            AdminCommand::Flashback(step) => {
+                let proposed = self.propose_range_change(LogCommand::flashback(epoch, step));
+                self.track_proposal(proposed, smallvec![completion]);
+            }
             AdminCommand::ChangePeers(changes) => {
                 if let Err(refusal) = check_can_change_members(&record) {
                     completion.complete(Err(refusal.into()));

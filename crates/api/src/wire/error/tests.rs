@@ -68,7 +68,7 @@ pub(crate) fn reply<T>(
 
 fn region_error_of(samples: &mut Samples) -> RegionError {
     let region = samples.region_id();
-    match samples.below(13) {
+    match samples.below(15) {
         0 => RegionError::NotLeader { region, leader: samples.maybe(Samples::peer) },
         1 => RegionError::RegionNotFound { region: samples.number() },
         2 => RegionError::KeyNotInRegion {
@@ -91,6 +91,8 @@ fn region_error_of(samples: &mut Samples) -> RegionError {
             safe_ts: samples.timestamp(),
         },
         11 => RegionError::Merging { region },
+        12 => RegionError::FlashbackInProgress { region, start_ts: samples.timestamp() },
+        13 => RegionError::FlashbackNotPrepared { region },
         _ => match samples.flag() {
             true => RegionError::DiskFull { store: samples.store_id(), reason: samples.text() },
             false => RegionError::Other(samples.text()),
