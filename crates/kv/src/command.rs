@@ -37,6 +37,8 @@ pub struct CommandContext {
     pub stale_read: bool,
     /// Rules for the locks that a transactional read meets.
     pub rules: ReadRules,
+    /// Start timestamp of the flashback that the command is part of; zero for commands of clients.
+    pub flashback: Timestamp,
 }
 
 impl CommandContext {
@@ -152,6 +154,12 @@ pub trait Command: Send + 'static {
 
     /// Calls a function for each lock that blocked the command.
     fn visit_locks(_reply: &Self::Reply, _visit: &mut dyn FnMut(&LockInfo)) {}
+
+    /// Returns true if the command asks for the status of a transaction. A region in flashback
+    /// answers, because other regions cannot be prepared before their old locks are resolved.
+    fn checks_status(&self) -> bool {
+        false
+    }
 
     /// Returns the column family that a raw command names; empty for the default one.
     fn column_family(&self) -> &str {

@@ -319,11 +319,12 @@ impl RegionObserver for ConcurrencyManager {
                 self.drop_memory_locks(last);
                 self.lock_waits().on_leadership_lost(region);
             }
-            // Some of the tracked locks now belong to another region.
-            RegionEvent::Shrunk { region, version } => {
+            // Some of the tracked locks now belong to another region, or are rolled back.
+            RegionEvent::Shrunk { region, version }
+            | RegionEvent::Flashback { region, version } => {
                 if let Some(leader) = self.leader_regions().get_mut(&region) {
                     (leader.locks, leader.split_version) = (OldestLocks::unknown(), version);
-                    // The locks were moved to the log before the split.
+                    // Before a split the locks were moved to the log.
                     self.update_counted(&mut leader.memory_locks, |locks| {
                         *locks = MemoryLocks::default()
                     });

@@ -174,6 +174,9 @@ pub enum Refusal {
     /// The upload of an import breaks a rule.
     #[error("invalid upload: {0}")]
     Upload(&'static str),
+    /// The flashback is impossible.
+    #[error("invalid flashback: {0}")]
+    Flashback(String),
     /// The checksum algorithm is not supported.
     #[error("unknown checksum algorithm {0}: only 0, CRC-64/XZ, is served")]
     UnknownChecksum(i32),

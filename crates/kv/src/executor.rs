@@ -39,6 +39,7 @@ use crate::command::{
 use crate::concurrency_manager::ConcurrencyManager;
 use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
+use crate::flashback;
 use crate::future_ts::TimestampSource;
 use crate::latch::{LatchGuard, LatchScope, Latches};
 use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX};
@@ -238,6 +239,7 @@ impl Executor {
         let rules = if stale_read_ts.is_some() { &STALE_READ_RULES } else { &ctx.rules };
         let replica_read = ctx.replica_read || stale_read_ts.is_some();
         let replica = self.shared.check_access(ctx, Access::Read, replica_read, &command)?;
+        flashback::check_access(ctx, &replica, command.stale_read_ts())?;
         let memory_locks =
             |range| self.shared.concurrency.memory_locks_in(replica.region().id, &range);
         let locks = command.listed_lock_range().map(memory_locks).unwrap_or_default();
@@ -533,6 +535,9 @@ impl Shared {
     ) -> Result<Replica, Error> {
         family(self.api, command.column_family())?;
         let replica = self.router.replica(&ctx.request_context(replica_read))?;
+        if matches!(access, Access::Write) && !command.checks_status() {
+            flashback::check_access(ctx, &replica, None)?;
+        }
         self.check_deadline(ctx)?;
         let api_check = ApiCheck { cluster: self.api, requested: ctx.api, mode: C::MODE };
         api_check.check_request()?;

@@ -13,6 +13,7 @@
 //! | [`raw`] | raw commands, and the format of raw values |
 //! | [`txn`] | transactional commands |
 //! | [`import`] | bulk import |
+//! | `flashback` | reset of a range to an earlier timestamp |
 //! | [`latch`] | latches |
 //! | `lock_wait` | queues for locks, deadlock detection within the store |
 //! | `memory_locks` | in-memory pessimistic locks |
@@ -50,6 +51,7 @@ mod destroy;
 mod digest_filter;
 pub mod error;
 pub mod executor;
+mod flashback;
 pub mod future_ts;
 pub mod gc;
 pub mod import;
@@ -76,5 +78,6 @@ pub use delete_versions::DeleteVersions;
 pub use digest_filter::digest_filter;
 pub use error::{Error, Failure, Refusal};
 pub use executor::{BlockingPool, Executor};
+pub use flashback::Flashback;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use options::Options;

@@ -31,6 +31,7 @@ macro_rules! command {
         $($ts:ident,)?
         |$this:ident, $check:ident| $visit_keys:expr
         $(, locks: $visit_locks:expr)?
+        $(, checks_status: $checks_status:expr)?
     ) => {
         impl Command for $command {
             type Reply = $reply;
@@ -51,6 +52,10 @@ macro_rules! command {
 
             $(fn visit_locks(reply: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
                 $visit_locks(reply, visit);
+            })?
+
+            $(fn checks_status(&self) -> bool {
+                $checks_status
             })?
         }
     };
@@ -110,10 +115,10 @@ command!(Resolve => KeyResult<()>, |this, check| {
 });
 command!(CheckStatus => KeyResult<TxnStatus>, lock_ts, |this, check| {
     check(KeyAccess::Key(&this.primary))
-});
+}, checks_status: true);
 command!(CheckSecondaries => KeyResult<Secondaries>, start_ts, |this, check| {
     check(KeyAccess::Keys(&this.keys))
-});
+}, checks_status: true);
 command!(Heartbeat => KeyResult<u64>, start_ts, |this, check| check(KeyAccess::Key(&this.primary)));
 command!(Cleanup => KeyResult<Option<Timestamp>>, start_ts, |this, check| {
     check(KeyAccess::Key(&this.key))

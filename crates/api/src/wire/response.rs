@@ -110,6 +110,8 @@ responses! {
 responses! {
     Txn:
     DeleteRangeResponse: error = text;
+    PrepareFlashbackToVersionResponse: error = text;
+    FlashbackToVersionResponse: error = text;
     MvccGetByKeyResponse: error = text;
     MvccGetByStartTsResponse: error = text;
     GetLockWaitInfoResponse: error = text;

@@ -11,7 +11,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `context` | target region and flags of a request |
-//! | `raw`, `txn`, `large_txn`, `coprocessor`, `region`, `debug` | the methods |
+//! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `region`, `debug` | the methods |
 //! | `import` | service for bulk imports |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
 //! | `errors` | conversion of errors to protobuf |
@@ -22,6 +22,7 @@ mod context;
 mod coprocessor;
 mod debug;
 mod errors;
+mod flashback;
 mod frames;
 mod import;
 mod large_txn;
@@ -205,6 +206,9 @@ unary! {
     kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
     kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
     kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
+    kv_prepare_flashback_to_version(PrepareFlashbackToVersionRequest)
+        -> PrepareFlashbackToVersionResponse;
+    kv_flashback_to_version(FlashbackToVersionRequest) -> FlashbackToVersionResponse;
     kv_cleanup(CleanupRequest) -> CleanupResponse;
     kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
     kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse;

@@ -396,6 +396,8 @@ commands! {
     CheckSecondaryLocks => kv_check_secondary_locks,
     RawCoprocessor => raw_coprocessor,
     Coprocessor => coprocessor,
+    FlashbackToVersion => kv_flashback_to_version,
+    PrepareFlashbackToVersion => kv_prepare_flashback_to_version,
     Flush => kv_flush,
     BufferBatchGet => kv_buffer_batch_get,
     BroadcastTxnStatus => broadcast_txn_status,

@@ -76,6 +76,7 @@ fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
         replica_read: context.replica_read,
         stale_read: context.stale_read,
         rules: ReadRules::default(),
+        flashback: Timestamp::ZERO,
     }
 }
 
@@ -111,6 +112,7 @@ mod tests {
             replica_read: true,
             stale_read: true,
             rules: ReadRules::default(),
+            flashback: Timestamp::ZERO,
         };
         assert_eq!(format!("{:?}", target(&sent, &clock)), format!("{expected:?}"));
         let empty = target(&Context::default(), &clock);
