@@ -5,7 +5,10 @@
 //
 //	oracle [-verbose] [-cover N] RECORDING < STATEMENTS
 //
-// Each line is a statement. The program builds inside a checkout of TiDB: see docs/testing.md.
+// Each line is a statement. For one with the comment /* project */, the values of the sort keys are
+// recorded instead of the top-n.
+//
+// The program builds inside a checkout of TiDB: see docs/testing.md.
 package main
 
 import (

@@ -54,6 +54,12 @@ func (r *recorder) begin(sql string) {
 	r.sql = sql
 }
 
+func (r *recorder) wantsProjection() bool {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return strings.Contains(r.sql, "/* project */")
+}
+
 func (r *recorder) SendRequestAsync(
 	ctx context.Context, address string, request *tikvrpc.Request, done async.Callback[*tikvrpc.Response],
 ) {
@@ -83,9 +89,18 @@ func (r *recorder) SendRequest(
 		body.Data, body.Ranges, body.PagingSize, envelope.Req = plan, ranges, 0, &body
 		return must(r.Client.SendRequest(ctx, address, &envelope, timeout)).Resp.(*coprocessor.Response)
 	}
+	var plan tipb.DAGRequest
+	check(plan.Unmarshal(request.Cop().Data))
+	// Nobody reads the result of such a query, so it is empty.
+	if r.wantsProjection() {
+		if projectSortKeys(&plan) {
+			r.record(request.Cop(), &plan, ask)
+		}
+		return &tikvrpc.Response{Resp: &coprocessor.Response{}}, nil
+	}
 	answer := ask(request.Cop().Data, request.Cop().Ranges)
 	if answer.RegionError == nil && answer.Locked == nil {
-		r.record(request.Cop(), ask)
+		r.record(request.Cop(), &plan, ask)
 	}
 	return &tikvrpc.Response{Resp: answer}, nil
 }
@@ -111,18 +126,13 @@ func (r *recorder) prewrite(
 
 type asker func(plan []byte, ranges []*coprocessor.KeyRange) *coprocessor.Response
 
-func (r *recorder) record(request *coprocessor.Request, ask asker) {
+func (r *recorder) record(request *coprocessor.Request, plan *tipb.DAGRequest, ask asker) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if !isQuery(r.sql) {
 		return
 	}
-	var plan tipb.DAGRequest
-	check(plan.Unmarshal(request.Data))
-	if strings.Contains(r.sql, "/* project */") && !projectSortKeys(&plan) {
-		return
-	}
-	features := featuresOf(&plan)
+	features := featuresOf(plan)
 	isRare := func(feature string) bool { return r.seen[feature] < r.cover }
 	if r.cover > 0 && !slices.ContainsFunc(features, isRare) {
 		return

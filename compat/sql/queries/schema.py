@@ -65,7 +65,7 @@ ZONES = ["UTC", "Europe/Berlin", "America/Los_Angeles", "+05:30", "-08:00"]
 # Name: columns. With the tables below, their entries have every layout.
 INDEXES = {"i1": "ti, vc", "i2": "ci, de", "i3": "ts, en", "i4": "vb(2), du, fl", "i5": "ui, ch",
            "i6": "uc(1), name, bt", "i7": "gb, nb, la, se", "i8": "ai, gc, hc, da",
-           "u1": "id", "u2": "vc, id", "u3": "db, ci, id"}
+           "i9": "ci(1)", "u1": "id", "u2": "vc, id", "u3": "db, ci, id"}
 # Name: key, row format, partitions. Functions are tried on the first.
 TABLES = {
     "t": ("primary key (id)", 2, ""),

@@ -105,6 +105,18 @@ class Statements:
             f"update {pick(['', 'ignore'])} {table} set ti = ti where {condition}",
         ])
 
+    def keyed_limit(self):
+        """Returns a query that can become a limit of each partition, or one with ties."""
+        pick = self.random.choice
+        table, key = pick([("common_handle", "name"), ("collated_handle", "title")])
+        order, way = pick(["id", "ti, id", "de desc, id"]), pick(["", "desc"])
+        limit = pick([1, 2, 7, 40])
+        return pick([
+            f"select id, n from (select id, row_number() over (partition by {key} order by {order}) n "
+            f"from {table}) numbered where n <= {limit}",
+            f"select id, ci from {pick(list(TABLES))} use index (i9) order by ci {way}, id {way} limit {limit}",
+        ])
+
     def key_range(self, column):
         values = self.expressions.columns.get(column, (0, 0, ["-5", "0", "3", "17"]))[2]
         one, other = self.random.choice(values), self.random.choice(values)

@@ -1,8 +1,11 @@
 //! Plans that `compat/sql/oracle` has recorded on TiDB's built-in store.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
+use flate2::read::GzDecoder;
 use kiva_base::KeyRange;
 use kiva_coprocessor::tipb::{RowChunk, SelectResponse, SqlError};
 use kiva_coprocessor::{DAG, Request};
@@ -95,9 +98,14 @@ impl Record {
 /// Calls a function for each record with the pairs of its time. `KIVA_RECORDING` names another
 /// file than the committed one.
 pub(crate) fn for_each(mut visit: impl FnMut(&Table, &Record)) {
-    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans/recording.bin");
+    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans/recording.gz");
     let path = std::env::var_os("KIVA_RECORDING").map_or(committed, Into::into);
-    let (mut rest, mut table) = (Bytes::from(std::fs::read(path).unwrap()), Table::default());
+    let (mut file, mut records) = (File::open(&path).unwrap(), Vec::new());
+    match path.extension().is_some_and(|it| it == "gz") {
+        true => GzDecoder::new(file).read_to_end(&mut records).unwrap(),
+        false => file.read_to_end(&mut records).unwrap(),
+    };
+    let (mut rest, mut table) = (Bytes::from(records), Table::default());
     while !rest.is_empty() {
         let record = Record::decode_length_delimited(&mut rest).unwrap();
         for Pair { first: key, second: value } in &record.changes {
