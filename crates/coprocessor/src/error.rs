@@ -74,6 +74,7 @@ pub(crate) mod code {
     pub(crate) const JSON_TOO_DEEP: i32 = 3157;
     pub(crate) const JSON_NULL_KEY: i32 = 3158;
     pub(crate) const CANNOT_CONVERT_STRING: i32 = 3854;
+    pub(crate) const BAD_NUMBER: i32 = 8029;
     pub(crate) const WRAPPED_TO_SIGNED: i32 = 8030;
     pub(crate) const WRAPPED_TO_UNSIGNED: i32 = 8031;
     pub(crate) const INCORRECT_DATETIME: i32 = 8034;

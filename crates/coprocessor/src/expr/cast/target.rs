@@ -111,6 +111,10 @@ impl Target {
             context.incorrect("DECIMAL", unsigned)?;
             return self.decimal(Decimal::default(), context);
         }
+        if number.split_once(['e', 'E']).is_some_and(|it| it.1.parse::<i64>().is_err()) {
+            context.truncated(code::BAD_NUMBER, "Bad Number".to_owned())?;
+            return self.decimal(Decimal::default(), context);
+        }
         let Some(decimal) = Decimal::parse(number) else {
             context.overflowed(Error::out_of_range("DECIMAL", number))?;
             return self.decimal(Decimal::largest(DIGITS_MAX, 0, text[0] == b'-'), context);
