@@ -41,7 +41,7 @@ COLUMNS = {
         "timestamp'2026-12-31 23:59:59.999999'", "time'-01:02:03.45'", "time'12:00:00'", "x'00ff'",
         "cast('a' as binary(3))", "cast(1 as unsigned)"]]),
     # Not all values: the built-in store's warnings about other decimals have unfilled placeholders.
-    "jd": ("json", "amount",
+    "jd": ("json", "json_amount",
            SCALARS[:10] + SCALARS[11:18] + quoted(['"12.5"', '"1e3"', '"a"', '[1]'])),
     # No duration, which becomes a time of today. No date and no fraction, because TiDB gives
     # their casts other digits than the type has.
@@ -75,10 +75,12 @@ FUNCTIONS = {
     "int": ["json_length({json})", "json_length({json}, {cell})", "cast({json} as signed)",
             "cast({json} as unsigned)"],
     "real": ["cast({json} as double)", "{json} + 1"],
-    "decimal": ["cast({amount} as decimal(10,2))", "cast({amount} as decimal(65,20))"],
+    "decimal": ["cast({json_amount} as decimal(10,2))", "cast({json_amount} as decimal(65,20))"],
     "text": ["json_type({json})", "json_unquote({json})", "json_unquote({source})",
              "cast({json} as char)", "cast({json} as char(5))", "cast({json} as binary(12))"],
     "time": ["cast({moment} as date)", "cast({moment} as datetime)",
              "cast({moment} as datetime(2))"],
-    "duration": ["cast({json} as time(6))", "cast({moment} as time(1))"],
+    "duration": ["cast({json} as time)"],
+    # In TiDB, the zero that stands for an invalid time has no fraction when it becomes text.
+    "unnested": ["cast({json} as time(6))", "cast({moment} as time(1))"],
 }

@@ -63,7 +63,8 @@ COLUMNS = {
     "date_decimal": ("decimal(30,7)", "date_number", DATE_FRACTIONS),
     "date_real": ("double", "date_number", DATE_FRACTIONS),
     "count_int": ("bigint", "count", COUNTS),
-    "amount_int": ("int", "amount", COUNTS[:-1]),
+    # TiDB refuses to add more than 3,650,000 days, also where the result is a date.
+    "amount_int": ("int", "amount", [it for it in COUNTS[:-1] if it != "3652424"]),
     "amount_decimal": ("decimal(20,7)", "amount", AMOUNTS),
     "amount_real": ("double", "amount", AMOUNTS),
     "amount_text": ("varchar(20)", "amount", AMOUNT_TEXTS),

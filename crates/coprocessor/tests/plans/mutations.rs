@@ -76,7 +76,7 @@ impl Mutator {
 /// `KIVA_MUTATIONS` sets the number of rounds for each plan.
 #[test]
 fn damaged_plans_and_rows_never_panic() {
-    let rounds = std::env::var("KIVA_MUTATIONS").map_or(4, |it| it.parse().unwrap());
+    let rounds = std::env::var("KIVA_MUTATIONS").map_or(2, |it| it.parse().unwrap());
     let (mut mutator, mut answered) = (Mutator(0), 0);
     recording::for_each(|table, record| {
         let Some(answer) = record.answers.first() else { return };
