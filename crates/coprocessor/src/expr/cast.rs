@@ -51,13 +51,8 @@ pub(super) fn kernel(from: &FieldType, to: &FieldType, in_union: bool) -> Result
         (Real, Int) => cast(target, |to, real: &f64, context| to.round_real(*real, context)),
         (Real, Real) => cast(target, |to, real: &f64, _| Ok(to.real(*real))),
         (Real, Exact) => cast(target, |to, real: &f64, context| to.real_to_decimal(*real, context)),
-        (Real, String) => cast(target, move |to, real: &f64, context| match from.sql {
-            SqlType::Float => match *real as f32 {
-                f32::INFINITY => to.string("+Inf", context),
-                f32::NEG_INFINITY => to.string("-Inf", context),
-                float => to.string(float.to_string(), context),
-            },
-            _ => to.string(real.to_string(), context),
+        (Real, String) => cast(target, move |to, real: &f64, context| {
+            to.string(numeral::positional(*real, from.sql == SqlType::Float), context)
         }),
         (Exact, Int) => cast(target, Target::round_decimal),
         (Exact, Real) => cast(target, |to, it: &Decimal, _| Ok(to.real(it.to_f64()))),

@@ -61,12 +61,22 @@ pub(in crate::expr) fn number<'a>(
     }
 }
 
+/// Formats a `FLOAT` or a `DOUBLE` without an exponent. A distance of vectors can be infinite.
+pub(super) fn positional(real: f64, is_float: bool) -> String {
+    let text = if is_float { (real as f32).to_string() } else { real.to_string() };
+    match &text[..] {
+        "inf" => "+Inf".to_owned(),
+        "-inf" => "-Inf".to_owned(),
+        _ => text,
+    }
+}
+
 /// Formats a whole number as TiDB's messages do.
 pub(super) fn scientific(real: f64) -> String {
     match format!("{real:e}").split_once('e') {
         Some((digits, exponent)) if real.abs() >= 1e6 => {
             format!("{digits}e+{exponent:0>2}")
         }
-        _ => real.to_string(),
+        _ => positional(real, false),
     }
 }
