@@ -243,6 +243,11 @@ impl fmt::Debug for KeyRange {
     }
 }
 
+/// Returns the smallest key above `key`.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

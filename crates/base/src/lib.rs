@@ -36,6 +36,6 @@ pub use clock::{Clock, ManualClock, Moment};
 pub use disk_full::is_out_of_space;
 pub use error::{KeyError, LockInfo, RegionError};
 pub use id::{ClusterId, PeerId, RaftTerm, RegionId, StoreId};
-pub use key::{EncodedKey, Key, KeyRange, Order};
+pub use key::{EncodedKey, Key, KeyRange, Order, successor};
 pub use region::{Epoch, Peer, PeerRole, Region, RegionLoad};
 pub use timestamp::Timestamp;

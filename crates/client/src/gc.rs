@@ -55,7 +55,7 @@ impl Client {
                 _ => return Err(unexpected_reply().into()),
             };
             let next = locks.last().filter(|_| locks.len() >= LOCKS_PAGE as usize);
-            let next = next.map(|last| Bytes::from([last.key.as_bytes(), &[0]].concat()));
+            let next = next.map(|last| kiva_base::successor(last.key.as_bytes()));
             let result = resolve_locks(core, locks, Timestamp::ZERO, &mut retry).await?;
             let alive = result.alive.iter().map(|lock| lock.start_ts.prev());
             resolved_ts = alive.fold(resolved_ts, Timestamp::min);

@@ -1,13 +1,12 @@
 //! History in the order of revisions: past events, its hash, and its deletion after a compaction.
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, Order};
+use kiva_base::{KeyRange, Order, successor};
 use prost::Message;
 
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::keys::successor;
 use crate::limits::{BATCH_SIZE, SWEEP_SIZE};
 use crate::pb::{ChangeLog, Event, EventType, KeyValue, LoggedChange};
 use crate::records::{HISTORY, META, change_logs, history_key};

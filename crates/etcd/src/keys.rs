@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, successor};
 
 use crate::pb::compare::{CompareTarget, TargetUnion};
 use crate::pb::{Compare, Operation, RangeRequest, RequestOp};
@@ -17,11 +17,6 @@ pub fn span(key: &Bytes, end: &Bytes) -> KeyRange {
         _ => end.clone(),
     };
     KeyRange::new(key.clone(), end).unwrap_or(KeyRange::EMPTY)
-}
-
-/// Returns the smallest key above `key`.
-pub fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// Returns the request for all keys with a prefix.

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kiva_base::Order;
+use kiva_base::{Order, successor};
 
 use crate::error::{EtcdError, EtcdResult};
-use crate::keys::{span, successor};
+use crate::keys::span;
 use crate::limits::{CACHED_COUNTS_MAX, ITEM_OVERHEAD, RESPONSE_SIZE_MAX, SHORT_LIST_SIZE};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};

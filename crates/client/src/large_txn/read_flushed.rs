@@ -101,7 +101,7 @@ impl Flusher {
 /// Returns the key with a flag that is true if the transaction has written a value.
 async fn is_put(txn: &LargeTxn, key: Key, timeout: Duration) -> Result<(Key, bool), TxnReadError> {
     let lower = txn.core.txn.wire(&key);
-    let upper = Bytes::from([&lower[..], &[0]].concat());
+    let upper = kiva_base::successor(&lower);
     let scan_range = ScanRange::new(lower, upper, 1, Order::Forward);
     let (locks, _) = scan_locks(txn, scan_range, timeout).await?;
     let is_put = |lock: &LockInfo| lock.start_ts == txn.start_ts && lock.kind == LockKind::Put;
@@ -143,7 +143,7 @@ async fn scan_locks(
         _ => return Err(unexpected_reply().into()),
     };
     let next = match locks.last().filter(|_| locks.len() >= limit) {
-        Some(last) => Bytes::from([last.key.as_bytes(), &[0]].concat()),
+        Some(last) => kiva_base::successor(last.key.as_bytes()),
         None => scan_range.clip_to_region(&core.txn, &route).upper,
     };
     Ok((locks, next))

@@ -65,7 +65,7 @@ impl LargeTransaction {
         let read_limit = limit.saturating_add((deleted + buffered_deletes).min(SCAN_PAGE as usize));
         let stored = self.snapshot.scan(chunk.clone(), read_limit).await?;
         let last = stored.last().filter(|_| stored.len() >= read_limit);
-        let next_key = last.map(|last| Bytes::from([last.key.as_bytes(), &[0]].concat()));
+        let next_key = last.map(|last| kiva_base::successor(last.key.as_bytes()));
         chunk = range_before(chunk, next_key.as_ref());
 
         let mut pairs: BTreeMap<Key, Bytes> =
