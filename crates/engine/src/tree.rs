@@ -151,7 +151,9 @@ impl TreeEngine {
         let adapters = compaction_filter::FilterAdapterFactory::new(
             options.compaction_filter,
             Arc::clone(&closing),
-            options.bytes_per_sync.map(|bytes| table_sync::TableSyncer::new(&directory, bytes)),
+            options
+                .bytes_per_sync
+                .map(|bytes| table_sync::TableSyncer::new(&directory, bytes, options.threads)),
         );
         let tree = options::config(&directory, options.cache_bytes, &seqno, adapters)
             .open()

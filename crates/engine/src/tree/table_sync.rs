@@ -6,21 +6,20 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// Tables that may be incomplete: one of a compaction, and one of a flush.
-const INCOMPLETE_TABLES: usize = 2;
-
 /// Counter of the bytes of one compaction.
 #[derive(Clone)]
 pub(super) struct TableSyncer {
     directory: PathBuf,
     bytes_per_sync: u64,
+    /// Number of threads that write tables, each one at a time.
+    writers: usize,
     unsynced: u64,
 }
 
 impl TableSyncer {
     /// Creates a counter for the tables of the tree in `directory`.
-    pub(super) fn new(directory: &Path, bytes_per_sync: u64) -> Self {
-        Self { directory: directory.join("tables"), bytes_per_sync, unsynced: 0 }
+    pub(super) fn new(directory: &Path, bytes_per_sync: u64, writers: usize) -> Self {
+        Self { directory: directory.join("tables"), bytes_per_sync, writers, unsynced: 0 }
     }
 
     /// Counts a pair, and syncs if that is due. A failure is left to the library's own sync: Linux
@@ -41,7 +40,7 @@ impl TableSyncer {
         let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let mut ids = Vec::from_iter(files.filter_map(|it| it.file_name().to_str()?.parse().ok()));
         ids.sort_unstable_by(|one: &u64, other| other.cmp(one));
-        ids.iter().take(INCOMPLETE_TABLES).map(|id| self.directory.join(id.to_string())).collect()
+        ids.iter().take(self.writers).map(|id| self.directory.join(id.to_string())).collect()
     }
 }
 
@@ -54,11 +53,11 @@ mod tests {
         let tree = tempfile::tempdir().unwrap();
         let table = |name| tree.path().join("tables").join(name);
         fs::create_dir(table("")).unwrap();
-        for name in ["9", "10", "11"] {
+        for name in ["8", "9", "10", "11"] {
             File::create(table(name)).unwrap();
         }
-        let mut syncer = TableSyncer::new(tree.path(), 100);
+        let mut syncer = TableSyncer::new(tree.path(), 100, 3);
         let due = [60, 60, 60].map(|size| syncer.due_tables(size));
-        assert_eq!(due, [vec![], vec![table("11"), table("10")], vec![]]);
+        assert_eq!(due, [vec![], vec![table("11"), table("10"), table("9")], vec![]]);
     }
 }
