@@ -1,7 +1,7 @@
 //! Reads the ranges of a request, a batch at a time.
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, Order};
+use kiva_base::{KeyRange, Order, successor};
 
 use crate::codec::{HANDLE_OFFSET, INDEX_DATUMS_OFFSET, table_key};
 use crate::error::Result;
@@ -168,8 +168,4 @@ pub(crate) fn is_one_row(range: &KeyRange) -> bool {
 fn is_one_entry(range: &KeyRange) -> bool {
     let key = table_key(range.start());
     key.len() > INDEX_DATUMS_OFFSET && key[HANDLE_OFFSET - 1] == b'i' && is_prefix(range)
-}
-
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
