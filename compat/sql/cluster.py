@@ -35,9 +35,10 @@ def argument_parser(description):
 
 
 @contextlib.contextmanager
-def running_cluster(arguments, store_config=""):
+def running_cluster(arguments, store_config="", kind=None, sql_options=()):
     """Runs a cluster. Its directory, with the logs, is kept after an exception."""
-    cluster = Cluster(arguments, pathlib.Path(tempfile.mkdtemp(prefix="kiva-sql-")))
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="kiva-sql-"))
+    cluster = (kind or Cluster)(arguments, directory, sql_options)
     try:
         cluster.start(store_config)
         yield cluster
@@ -59,9 +60,9 @@ def is_listening(port):
 class Cluster:
     """Processes by name. Ports: two for the SQL server, two for the scheduler, two per store."""
 
-    def __init__(self, arguments, directory):
+    def __init__(self, arguments, directory, sql_options):
         self.kiva, self.sql_server, self.port = arguments.kiva, arguments.sql_server, arguments.port
-        self.directory, self.processes = directory, {}
+        self.directory, self.sql_options, self.processes = directory, sql_options, {}
 
     def start(self, store_config):
         (self.directory / "store.toml").write_text(f"[store]\n{store_config}")
@@ -83,10 +84,11 @@ class Cluster:
     def kill_store(self, store):
         self.kill(f"store-{store}")
 
-    def start_sql_server(self):
+    def start_sql_server(self, *options):
         command = [self.sql_server, "--store", "tikv", "--path", self.address(2),
                    "--host", HOST, "-P", str(self.port),
-                   "--status-host", HOST, "--status", str(self.port + 1)]
+                   "--status-host", HOST, "--status", str(self.port + 1),
+                   *self.sql_options, *options]
         # TiDB would keep these in the system's temporary directory. TinySQL has neither.
         usage = subprocess.run([self.sql_server, "--help"], capture_output=True, text=True)
         for flag, name in [("-socket", "sql.sock"), ("-temp-dir", "sql-temp")]:
