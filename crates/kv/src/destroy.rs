@@ -40,16 +40,18 @@ impl Executor {
     async fn destroy_in_family(&self, cf: Cf, range: KeyRange) -> Result<(), Error> {
         let mut remaining = Some(range);
         while let Some(range) = remaining.take().filter(|range| !range.is_empty()) {
-            // A large table takes minutes. A turn through the pool lets the caller's thread serve
-            // its connections; the chunk itself would wait there with all latches.
-            self.run_blocking(|| ()).await.map_err(|_| Error::Unknown)?;
-            let _latches = self.latches().acquire(LatchScope::All).await;
-            let engine = self.router().engine();
-            let mut batch = WriteBatch::new();
-            remaining =
-                delete_family_chunk(self.api(), &*engine.snapshot(), cf, &range, &mut batch)?;
+            // A large table takes minutes. While the pool reads a chunk, the caller's thread serves
+            // its connections. The latches come afterwards, as the job may wait behind long reads.
+            let (api, view) = (self.api(), self.router().engine().snapshot());
+            let read_chunk = self.run_blocking(move || {
+                let mut batch = WriteBatch::new();
+                delete_family_chunk(api, &*view, cf, &range, &mut batch).map(|rest| (batch, rest))
+            });
+            let (batch, rest) = read_chunk.await.map_err(|_| Error::Unknown)??;
+            remaining = rest;
             if !batch.is_empty() {
-                engine.write(&batch)?;
+                let _latches = self.latches().acquire(LatchScope::All).await;
+                self.router().engine().write(&batch)?;
             }
         }
         Ok(())
@@ -65,7 +67,8 @@ pub(crate) fn client_families(api: ApiVersion) -> &'static [Cf] {
 }
 
 /// Adds deletes for the first pairs of a range in one family to `batch`, except raw pairs of API
-/// version 1. Returns the remaining range. The caller must exclude writers.
+/// version 1. Returns the remaining range. The batch also deletes what is written between these
+/// pairs after the snapshot, which is never raw data of that version.
 pub(crate) fn delete_family_chunk(
     api: ApiVersion,
     view: &dyn EngineSnapshot,
