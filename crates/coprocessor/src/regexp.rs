@@ -1,4 +1,4 @@
-//! Regular expressions with TiDB's syntax, flags and errors. A search takes time linear in the text.
+//! Regular expressions with TiDB's syntax, flags and errors, searched in linear time.
 
 mod syntax;
 

@@ -14,7 +14,7 @@ pub(crate) struct Parser<'a> {
     zone: &'a SessionZone,
     /// Digits to which the fraction is rounded.
     digits: u8,
-    /// Whether the end of the text was ignored, which deserves a warning also before an error.
+    /// True if the end of the text was ignored, which deserves a warning also before an error.
     pub(crate) is_truncated: bool,
 }
 
@@ -25,7 +25,7 @@ struct Suffix<'a> {
     /// Empty for `Z`.
     hours: &'a [u8],
     minutes: &'a [u8],
-    /// Whether it may also be the last fields: `-12:30` may, `-1230` and `Z` may not.
+    /// True if it may also be the last fields: `-12:30` may, `-1230` and `Z` may not.
     is_ambiguous: bool,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of the calendar, and of parsing and printing times.
+
 use jiff::civil::Date;
 use proptest::prelude::*;
 
