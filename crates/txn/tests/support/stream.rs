@@ -17,11 +17,11 @@ pub(crate) fn assert_stream_agrees(view: &dyn EngineSnapshot, request: &Scan, ru
         pairs.collect::<Result<Vec<_>, _>>()
     });
     for (limit, size) in [(2, usize::MAX), (usize::MAX, 1), (usize::MAX, usize::MAX)] {
-        let mut stream = ScanStream::open(view, &request, &KeyRange::ALL, rules).unwrap();
+        let mut stream = ScanStream::open(view, &request, &KeyRange::ALL, rules).expect("readable");
         let mut pairs = Vec::new();
         let found = loop {
             let before = pairs.len();
-            match stream.read(limit, size, &mut pairs).unwrap() {
+            match stream.read(limit, size, &mut pairs).expect("readable") {
                 Ok(true) => assert_eq!(pairs.len() - before, limit.min(size)),
                 end => break end.map(|_| pairs),
             }
