@@ -1,6 +1,7 @@
 //! `ANALYZE TABLE`: samples and sketches, from which TiDB builds its statistics.
 
 mod columns;
+mod frequent;
 mod index;
 mod sketch;
 

@@ -38,6 +38,8 @@ pub const DATE_FORMAT_SIZE_MAX: usize = MEMORY_MAX / BATCH_ROWS_MAX;
 pub const WARNINGS_MAX: usize = 64;
 /// Most counters of a count-min sketch; TiDB's default has 10,240.
 pub const SKETCH_COUNTERS_MAX: usize = 1 << 20;
+/// Most frequent values that statistics keep: even with long keys they fit the memory.
+pub const FREQUENT_VALUES_MAX: usize = 16 * 1024;
 /// Most rows that a request may look up on the thread of its connection.
 pub const SHORT_RANGES_MAX: usize = 16;
 /// Largest plan of such a request in bytes.

@@ -269,6 +269,10 @@ pub struct AnalyzeIndexReq {
     pub cmsketch_width: i32,
     #[prost(int64, tag = 6)]
     pub sketch_size: i64,
+    #[prost(int32, tag = 7)]
+    pub top_n_size: i32,
+    #[prost(int32, tag = 8)]
+    pub version: i32,
 }
 
 /// Columns of an index, whose distinct values are counted together.
@@ -394,6 +398,17 @@ pub struct CmSketchRow {
 pub struct CmSketch {
     #[prost(message, repeated, tag = 1)]
     pub rows: Vec<CmSketchRow>,
+    #[prost(message, repeated, tag = 2)]
+    pub top_n: Vec<FrequentValue>,
+}
+
+/// Value that is counted exactly, instead of in a sketch.
+#[derive(Clone, PartialEq, Message)]
+pub struct FrequentValue {
+    #[prost(bytes = "bytes", tag = 1)]
+    pub data: Bytes,
+    #[prost(uint64, tag = 2)]
+    pub count: u64,
 }
 
 /// Figures of all entries of an index, or of all values of a column with samples of them.

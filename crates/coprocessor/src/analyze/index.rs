@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 
+use super::frequent::FrequentValues;
 use super::sketch::{CountMinSketch, DistinctSketch};
 use crate::codec::{HANDLE_OFFSET, INDEX_DATUMS_OFFSET, datum, table_key};
 use crate::error::{Error, Result};
 use crate::scan::RangeScanner;
-use crate::tipb::{AnalyzeIndexReq, AnalyzeIndexResp, Bucket, Histogram, SampleCollector};
+use crate::tipb::{
+    AnalyzeIndexReq, AnalyzeIndexResp, Bucket, CmSketch, Histogram, SampleCollector,
+};
 
 pub(super) fn analyze(
     scanner: &mut RangeScanner<'_>,
@@ -15,6 +18,8 @@ pub(super) fn analyze(
     let mut frequencies = CountMinSketch::new(request.cmsketch_depth, request.cmsketch_width)?;
     let mut histogram = HistogramBuilder::new(request.bucket_size);
     let mut distinct = DistinctSketch::new(request.sketch_size);
+    let mut frequent =
+        FrequentValues::new(if request.version < 2 { 0 } else { request.top_n_size });
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         for (key, _) in &pairs {
             let (datums, mut end) = (datums(key).ok_or(Error::Malformed("key of a table"))?, 0);
@@ -25,12 +30,15 @@ pub(super) fn analyze(
             }
             distinct.add(&datums[..end]);
             histogram.add(&datums[..end]);
+            frequent.add(&datums[..end]);
         }
     }
+    let top_n = frequent.finish();
+    top_n.iter().for_each(|it| frequencies.remove(&it.data, it.count));
     let (count, fm_sketch) = (scanner.scanned as i64, Some(distinct.into_message()));
     Ok(AnalyzeIndexResp {
         hist: Some(histogram.into_message()),
-        cms: Some(frequencies.into_message()),
+        cms: Some(CmSketch { top_n, ..frequencies.into_message() }),
         collector: Some(SampleCollector { count, fm_sketch, ..Default::default() }),
     })
 }

@@ -64,10 +64,18 @@ impl CountMinSketch {
     }
 
     pub(super) fn add(&mut self, value: &[u8]) {
+        self.update(value, |counter| counter.saturating_add(1));
+    }
+
+    pub(super) fn remove(&mut self, value: &[u8], count: u64) {
+        self.update(value, |counter| u64::from(counter).saturating_sub(count) as u32);
+    }
+
+    fn update(&mut self, value: &[u8], change: impl Fn(u32) -> u32) {
         let (mut position, step) = hash(value, 0);
         for CmSketchRow { counters } in &mut self.rows {
             let at = (position % counters.len() as u64) as usize;
-            counters[at] = counters[at].saturating_add(1);
+            counters[at] = change(counters[at]);
             position = position.wrapping_add(step);
         }
     }
@@ -78,6 +86,6 @@ impl CountMinSketch {
     }
 
     pub(super) fn into_message(self) -> CmSketch {
-        CmSketch { rows: self.rows }
+        CmSketch { rows: self.rows, top_n: Vec::new() }
     }
 }
