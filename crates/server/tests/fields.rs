@@ -258,6 +258,8 @@ async fn the_coprocessor_reads_a_snapshot_and_stops_at_a_lock() {
             coprocessor::Request { context, tp: 105, ranges, start_ts, ..Default::default() };
         let response = store.clone().coprocessor(request).await.unwrap().into_inner();
         let pairs = ChecksumResponse::decode(response.data).unwrap().total_kvs;
+        let scan = response.exec_details_v2.and_then(|it| it.scan_detail_v2).unwrap_or_default();
+        assert_eq!(scan.processed_versions, pairs);
         (pairs, response.locked.map(|lock| lock.lock_version))
     };
     assert_eq!(checksum("l", 14).await, (0, None));

@@ -7,6 +7,7 @@ use kiva_base::{KeyError, KeyRange, Timestamp};
 use kiva_coprocessor::Error as PlanError;
 use kiva_kv::{Error, Refusal};
 use kiva_proto::coprocessor::{self, Request, Response};
+use kiva_proto::kvrpcpb::{ExecDetailsV2, ScanDetailV2};
 
 use super::Methods;
 
@@ -21,21 +22,25 @@ impl Methods {
         let request = kiva_coprocessor::Request { kind, plan, ranges, paging_size };
         let version = Timestamp(start_ts);
         let target = self.read_target(&context, version);
+        let command = self.executor.coprocess(request, version);
         // Boxed, or it would enlarge the futures of all commands of a batch.
-        Ok(
-            match Box::pin(self.executor.read(&target, self.executor.coprocess(request, version)))
-                .await?
-            {
-                Ok(result) => {
-                    let range = result.range.map(|range| coprocessor::KeyRange {
-                        start: range.start().clone(),
-                        end: range.end().clone(),
-                    });
-                    Response { data: result.data, range, ..Default::default() }
-                }
-                Err(error) => refusal(error),
-            },
-        )
+        Ok(Box::pin(self.executor.read(&target, command)).await?.map_or_else(refusal, response))
+    }
+}
+
+fn response(result: kiva_coprocessor::Response) -> Response {
+    let range = result.range.map(|range| coprocessor::KeyRange {
+        start: range.start().clone(),
+        end: range.end().clone(),
+    });
+    // TiDB enforces `tidb_max_keys_read` and the limits of runaway queries with this count.
+    let scan = ScanDetailV2 { processed_versions: result.scanned as u64, ..Default::default() };
+    let details = ExecDetailsV2 { scan_detail_v2: Some(scan), ..Default::default() };
+    Response {
+        data: result.data,
+        range,
+        exec_details_v2: Some(details.into()),
+        ..Default::default()
     }
 }
 
