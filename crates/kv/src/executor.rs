@@ -629,7 +629,7 @@ impl Shared {
         let mut add_waits = |range: &KeyRange| in_flight.blocking_writes(range, filter, &mut waits);
         let single_key = |key: &Key| {
             let stored = self.api.stored(C::MODE, key).0;
-            KeyRange::new(stored.clone(), [&stored, &[0][..]].concat()).expect("one key")
+            KeyRange::new(stored.clone(), kiva_base::successor(&stored)).expect("one key")
         };
         command.visit_keys(&mut |accessed| {
             match accessed {

@@ -114,7 +114,7 @@ impl Executor {
         loop {
             let locks = self.read(ctx, request.scan_lock(start, request.version)).await?;
             let Some(last) = locks.last() else { return Ok(()) };
-            start = Key([last.key.as_bytes(), &[0]].concat().into());
+            start = Key(kiva_base::successor(last.key.as_bytes()));
             let writes = |lock: &&LockInfo| matches!(lock.kind, LockKind::Put | LockKind::Delete);
             let old: Vec<_> = locks.iter().filter(writes).collect();
             old.iter().for_each(|lock| self.concurrency_manager().on_lock_met(lock));

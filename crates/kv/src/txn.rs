@@ -307,7 +307,7 @@ impl Command for MvccByKey {
 impl ReadCommand for MvccByKey {
     fn listed_lock_range(&self) -> Option<KeyRange> {
         let key = self.key.encode().0;
-        KeyRange::new(key.clone(), [&key, &[0][..]].concat())
+        KeyRange::new(key.clone(), kiva_base::successor(&key))
     }
 
     fn is_long(&self) -> bool {

@@ -240,7 +240,7 @@ impl SchedulerConnection {
         let request = ScanRegionsRequest {
             header: self.header(),
             start_key: key.clone(),
-            end_key: [key, &[0][..]].concat().into(),
+            end_key: kiva_base::successor(key),
             limit: 1,
             with_raw_regions: true,
         };

@@ -161,7 +161,7 @@ impl<'a> SparseRange<'a> {
     fn of(tables: &'a VersionTables, chosen: &[&Table]) -> Option<Self> {
         let first = chosen.first()?.metadata.key_range.min().clone();
         let last = chosen.last()?.metadata.key_range.max().clone();
-        let boundary = [&last, &[0][..]].concat().into();
+        let boundary = kiva_base::successor(&last).into();
         Some(Self { tables, range: KeyRange::new((first, last)), boundary })
     }
 

@@ -18,7 +18,7 @@ impl Command for WriteVersions {
         let (Some((first, _)), Some((last, _))) = (self.pairs.first(), self.pairs.last()) else {
             return Ok(());
         };
-        check(KeyAccess::WholeRange(first, &Key([last.as_bytes(), &[0]].concat().into())))
+        check(KeyAccess::WholeRange(first, &Key(kiva_base::successor(last.as_bytes()))))
     }
 
     fn start_ts(&self) -> Timestamp {
