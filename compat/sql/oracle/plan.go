@@ -63,7 +63,7 @@ func widened(it *tipb.Expr) *tipb.Expr {
 func forReference(encoded []byte) []byte {
 	var plan tipb.DAGRequest
 	check(plan.Unmarshal(encoded))
-	// Kiva returns the index entries of a lookup, and leaves the rows to TiDB.
+	// The replay has no rows for a lookup, so Kiva returns the index entries.
 	for _, channel := range plan.IntermediateOutputChannels {
 		plan.Executors, plan.OutputOffsets = plan.Executors[:channel.ExecutorIdx-1], channel.OutputOffsets
 		plan.Executors[len(plan.Executors)-1].ParentIdx, plan.IntermediateOutputChannels = nil, nil

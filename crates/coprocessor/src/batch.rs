@@ -31,6 +31,11 @@ impl Batch {
         self.rows
     }
 
+    /// Returns the pairs from which the rows are decoded; `None` for computed rows.
+    pub(crate) fn stored(&self) -> Option<(&PairDecoder, &[Pair])> {
+        self.stored.as_ref().map(|(decoder, pairs)| (&**decoder, &pairs[..]))
+    }
+
     pub(crate) fn column(&self, position: usize) -> Result<&Column> {
         let missing = || Error::Malformed("plan: no such column");
         let cell = self.columns.get(position).ok_or_else(missing)?;

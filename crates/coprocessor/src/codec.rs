@@ -97,6 +97,16 @@ impl PairDecoder {
             || self.sources.iter().any(|it| matches!(it, ColumnSource::Row { .. }))
     }
 
+    /// Returns the key of the row of an index entry; `None` for an entry of a global index.
+    pub(crate) fn row_key(&self, (key, value): &Pair) -> Result<Option<Bytes>> {
+        let indexed = self.indexed.ok_or(Error::Malformed("plan: lookup without an index"))?;
+        let is_handle = |it: &ColumnSource| match *it {
+            ColumnSource::Index { position, .. } => position >= indexed,
+            _ => false,
+        };
+        index::row_key(indexed, self.sources.iter().any(is_handle), key, value)
+    }
+
     pub(crate) fn decode(&self, position: usize, pairs: &[Pair]) -> Result<Column> {
         let (source, field_type) = (&self.sources[position], &self.types[position]);
         let values = pairs.iter().map(|(key, value)| match self.indexed {

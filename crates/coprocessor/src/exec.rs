@@ -31,7 +31,7 @@ use crate::tipb::{self, DagRequest, ExecutionSummary, SelectResponse, SqlError};
 use crate::types::FieldType;
 use crate::{Environment, Request, Response};
 use aggregation::Aggregation;
-use index_lookup::SkippedLookup;
+use index_lookup::IndexLookup;
 use limit::KeyedLimit;
 use output::Output;
 use top_n::TopN;
@@ -45,6 +45,7 @@ enum Executor {
     KeyedLimit(KeyedLimit),
     TopN(TopN),
     Aggregation(Aggregation),
+    IndexLookup(IndexLookup),
 }
 
 /// Work of the scan or of an executor.
@@ -56,6 +57,7 @@ struct Summary {
 }
 
 struct Pipeline<'a> {
+    snapshot: &'a dyn Snapshot,
     environment: Environment<'a>,
     executors: Vec<Executor>,
     /// Work of the scan, and then of each executor.
@@ -69,39 +71,43 @@ struct Pipeline<'a> {
 pub(crate) fn run(
     snapshot: &dyn Snapshot,
     request: &Request,
-    mut plan: DagRequest,
+    plan: DagRequest,
     environment: Environment<'_>,
 ) -> Result<Response> {
-    let lookup = SkippedLookup::split_off(&mut plan)?;
+    let lookup = IndexLookup::position(&plan)?;
     let (scan, others) = match plan.executors.split_first() {
         Some((scan, others)) if others.len() < EXECUTORS_MAX => (scan, others),
         _ => return Err(Error::Malformed("plan: wrong number of executors")),
     };
     let (decoder, options) = open_scan(scan)?;
     let (mut types, mut executors) = (decoder.types.clone(), Vec::new());
-    for executor in others {
-        executors.push(Executor::compile(executor, &mut types, environment.seed)?);
+    for (position, step) in (1..).zip(others) {
+        executors.push(match lookup {
+            Some(table_scan) if position == table_scan => {
+                Executor::IndexLookup(IndexLookup::compile(&plan, open_scan(step)?.0, &mut types)?)
+            }
+            // The step before it has done its work, but the client expects a summary of both.
+            Some(table_scan) if position == table_scan + 1 => Executor::Limit(usize::MAX),
+            _ => Executor::compile(step, &mut types, environment.seed)?,
+        });
     }
     let mut pipeline = Pipeline {
+        snapshot,
         environment,
         executors,
         summaries: vec![Summary::default(); plan.executors.len()],
         timed_until: environment.clock.now(),
-        output: Output::new(&plan, &types)?,
+        output: Output::new(&plan, &plan.output_offsets, &types)?,
         context: Context::new(&plan).with_environment(environment),
     };
     let mut scanner = RangeScanner::new(snapshot, &request.ranges, options);
-    let (mut response, range) =
-        match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
-            Ok(is_page) => (pipeline.into_response(&plan), scanner.covered().filter(|_| is_page)),
-            Err(Error::Sql { code, message: msg }) => {
-                (SelectResponse { error: Some(SqlError { code, msg }), ..Default::default() }, None)
-            }
-            Err(other) => return Err(other),
-        };
-    if let Some(lookup) = lookup {
-        lookup.complete(&mut response);
-    }
+    let (response, range) = match pipeline.run(&mut scanner, &decoder.into(), request.paging_size) {
+        Ok(is_page) => (pipeline.into_response(&plan), scanner.covered().filter(|_| is_page)),
+        Err(Error::Sql { code, message: msg }) => {
+            (SelectResponse { error: Some(SqlError { code, msg }), ..Default::default() }, None)
+        }
+        Err(other) => return Err(other),
+    };
     Ok(Response { data: response.encode_to_vec().into(), range, scanned: scanner.scanned })
 }
 
@@ -136,10 +142,12 @@ impl Pipeline<'_> {
             if memory > MEMORY_MAX {
                 return Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX });
             }
-            if self.output.size > self.environment.result_size_max {
+            let (rows, size) =
+                self.outputs().fold((0, 0), |(rows, size), it| (rows + it.rows, size + it.size));
+            if size > self.environment.result_size_max {
                 return Err(Error::ResultTooLarge { limit: self.environment.result_size_max });
             }
-            let is_full = self.output.rows >= paging_size || memory >= PAGE_SIZE;
+            let is_full = rows >= paging_size || memory >= PAGE_SIZE;
             is_page = paging_size > 0 && is_full && self.wanted_rows() > 0;
         }
         for position in 0..self.executors.len() {
@@ -148,6 +156,15 @@ impl Pipeline<'_> {
             }
         }
         Ok(is_page)
+    }
+
+    /// Returns the result, and the entries that an index lookup has left.
+    fn outputs(&self) -> impl Iterator<Item = &Output> {
+        let entries = self.executors.iter().filter_map(|executor| match executor {
+            Executor::IndexLookup(lookup) => Some(&lookup.entries),
+            _ => None,
+        });
+        entries.chain([&self.output])
     }
 
     /// Returns the most rows that the scan should read next.
@@ -170,7 +187,9 @@ impl Pipeline<'_> {
             summary.rows += batch.rows() as u64;
             summary.batches += 1;
             match self.executors.get_mut(producer) {
-                Some(executor) => batch = executor.process(batch, &mut self.context)?,
+                Some(executor) => {
+                    batch = executor.process(batch, self.snapshot, &mut self.context)?
+                }
                 None => return self.output.append(&batch, &self.context.zone),
             }
             producer += 1;
@@ -189,7 +208,12 @@ impl Pipeline<'_> {
             }
         };
         let wanted = self.summaries.into_iter().filter(|_| plan.collect_execution_summaries);
+        let entries = self.executors.into_iter().filter_map(|executor| match executor {
+            Executor::IndexLookup(lookup) => Some(lookup.into_output()),
+            _ => None,
+        });
         SelectResponse {
+            intermediate_outputs: entries.collect(),
             warnings: self.context.warnings,
             warning_count: self.context.warning_count,
             execution_summaries: wanted.map(summary).collect(),
@@ -227,7 +251,12 @@ impl Executor {
     }
 
     /// Returns the rows that pass now.
-    fn process(&mut self, mut batch: Batch, context: &mut Context) -> Result<Batch> {
+    fn process(
+        &mut self,
+        mut batch: Batch,
+        snapshot: &dyn Snapshot,
+        context: &mut Context,
+    ) -> Result<Batch> {
         match self {
             // A later condition raises no error for a row that an earlier one has dropped.
             Self::Selection(conditions) => {
@@ -248,6 +277,7 @@ impl Executor {
             Self::KeyedLimit(limit) => limit.apply(&mut batch, context)?,
             Self::TopN(top_n) => top_n.add(std::mem::take(&mut batch), context)?,
             Self::Aggregation(groups) => groups.add(&std::mem::take(&mut batch), context)?,
+            Self::IndexLookup(lookup) => batch = lookup.look_up(batch, snapshot, &context.zone)?,
         }
         Ok(batch)
     }
@@ -275,6 +305,7 @@ impl Executor {
         match self {
             Self::TopN(top_n) => top_n.size,
             Self::Aggregation(groups) => groups.size,
+            Self::IndexLookup(lookup) => lookup.entries.size,
             _ => 0,
         }
     }

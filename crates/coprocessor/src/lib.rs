@@ -92,6 +92,11 @@ impl Request {
             && self.ranges.len() <= limits::SHORT_RANGES_MAX
             && self.ranges.iter().all(scan::is_one_row)
     }
+
+    /// Returns true if the plan may call [`Snapshot::get_if_local`].
+    pub fn has_index_lookup(&self) -> bool {
+        self.kind == DAG && footprint::has_output_channel(&self.plan)
+    }
 }
 
 /// Executes a request.

@@ -15,6 +15,12 @@ pub trait Snapshot {
     /// Reads one key.
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;
 
+    /// Reads a key outside the ranges of the request, for an index lookup. Also returns `None` if
+    /// the snapshot does not cover the key, or if a lock blocks the read.
+    fn get_if_local(&self, _key: &Bytes) -> Result<Option<Bytes>> {
+        Ok(None)
+    }
+
     /// Opens a range.
     fn scan(&self, request: ScanRequest) -> Result<Box<dyn PairStream + '_>>;
 }

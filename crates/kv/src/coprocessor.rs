@@ -32,6 +32,9 @@ impl Command for Coprocess {
     const MODE: KeyMode = KeyMode::Txn;
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
+        if self.request.has_index_lookup() {
+            check(KeyAccess::Region)?;
+        }
         self.request.ranges.iter().try_for_each(|range| {
             check(KeyAccess::WholeRange(&Key(range.start().clone()), &Key(range.end().clone())))
         })
@@ -111,6 +114,16 @@ impl Snapshot for VersionedView<'_> {
         flatten(kiva_txn::get(self.view.snapshot, &get, self.view.rules))
     }
 
+    fn get_if_local(&self, key: &Bytes) -> Result<Option<Bytes>, PlanError> {
+        if !self.view.range.contains(Key(key.clone()).encode().as_bytes()) {
+            return Ok(None);
+        }
+        match self.get(key) {
+            Err(PlanError::Key(_)) => Ok(None),
+            found => found,
+        }
+    }
+
     fn scan(&self, request: ScanRequest) -> Result<Box<dyn PairStream + '_>, PlanError> {
         let scan = Scan {
             start: Key(request.range.start().clone()),
@@ -136,5 +149,46 @@ impl PairStream for VersionedStream<'_> {
         pairs: &mut Vec<(Bytes, Bytes)>,
     ) -> Result<bool, PlanError> {
         flatten(self.0.read(limit, size, pairs))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kiva_base::KeyRange;
+    use kiva_base::api_version::ApiVersion;
+    use kiva_engine::Engine;
+    use kiva_engine::memory::MemoryEngine;
+    use kiva_txn::{Commit, Mutation, MutationOp, Prewrite, ReadRules};
+
+    use super::*;
+
+    #[test]
+    fn a_lookup_gets_neither_a_locked_row_nor_one_of_another_region() {
+        let (engine, start_ts) = (MemoryEngine::new(), Timestamp(1));
+        let keys = ["committed", "locked", "outside"].map(Key::from);
+        let put =
+            |key| Mutation { key, op: MutationOp::Put("row".into()), assertion: <_>::default() };
+        let mutations = keys.clone().map(put).into();
+        let prewrite = Prewrite { mutations, primary: keys[0].clone(), start_ts, ..<_>::default() };
+        let locked = kiva_txn::prewrite(&*engine.snapshot(), &prewrite, Timestamp::ZERO);
+        engine.write(&locked.expect("memory").batch).expect("memory");
+        let committed = vec![keys[0].clone(), keys[2].clone()];
+        let commit = Commit { keys: committed, start_ts, commit_ts: Timestamp(2) };
+        let committed = kiva_txn::commit(&*engine.snapshot(), &commit);
+        engine.write(&committed.expect("memory").batch).expect("memory");
+
+        let view = RegionView {
+            snapshot: &*engine.snapshot(),
+            range: &KeyRange::new("", Key::from("m").encode().0).expect("ascending"),
+            api: ApiVersion::V1,
+            now_s: 0,
+            max_ts: Timestamp::ZERO,
+            gc_watermark: Timestamp::ZERO,
+            response_size_max: usize::MAX,
+            rules: &ReadRules::default(),
+        };
+        let snapshot = VersionedView { view: &view, version: Timestamp(3) };
+        let rows = keys.map(|key| snapshot.get_if_local(&key.0).expect("no error"));
+        assert_eq!(rows, [Some("row".into()), None, None]);
     }
 }

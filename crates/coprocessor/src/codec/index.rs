@@ -10,7 +10,10 @@
 
 use bytes::Bytes;
 
-use super::{ColumnSource, INDEX_DATUMS_OFFSET, MALFORMED_KEY, datum, row, table_id, table_key};
+use super::{
+    ColumnSource, HANDLE_OFFSET, INDEX_DATUMS_OFFSET, MALFORMED_KEY, datum, row, table_id,
+    table_key,
+};
 use crate::collation::Collation;
 use crate::column::Value;
 use crate::error::{Error, Result};
@@ -43,9 +46,37 @@ pub(super) fn value(
     }
 }
 
+/// Returns the key of the row of an entry; `None` if the entry names another partition.
+pub(super) fn row_key(
+    indexed: usize,
+    has_common_handle: bool,
+    key: &Bytes,
+    value: &Bytes,
+) -> Result<Option<Bytes>> {
+    let (entry, in_key) = (IndexEntry::parse(key, value)?, datums_of_key(key, indexed)?);
+    if !entry.partition.is_empty() {
+        return Ok(None);
+    }
+    let keyspace = key.len() - table_key(key).len();
+    let mut row_key = [&key[..keyspace + HANDLE_OFFSET - 1], b"r"].concat();
+    match (has_common_handle, entry.common_handle) {
+        (true, []) => row_key.extend(in_key),
+        (true, in_value) => row_key.extend(in_value),
+        (false, _) => match entry.int_handle()? {
+            Value::Int(handle) => row_key.extend((handle ^ i64::MIN).to_be_bytes()),
+            _ => return Err(MALFORMED),
+        },
+    }
+    Ok(Some(row_key.into()))
+}
+
 fn datum_of_key(key: &Bytes, position: usize) -> Result<Value> {
-    let datums = table_key(key).get(INDEX_DATUMS_OFFSET..).ok_or(MALFORMED_KEY)?;
-    datum::decode(key, datum::skip(datums, position)?)
+    datum::decode(key, datums_of_key(key, position)?)
+}
+
+/// Returns the datums of a key from a position on.
+fn datums_of_key(key: &[u8], position: usize) -> Result<&[u8]> {
+    datum::skip(table_key(key).get(INDEX_DATUMS_OFFSET..).ok_or(MALFORMED_KEY)?, position)
 }
 
 /// Parts of an index entry. Those that it lacks are empty.
@@ -90,12 +121,16 @@ impl<'a> IndexEntry<'a> {
             }
             ColumnSource::TableId if self.partition.is_empty() => table_id(self.key),
             ColumnSource::TableId => datum::ordered_int(self.partition).map(Value::Int),
-            _ if self.int_handle.is_empty() => {
-                let start = self.key.len().checked_sub(9).ok_or(MALFORMED_KEY)?;
-                datum::decode(self.key, &self.key[start..])
-            }
-            _ => Ok(Value::Int(datum::big_endian(self.int_handle)?.cast_signed())),
+            _ => self.int_handle(),
         }
+    }
+
+    fn int_handle(&self) -> Result<Value> {
+        if self.int_handle.is_empty() {
+            let start = self.key.len().checked_sub(9).ok_or(MALFORMED_KEY)?;
+            return datum::decode(self.key, &self.key[start..]);
+        }
+        Ok(Value::Int(datum::big_endian(self.int_handle)?.cast_signed()))
     }
 
     fn datum(&self, position: usize, indexed: usize) -> Result<Value> {

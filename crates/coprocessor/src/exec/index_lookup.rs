@@ -5,46 +5,87 @@
 //!       table scan ─▶      └─▶ intermediate output: entries whose rows TiDB has to look up
 //! ```
 //!
-//! A store may return any entry instead of its row. A snapshot covers one region, where the rows
-//! seldom are, so this one returns all, and TiDB runs the executors after the lookup with its own.
+//! A store may return any entry instead of its row. This one does so for rows that are in another
+//! region, locked or missing, for entries that a top-n has copied, and when a batch is full.
 
+use std::rc::Rc;
+
+use super::output::Output;
+use crate::batch::Batch;
+use crate::codec::PairDecoder;
 use crate::error::{Error, Result};
-use crate::tipb::{DagRequest, ExecutionSummary, IntermediateOutput, SelectResponse};
+use crate::limits::BATCH_SIZE;
+use crate::scan::Snapshot;
+use crate::time::SessionZone;
+use crate::tipb::{DagRequest, IntermediateOutput};
+use crate::types::FieldType;
 
 /// `ExecType` of the lookup.
 const INDEX_LOOKUP: i32 = 20;
 
-/// Executors of a plan from the table scan of its lookup on.
-pub(super) struct SkippedLookup {
-    executors: usize,
+/// Replaces index entries by their rows. In a plan it has the place of the table scan.
+pub(super) struct IndexLookup {
+    rows: Rc<PairDecoder>,
+    /// Entries that are left to the client.
+    pub(super) entries: Output,
 }
 
-impl SkippedLookup {
-    /// Reduces a plan with a lookup to the executors that produce the index entries.
-    pub(super) fn split_off(plan: &mut DagRequest) -> Result<Option<Self>> {
-        let Some(channel) = plan.intermediate_output_channels.pop() else { return Ok(None) };
-        let lookup = channel.executor_idx as usize;
-        let is_lookup = plan.executors.get(lookup).is_some_and(|it| it.tp == INDEX_LOOKUP);
-        if !is_lookup || lookup < 2 || !plan.intermediate_output_channels.is_empty() {
-            return Err(Error::Malformed("plan: intermediate output without an index lookup"));
+impl IndexLookup {
+    /// Returns the position of the table scan that belongs to the lookup of a plan.
+    pub(super) fn position(plan: &DagRequest) -> Result<Option<usize>> {
+        let is_lookup = |at: usize| plan.executors.get(at).is_some_and(|it| it.tp == INDEX_LOOKUP);
+        match &plan.intermediate_output_channels[..] {
+            [] => Ok(None),
+            [channel] if channel.executor_idx >= 2 && is_lookup(channel.executor_idx as usize) => {
+                Ok(Some(channel.executor_idx as usize - 1))
+            }
+            _ => Err(Error::Malformed("plan: intermediate output without an index lookup")),
         }
-        plan.output_offsets = channel.output_offsets;
-        Ok(Some(Self { executors: plan.executors.drain(lookup - 1..).count() }))
     }
 
-    /// Turns the response to the reduced plan into that to the whole one.
-    pub(super) fn complete(self, response: &mut SelectResponse) {
-        let chunks = std::mem::take(&mut response.chunks);
-        let entries = IntermediateOutput { encode_type: response.encode_type, chunks };
-        response.intermediate_outputs.push(entries);
-        let summaries = &mut response.execution_summaries;
-        if !summaries.is_empty() {
-            let idle = ExecutionSummary {
-                time_processed_ns: Some(0),
-                num_produced_rows: Some(0),
-                num_iterations: Some(0),
-            };
-            summaries.resize(summaries.len() + self.executors, idle);
+    /// Compiles the lookup, and replaces the types of the entries by those of the rows.
+    pub(super) fn compile(
+        plan: &DagRequest,
+        rows: PairDecoder,
+        types: &mut Vec<FieldType>,
+    ) -> Result<Self> {
+        let offsets = &plan.intermediate_output_channels[0].output_offsets;
+        let entries = Output::new(plan, offsets, types)?;
+        types.clone_from(&rows.types);
+        Ok(Self { rows: Rc::new(rows), entries })
+    }
+
+    /// Returns the rows of a batch of entries, in the order of their handles.
+    pub(super) fn look_up(
+        &mut self,
+        mut batch: Batch,
+        snapshot: &dyn Snapshot,
+        zone: &SessionZone,
+    ) -> Result<Batch> {
+        let mut keys = Vec::new();
+        if let Some((decoder, entries)) = batch.stored() {
+            for (position, entry) in entries.iter().enumerate() {
+                keys.extend(decoder.row_key(entry)?.map(|key| (key, position)));
+            }
         }
+        keys.sort_unstable();
+        let (mut rows, mut size, mut is_left) = (Vec::new(), 0, vec![true; batch.rows()]);
+        for (key, position) in keys {
+            if size < BATCH_SIZE
+                && let Some(row) = snapshot.get_if_local(&key)?
+            {
+                size += row.len();
+                is_left[position] = false;
+                rows.push((key, row));
+            }
+        }
+        batch.retain(&is_left);
+        self.entries.append(&batch, zone)?;
+        Ok(Batch::from_pairs(self.rows.clone(), rows))
+    }
+
+    pub(super) fn into_output(self) -> IntermediateOutput {
+        let response = self.entries.into_response();
+        IntermediateOutput { encode_type: response.encode_type, chunks: response.chunks }
     }
 }

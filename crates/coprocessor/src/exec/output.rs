@@ -23,9 +23,9 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(plan: &DagRequest, types: &[FieldType]) -> Result<Self> {
+    pub(super) fn new(plan: &DagRequest, offsets: &[u32], types: &[FieldType]) -> Result<Self> {
         let column = |offset: &u32| Some((*offset as usize, types.get(*offset as usize)?.clone()));
-        let offsets = Some(&plan.output_offsets).filter(|it| it.len() <= COLUMNS_MAX);
+        let offsets = Some(offsets).filter(|it| it.len() <= COLUMNS_MAX);
         let columns = offsets.and_then(|it| it.iter().map(column).collect());
         Ok(Self {
             columns: columns.ok_or(Error::Malformed("plan: wrong output columns"))?,

@@ -9,6 +9,9 @@ use crate::limits::{DECODED_PLAN_SIZE_MAX, SHORT_PLAN_SIZE_MAX};
 
 const MALFORMED: Error = Error::Malformed("plan");
 
+/// Tag of `DagRequest::intermediate_output_channels`.
+const OUTPUT_CHANNELS: u64 = 20;
+
 /// Size of a decoded message, and the fields that contain repeated ones, by tag.
 pub(crate) struct Shape(usize, &'static [(u64, &'static Shape)]);
 
@@ -32,7 +35,7 @@ static GROUP: Shape = Shape(size_of::<AnalyzeColumnGroup>(), &[]);
 
 /// Shape of a `DagRequest`.
 pub(crate) static DAG: Shape =
-    Shape(0, &[(2, &STEP), (20, &Shape(size_of::<OutputChannel>(), &[]))]);
+    Shape(0, &[(2, &STEP), (OUTPUT_CHANNELS, &Shape(size_of::<OutputChannel>(), &[]))]);
 /// Shape of an `AnalyzeReq`.
 pub(crate) static ANALYZE: Shape = Shape(0, &[(6, &Shape(0, &[(4, &COLUMN), (10, &GROUP)]))]);
 
@@ -64,6 +67,16 @@ impl Shape {
         }
         Ok(())
     }
+}
+
+/// Returns false if an encoded `DagRequest` certainly has no intermediate output.
+pub(crate) fn has_output_channel(mut plan: &[u8]) -> bool {
+    while !plan.is_empty() {
+        if !next_field(&mut plan).is_ok_and(|(tag, _)| tag != OUTPUT_CHANNELS) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Removes the first field of a message. Returns its tag, and its bytes unless it is a varint.

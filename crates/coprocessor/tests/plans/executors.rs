@@ -38,21 +38,6 @@ fn a_limit_passes_the_rows_that_tie_with_its_last_and_stops_the_scan() {
 }
 
 #[test]
-fn an_index_lookup_returns_its_input_and_a_summary_of_each_executor() {
-    let lookup = PlanStep { tp: 20, ..Default::default() };
-    let channel = OutputChannel { executor_idx: 3, output_offsets: vec![0] };
-    let response = select(&DagRequest {
-        intermediate_output_channels: vec![channel],
-        collect_execution_summaries: true,
-        ..plan([scan(false), limit(2), scan(false), lookup, limit(1)], &[1, 2])
-    });
-    let rows = response.execution_summaries.iter().map(|it| it.num_produced_rows.unwrap());
-    assert_eq!((response.chunks.len(), Vec::from_iter(rows)), (0, vec![2, 2, 0, 0, 0]));
-    let chunks = response.intermediate_outputs[0].chunks.clone();
-    assert_eq!(text(&SelectResponse { chunks, ..Default::default() }), "0 1");
-}
-
-#[test]
 fn a_large_plan_with_names_is_run() {
     let mut source = scan(false);
     source.tbl_scan.as_mut().unwrap().columns[2].elems = vec!["b".into(); 10_000];

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 mod executors;
+mod index_lookup;
 mod mutations;
 mod quirks;
 mod recording;

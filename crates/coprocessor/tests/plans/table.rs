@@ -27,8 +27,12 @@ impl Snapshot for Table {
 
 impl Table {
     pub(crate) fn execute(&self, request: &Request) -> Result<Response> {
-        let clock = ManualClock::default();
-        let environment = Environment { clock: &clock, seed: 1, result_size_max: 60 << 20 };
-        kiva_coprocessor::execute(self, request, environment)
+        execute_on(self, request)
     }
+}
+
+pub(crate) fn execute_on(snapshot: &dyn Snapshot, request: &Request) -> Result<Response> {
+    let clock = ManualClock::default();
+    let environment = Environment { clock: &clock, seed: 1, result_size_max: 60 << 20 };
+    kiva_coprocessor::execute(snapshot, request, environment)
 }
