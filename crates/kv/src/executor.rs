@@ -83,6 +83,7 @@ struct Shared {
     proposed: AtomicU64,
     /// Largest response in bytes.
     response_size_max: usize,
+    replicates_pessimistic_locks: bool,
 }
 
 /// Statistics of the executor.
@@ -124,6 +125,7 @@ impl Executor {
             pool,
             admission: Admission::new(options.write_memory_max, options.read_memory_max),
             response_size_max: options.response_size_max,
+            replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             proposed: AtomicU64::new(0),
         };
         Self { shared: Arc::new(shared) }
@@ -419,10 +421,14 @@ impl Executor {
             };
             let Some((key, holders)) = blocked_by else {
                 timer.enter_stage(CommandStage::Replication);
-                // The prewrite of the transaction detects a lost lock, so the reply need not wait
-                // for the apply.
-                if let Some(guard) = self.shared.prepare_proposal(&view, &batch, latches)? {
-                    replica.propose_pipelined(view.term, batch, guard).await?;
+                match self.shared.prepare_proposal(&view, &batch, latches)? {
+                    None => {}
+                    Some(guard) if self.shared.replicates_pessimistic_locks => {
+                        replica.propose(view.term, batch, guard).await?;
+                    }
+                    // The prewrite of the transaction detects a lost lock, so the reply need not
+                    // wait for the apply.
+                    Some(guard) => replica.propose_pipelined(view.term, batch, guard).await?,
                 }
                 return Ok(reply);
             };
@@ -768,7 +774,7 @@ impl Shared {
             return Ok(None);
         }
         self.check_batch(view, batch)?;
-        if self.concurrency.apply_in_memory(view, batch)? {
+        if !self.replicates_pessimistic_locks && self.concurrency.apply_in_memory(view, batch)? {
             return Ok(None);
         }
         self.proposed.fetch_add(1, Ordering::Relaxed);

@@ -20,6 +20,9 @@ pub struct Options {
     /// Largest response in bytes; larger requests fail with a hint to ask for less. Default
     /// [`RESPONSE_SIZE_MAX`].
     pub response_size_max: usize,
+    /// True if a pessimistic lock is granted only when it is replicated, so that it survives the
+    /// crash of its leader. Default: false.
+    pub replicates_pessimistic_locks: bool,
 }
 
 impl Options {
@@ -32,6 +35,7 @@ impl Options {
             write_memory_max: 64 * MIB,
             read_memory_max: 64 * MIB,
             response_size_max: RESPONSE_SIZE_MAX,
+            replicates_pessimistic_locks: false,
         }
     }
 }

@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
 use kiva_base::{Key, RegionId, Timestamp};
+use kiva_kv::Options;
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::outcome::KeyResult;
@@ -189,6 +190,17 @@ fn an_uncontested_lock_is_not_written_to_the_log() {
     assert!(written() > before);
     assert_eq!(store.executor.stats().proposed, 1);
     lock(&store, "k", 3, Duration::ZERO).expect("the key is unlocked again");
+}
+
+#[test]
+fn only_a_replicated_lock_survives_a_crash() {
+    for replicates_pessimistic_locks in [false, true] {
+        let options = Options { replicates_pessimistic_locks, ..Options::new(7) };
+        let store = Store::new().crash(options.clone());
+        lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
+        let refused = lock(&store.crash(options), "k", 2, Duration::ZERO);
+        assert_eq!(matches!(refused, Err(KeyError::Locked(_))), replicates_pessimistic_locks);
+    }
 }
 
 /// The split is applied, and requests with the old epoch still pass the router. A lock kept in

@@ -121,19 +121,35 @@ impl Store {
         disk: MemoryDisk,
         api: ApiVersion,
     ) -> Self {
+        let options =
+            kiva_kv::Options { slow_query_threshold: Some(SLOW_FROM), ..kiva_kv::Options::new(7) };
+        Self::open(shared_engine, engine, disk, api, options)
+    }
+
+    /// Restarts the store with these options after a power failure.
+    pub(crate) fn crash(self, options: kiva_kv::Options) -> Self {
+        let (engine, disk) = (self.engine.crash(0), self.disk.crash(&mut |_| 0));
+        Self::open(Arc::new(engine.clone()), engine, disk, self.executor.api(), options)
+    }
+
+    fn open(
+        shared_engine: Arc<dyn Engine>,
+        engine: MemoryEngine,
+        disk: MemoryDisk,
+        api: ApiVersion,
+        options: kiva_kv::Options,
+    ) -> Self {
         let store = StoreId::new(1).expect("not zero");
         let clock = early_clock();
         let alive = Arc::new(());
         let is_alive = Arc::downgrade(&alive);
-        let options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
-        let opened = Log::open(Arc::new(disk.clone()), options).expect("memory");
+        let log_options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
+        let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
         let is_restart = !opened.regions.is_empty();
         let mut assembly =
             open::open(store, &Options::new(1), &shared_engine, opened, clock.clone(), 1, 0)
                 .expect("the initial region");
         let router = assembly.router.clone();
-        let options =
-            kiva_kv::Options { slow_query_threshold: Some(SLOW_FROM), ..kiva_kv::Options::new(7) };
         let executor = Executor::new(api, router, clock.clone(), Arc::new(InlinePool), options);
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         assembly.set_observer(&observer);

@@ -61,6 +61,9 @@ pub struct StoreConfig {
     /// Load-based split: above this many keys per second for ten seconds, a region is split at the
     /// median of its load. Default 10,000.
     pub region_max_load: u64,
+    /// Whether a pessimistic lock is replicated before it is granted. Otherwise the crash of a
+    /// leader loses its locks, and may abort their transactions. Default false.
+    pub replicate_pessimistic_locks: bool,
     /// Threshold of the slow-query log in milliseconds; 0 disables it. Default 1,000.
     pub slow_query_ms: u64,
     /// Artificial delay of every sync of the log in microseconds, for benchmarks: with a known
@@ -87,6 +90,7 @@ impl Default for StoreConfig {
             region_max_keys: DEFAULTS.region_bounds.max.keys,
             region_piece_keys: DEFAULTS.region_bounds.piece.keys,
             region_max_load: DEFAULTS.region_load_max,
+            replicate_pessimistic_locks: false,
             slow_query_ms: SLOW_QUERY_MS,
             sync_delay_us: 0,
         }

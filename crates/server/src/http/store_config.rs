@@ -26,6 +26,10 @@ pub(crate) fn config(config: &StoreConfig, api: ApiVersion, cache_bytes: u64) ->
             "grpc-concurrency": config.grpc_threads(),
         },
         "pd": { "endpoints": config.schedulers },
+        "pessimistic-txn": {
+            "in-memory": !config.replicate_pessimistic_locks,
+            "pipelined": !config.replicate_pessimistic_locks,
+        },
         "coprocessor": {
             "region-max-size": size(config.region_max_bytes),
             "region-split-size": size(config.region_piece_bytes),

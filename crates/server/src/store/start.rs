@@ -256,6 +256,7 @@ impl<'a> StoreStart<'a> {
             write_memory_max: as_usize(self.memory.requests),
             read_memory_max: as_usize(self.memory.long_reads),
             response_size_max: as_usize(2 * self.memory.long_reads).min(RESPONSE_SIZE_MAX),
+            replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
             ..kiva_kv::Options::new(random_seed())
         };
         Ok(Executor::new(api, router, self.clock.clone(), Arc::new(pool), options))
