@@ -124,8 +124,11 @@ fn lock_key(
     };
     let mut for_update_ts = request.for_update_ts;
     let mut over = None;
+    let must_be_absent = assertion == Assertion::NotExist;
+    let reads_value = reads_values(request) || must_be_absent;
+    let newest = if own.is_none() || reads_value { reader.newest_record(&encoded)? } else { None };
     if own.is_none() {
-        match reader.own_record(&encoded, request.start_ts)? {
+        match reader.own_record_given(&encoded, request.start_ts, newest.as_ref())? {
             OwnRecord::Nothing => {}
             OwnRecord::RolledBack => {
                 return Ok(Err(txn_ended(request.start_ts, "is rolled back")));
@@ -134,7 +137,7 @@ fn lock_key(
                 return Ok(Err(txn_ended(request.start_ts, "is committed")));
             }
         }
-        if let Some((commit_ts, write)) = reader.newest_record(&encoded)?
+        if let Some((commit_ts, ref write)) = newest
             && commit_ts > for_update_ts
             && !flaw::has(TxnFlaw::PessimisticLockIgnoresConflict)
         {
@@ -146,13 +149,18 @@ fn lock_key(
             over = Some(conflict);
         }
     }
-    let must_be_absent = assertion == Assertion::NotExist;
-    let value = match reads_values(request) || must_be_absent {
+    // Without a conflict no write is newer than `for_update_ts`, and a forced lock returns the
+    // newest value.
+    let data = match reads_value {
         false => None,
-        true => match reader.newest_data(&encoded, read_ts(request))? {
-            Some((_, write)) => reader.value_of_write(&encoded, &write)?,
-            None => None,
-        },
+        true if flaw::has(TxnFlaw::PessimisticLockIgnoresConflict) => {
+            reader.newest_data(&encoded, request.for_update_ts)?
+        }
+        true => reader.newest_data_given(&encoded, newest)?,
+    };
+    let value = match data {
+        Some((_, write)) => reader.value_of_write(&encoded, &write)?,
+        None => None,
     };
     let exists = value.is_some();
     if must_be_absent && exists {
@@ -171,15 +179,6 @@ fn lock_key(
     put_pessimistic_lock(writer, request, &encoded, own, others, for_update_ts);
     let value = value.filter(|_| request.returns_values || request.is_forced);
     Ok(Ok(LockedKey { value, exists, conflict_ts }))
-}
-
-/// Returns the timestamp at which values are read. Without a conflict no write is newer than
-/// `for_update_ts`, and a forced lock returns the newest value.
-fn read_ts(request: &PessimisticLock) -> Timestamp {
-    match flaw::has(TxnFlaw::PessimisticLockIgnoresConflict) {
-        true => request.for_update_ts,
-        false => Timestamp::MAX,
-    }
 }
 
 fn put_pessimistic_lock(

@@ -220,7 +220,7 @@ impl<'a> PrewriteChecker<'a> {
                     }
                 }
                 if self.must_check_assertion(mutation, false) {
-                    self.check_assertion(mutation, &key, None)?;
+                    self.check_assertion(mutation, &key, self.reader.newest_record(&key)?)?;
                 }
                 self.accepted.add(mutation, key, Some(lock));
                 return Ok(KeyCheck::Continue);
@@ -266,7 +266,10 @@ impl<'a> PrewriteChecker<'a> {
             matches!(mutation.op, MutationOp::Insert(_) | MutationOp::CheckNotExists);
         let is_asserted = self.must_check_assertion(mutation, checks_records);
         if (must_be_absent && checks_records) || is_asserted {
-            let data = self.newest_data(&key, newest)?;
+            let data = match checks_records {
+                true => self.reader.newest_data_given(&key, newest)?,
+                false => self.reader.newest_data(&key, Timestamp::MAX)?,
+            };
             if must_be_absent && checks_records && exists(data.as_ref()) {
                 return Ok(KeyCheck::Refuse(KeyError::AlreadyExist { key: mutation.key.clone() }));
             }
@@ -298,7 +301,7 @@ impl<'a> PrewriteChecker<'a> {
                         || self.reader.has_commit_after(&key, for_update_ts)?)
             }
         };
-        match self.reader.own_record(&key, start_ts)? {
+        match self.reader.own_record_given(&key, start_ts, newest.as_ref())? {
             OwnRecord::Committed { commit_ts } => {
                 return Ok(KeyCheck::AlreadyCommitted { commit_ts });
             }
@@ -330,19 +333,6 @@ impl<'a> PrewriteChecker<'a> {
             }
     }
 
-    /// Returns the newest put or delete of the key. `newest` is its newest record of any kind, if
-    /// already read.
-    fn newest_data(
-        &self,
-        key: &EncodedKey,
-        newest: Option<(Timestamp, Write)>,
-    ) -> Result<Option<(Timestamp, Write)>, TxnError> {
-        match newest {
-            Some((commit_ts, write)) if write.is_data() => Ok(Some((commit_ts, write))),
-            _ => self.reader.newest_data(key, Timestamp::MAX),
-        }
-    }
-
     /// Checks the assertion of a pessimistic transaction, which may have seen records newer than
     /// its start.
     fn check_assertion(
@@ -351,7 +341,7 @@ impl<'a> PrewriteChecker<'a> {
         key: &EncodedKey,
         newest: Option<(Timestamp, Write)>,
     ) -> Result<(), TxnError> {
-        let data = self.newest_data(key, newest)?;
+        let data = self.reader.newest_data_given(key, newest)?;
         if !holds(mutation.assertion, data.as_ref()) {
             self.record_assertion_failure(mutation, data);
         }

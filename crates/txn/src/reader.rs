@@ -103,6 +103,19 @@ impl<'a> MvccReader<'a> {
         Ok(None)
     }
 
+    /// Returns the newest put or delete, given the [newest record](Self::newest_record), which
+    /// mostly saves a seek.
+    pub(crate) fn newest_data_given(
+        &self,
+        key: &EncodedKey,
+        newest: Option<(Timestamp, Write)>,
+    ) -> Result<Option<(Timestamp, Write)>, TxnError> {
+        match newest {
+            Some((_, write)) if !write.is_data() => self.newest_data(key, Timestamp::MAX),
+            data => Ok(data),
+        }
+    }
+
     /// Returns true if a write was committed on the key after this timestamp. Skips newer rollback
     /// records.
     pub fn has_commit_after(&self, key: &EncodedKey, ts: Timestamp) -> Result<bool, TxnError> {
@@ -150,6 +163,20 @@ impl<'a> MvccReader<'a> {
             }
         }
         Ok(OwnRecord::Nothing)
+    }
+
+    /// Returns the [own record](Self::own_record), given the [newest](Self::newest_record), which
+    /// mostly saves a seek.
+    pub(crate) fn own_record_given(
+        &self,
+        key: &EncodedKey,
+        start_ts: Timestamp,
+        newest: Option<&(Timestamp, Write)>,
+    ) -> Result<OwnRecord, TxnError> {
+        match newest {
+            Some((commit_ts, _)) if *commit_ts >= start_ts => self.own_record(key, start_ts),
+            _ => Ok(OwnRecord::Nothing),
+        }
     }
 
     /// Returns the long value that the transaction of `start_ts` wrote to this family.
