@@ -85,6 +85,12 @@ pub fn is_encoded(input: &[u8]) -> bool {
         && full.iter().all(|group| group[GROUP] == MARKER)
 }
 
+/// Length of the memcomparable string at the front of `input`, by its markers alone.
+pub fn encoded_prefix_len(input: &[u8]) -> Option<usize> {
+    let (groups, _) = input.as_chunks::<{ GROUP + 1 }>();
+    groups.iter().position(|group| group[GROUP] != MARKER).map(|last| (last + 1) * (GROUP + 1))
+}
+
 /// Splits a versioned key like [`split_timestamp_desc`]; `None` if the part before the timestamp is
 /// not a memcomparable key.
 pub fn split_version(key: &[u8]) -> Option<(&[u8], Timestamp)> {

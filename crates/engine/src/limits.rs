@@ -11,6 +11,12 @@ pub const VALUE_SIZE_MAX: usize = 64 * 1024 * 1024;
 /// Default memtable size: about one output table of a compaction.
 pub const MEMTABLE_BYTES: u64 = 64 * 1024 * 1024;
 
+/// Bytes of a memtable for each 64 bits of its Bloom filter. The smallest entries get 12 bits.
+pub const MEMTABLE_BYTES_PER_FILTER_WORD: u64 = 512;
+
+/// Largest Bloom filter of a memtable, in words of 64 bits: 16 MiB.
+pub const MEMTABLE_FILTER_WORDS_MAX: u64 = 2 * 1024 * 1024;
+
 /// Target size of a table: a compaction starts its next output table here.
 pub const TABLE_BYTES_TARGET: u64 = 64 * 1024 * 1024;
 

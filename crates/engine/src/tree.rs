@@ -16,6 +16,8 @@
 //! | `batch` | batches: operations in order, range deletes as single deletes |
 //! | `super_version` | consistent views of whole batches, read without waiting for the disk |
 //! | `snapshot` | snapshots and iterators of one family |
+//! | `memtable` | prefix Bloom filters of memtables |
+//! | `merging_iter` | forward iteration with cheap seeks |
 //! | `flush` | flushes and compactions |
 //! | `compaction_picker`, `compaction_strategy` | choice of the next compaction |
 //! | `background`, `runtime` | background threads, slowdown and write stalls |
@@ -54,6 +56,8 @@ mod flush;
 mod ingest;
 mod integrity;
 mod manifest;
+mod memtable;
+mod merging_iter;
 pub mod options;
 mod purge;
 mod runtime;
@@ -70,7 +74,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use kiva_base::KeyRange;
-use lsm_tree::{AbstractTree, AnyTree, Memtable, SequenceNumberCounter, Tree};
+use lsm_tree::{AbstractTree, AnyTree, SequenceNumberCounter, Tree};
+use memtable::FilteredMemtable;
 
 pub use self::options::Options;
 use crate::limits::TABLE_BYTES_TARGET;
@@ -119,19 +124,22 @@ struct Shared {
 struct Memtables {
     /// The active memtable of the tree. Kept here because the library returns it under a lock that
     /// is held during syncs.
-    active: Arc<Memtable>,
+    active: Arc<FilteredMemtable>,
     /// Memtables whose tables may not exist yet, newest first.
-    sealed: Vec<Arc<Memtable>>,
+    sealed: Vec<Arc<FilteredMemtable>>,
 }
 
 impl Memtables {
-    /// The memtables of a tree without sealed ones.
-    fn new(tree: &Tree) -> Self {
-        Self { active: tree.active_memtable(), sealed: Vec::new() }
+    /// The memtables of a tree whose entries are all in tables.
+    fn new(tree: &Tree, memtable_bytes: u64) -> Self {
+        Self {
+            active: FilteredMemtable::new(tree.active_memtable(), memtable_bytes),
+            sealed: Vec::new(),
+        }
     }
 
     /// All memtables, newest first.
-    fn newest_first(&self) -> Vec<Arc<Memtable>> {
+    fn newest_first(&self) -> Vec<Arc<FilteredMemtable>> {
         std::iter::once(&self.active).chain(&self.sealed).cloned().collect()
     }
 }
@@ -167,7 +175,7 @@ impl TreeEngine {
         if found == integrity::DirectoryState::New {
             integrity::write_marker(&path)?;
         }
-        let memtables = Memtables::new(&tree);
+        let memtables = Memtables::new(&tree, options.memtable_bytes);
         let current = super_version::CurrentView::new(&tree, memtables.newest_first(), seqno.get());
         let shared = Arc::new(Shared {
             used_families: used_families::UsedFamilies::load(&current.get()),
@@ -271,7 +279,7 @@ impl Engine for TreeEngine {
         let mut memtables = shared.lock_memtables()?;
         batch::insert(shared, &memtables.active, batch)?;
         shared.current.publish(shared.seqno.get());
-        let size = memtables.active.size();
+        let size = memtables.active.entries.size();
         if size >= shared.memtable_bytes {
             // Normally a background thread seals it; this is the fallback when the thread is late.
             if size >= shared.memtable_bytes.saturating_add(shared.memtable_bytes / 4) {

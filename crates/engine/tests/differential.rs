@@ -47,9 +47,12 @@ fn cf() -> impl Strategy<Value = Cf> {
     prop::sample::select(Cf::ALL.to_vec())
 }
 
-/// Few and short keys, so that histories reuse them often.
+/// Few and short keys, so that histories reuse them often. Half begin with a memcomparable string,
+/// as those of transactions.
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    vec(prop::sample::select(vec![0, 1, b'd', b'l', 0xFF]), 0..3)
+    let prefixes = vec![&b""[..], b"", b"d\0\0\0\0\0\0\0\xF8", b"dddddddd\xFF\0\0\0\0\0\0\0\0\xF7"];
+    let rest = vec(prop::sample::select(vec![0, 1, b'd', b'l', 0xFF]), 0..3);
+    (prop::sample::select(prefixes), rest).prop_map(|(prefix, rest)| [prefix, &rest].concat())
 }
 
 fn value() -> impl Strategy<Value = Vec<u8>> {

@@ -8,8 +8,9 @@ use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kiva_base::KeyRange;
-use lsm_tree::{InternalValue, Memtable, ValueType};
+use lsm_tree::{InternalValue, ValueType};
 
+use super::memtable::FilteredMemtable;
 use super::snapshot::{bounds, stored_key};
 use super::{Shared, error};
 use crate::{EngineError, Op, WriteBatch};
@@ -20,7 +21,7 @@ use crate::{EngineError, Op, WriteBatch};
 /// All fallible steps come first, so after an error no operation is inserted.
 pub(super) fn insert(
     shared: &Shared,
-    memtable: &Memtable,
+    memtable: &FilteredMemtable,
     batch: &WriteBatch,
 ) -> Result<(), EngineError> {
     let mut covered = covered(shared, batch)?.into_iter();

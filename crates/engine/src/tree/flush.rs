@@ -16,15 +16,16 @@ use lsm_tree::AbstractTree;
 
 use super::background::StallStats;
 use super::compaction_strategy::Strategy;
+use super::memtable::FilteredMemtable;
 use super::{Memtables, Shared, compaction_picker, error, integrity, manifest, sparse_compaction};
 use crate::EngineError;
 
 impl Shared {
     /// Seals the active memtable unless it is empty. Call between batches.
     pub(super) fn seal(&self, memtables: &mut Memtables) {
-        if let Some(sealed) = self.tree.rotate_memtable() {
-            memtables.sealed.insert(0, sealed);
-            memtables.active = self.tree.active_memtable();
+        if self.tree.rotate_memtable().is_some() {
+            let active = FilteredMemtable::new(self.tree.active_memtable(), self.memtable_bytes);
+            memtables.sealed.insert(0, std::mem::replace(&mut memtables.active, active));
             self.install_super_version(memtables);
             self.background.on_memtable_sealed();
         }
@@ -47,7 +48,7 @@ impl Shared {
     /// library's lock.
     fn seal_if_at_least(&self, bytes: u64) -> Result<(), EngineError> {
         let mut memtables = self.lock_memtables_after_library()?;
-        if memtables.active.size() >= bytes {
+        if memtables.active.entries.size() >= bytes {
             self.seal(&mut memtables);
         }
         Ok(())
@@ -69,7 +70,7 @@ impl Shared {
         // wrote them.
         self.lock_memtables()?
             .sealed
-            .retain(|one| sealed.iter().all(|flushed| flushed.id() != one.id()));
+            .retain(|one| sealed.iter().all(|flushed| flushed.entries.id() != one.entries.id()));
         if written.is_some() || !sealed.is_empty() {
             self.publish_version();
             self.background.request_compactions(self.compaction_threads);

@@ -38,7 +38,7 @@ pub(super) fn ingest(shared: &Shared, items: &mut dyn SortedItems) -> Result<(),
     let mut memtables = shared.lock_memtables()?;
     tables.finish().map_err(|error| shared.fail(failed(error)))?;
     // The library has sealed and flushed the active memtable.
-    *memtables = Memtables::new(&shared.tree);
+    *memtables = Memtables::new(&shared.tree, shared.memtable_bytes);
     shared.install_super_version(&memtables);
     drop(memtables);
     shared.publish_version();

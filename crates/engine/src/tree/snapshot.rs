@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kiva_base::KeyRange;
 
+use super::merging_iter::MergingIter;
 use super::super_version::{PairIter, TreeView};
 use super::{Shared, error};
 use crate::{Cf, EngineError, EngineSnapshot, Iter, Order};
@@ -54,21 +55,23 @@ impl EngineSnapshot for TreeSnapshot {
     }
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
-        let (start, end) = bounds(cf, range);
-        let rest = (!range.is_empty()).then(|| {
-            let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-            self.view.range(range)
-        });
+        let bounds = bounds(cf, range);
+        let rest = match order {
+            _ if range.is_empty() => Rest::Ended,
+            Order::Forward => Rest::Forward(self.view.forward(&bounds)),
+            Order::Reverse => {
+                let range = (Bound::Included(&bounds.0[..]), Bound::Excluded(&bounds.1[..]));
+                Rest::Reverse(self.view.range(range))
+            }
+        };
         let (_view, shared) = (self.view.clone(), Arc::clone(&self.shared));
-        Box::new(TreeIter { rest, order, bounds: (start, end), _view, shared })
+        Box::new(TreeIter { rest, bounds, _view, shared })
     }
 }
 
 /// Iterator over stored keys. The library's iterator keeps its tables alive.
 struct TreeIter {
-    /// `None` at the end.
-    rest: Option<PairIter>,
-    order: Order,
+    rest: Rest,
     bounds: (Bytes, Bytes),
     /// Dropped after `rest`, which therefore is not the last owner of a table.
     _view: TreeView,
@@ -76,30 +79,35 @@ struct TreeIter {
     shared: Arc<Shared>,
 }
 
+/// Pairs that an iterator has left.
+enum Rest {
+    Forward(MergingIter),
+    Reverse(PairIter),
+    Ended,
+}
+
 impl Iter for TreeIter {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        let Some(rest) = &mut self.rest else {
-            return Ok(None);
-        };
-        let pair = match self.order {
-            Order::Forward => rest.next(),
-            Order::Reverse => rest.next_back(),
+        let pair = match &mut self.rest {
+            Rest::Forward(rest) => rest.next(),
+            Rest::Reverse(rest) => rest.next_back().transpose(),
+            Rest::Ended => Ok(None),
         };
         match pair {
-            Some(Ok((key, value))) => {
+            Ok(Some((key, value))) => {
                 let mut key = Bytes::from(key);
                 key.advance(1);
                 Ok(Some((key, value.into())))
             }
-            Some(Err(error)) => {
-                self.rest = None;
+            Err(error) => {
+                self.rest = Rest::Ended;
                 let (start, end) = &self.bounds;
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let Shared { path, tree, .. } = &*self.shared;
                 Err(error::of_read(path, tree, range, error))
             }
-            None => {
-                self.rest = None;
+            Ok(None) => {
+                self.rest = Rest::Ended;
                 Ok(None)
             }
         }

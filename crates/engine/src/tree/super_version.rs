@@ -28,11 +28,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, InternalValue, KvPair, Memtable, SeqNo, Tree};
+use lsm_tree::{AbstractTree, InternalValue, KvPair, Memtable, SeqNo, Slice, Tree};
 
 use super::approximate_size;
+use super::memtable::{FilteredMemtable, PrefixHash};
+use super::merging_iter::{Entries, MergingIter, memtable_entries};
 use super::purge::Obsolete;
 use crate::Size;
+
+/// Memtables and runs that a read has room for from the start.
+const SOURCES_EXPECTED: usize = 8;
 
 /// Range of stored keys.
 pub(super) type Range<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -42,17 +47,20 @@ pub(super) type PairIter = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<K
 
 type GetFn = dyn Fn(&[u8], SeqNo) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync;
 type ScanFn = dyn Fn(Range<'_>, SeqNo) -> PairIter + Send + Sync;
+type RunsFn = dyn Fn(&(Bytes, Bytes), &mut Vec<Entries<'static>>) + Send + Sync;
 type SizeFn = dyn Fn(&(Bytes, Bytes)) -> Size + Send + Sync;
 
 /// A consistent set of memtables and tables.
 struct SuperVersion {
     /// Memtables, newest first.
-    memtables: Vec<Arc<Memtable>>,
+    memtables: Vec<Arc<FilteredMemtable>>,
     /// Looks up a key in the tables. A closure, because the library's version type has no public
     /// name.
     tables: Box<GetFn>,
     /// Iterates over memtables and tables.
     scan: Box<ScanFn>,
+    /// Appends the entries of each run that overlaps a range.
+    runs: Box<RunsFn>,
     /// Estimates the size of a range in the tables.
     size: Box<SizeFn>,
 }
@@ -70,7 +78,7 @@ pub(super) struct CurrentView(Mutex<TreeView>);
 impl CurrentView {
     /// Creates a view of all operations below `seqno`. `memtables` are ordered newest first, and
     /// may include some that are already flushed.
-    pub(super) fn new(tree: &Tree, memtables: Vec<Arc<Memtable>>, seqno: SeqNo) -> Self {
+    pub(super) fn new(tree: &Tree, memtables: Vec<Arc<FilteredMemtable>>, seqno: SeqNo) -> Self {
         Self(Mutex::new(TreeView { version: SuperVersion::of(tree, memtables), seqno }))
     }
 
@@ -95,7 +103,7 @@ impl CurrentView {
     pub(super) fn install(
         &self,
         tree: &Tree,
-        memtables: Vec<Arc<Memtable>>,
+        memtables: Vec<Arc<FilteredMemtable>>,
         seqno: SeqNo,
     ) -> Obsolete {
         let version = SuperVersion::of(tree, memtables);
@@ -111,7 +119,7 @@ impl CurrentView {
 }
 
 impl SuperVersion {
-    fn of(tree: &Tree, memtables: Vec<Arc<Memtable>>) -> Arc<Self> {
+    fn of(tree: &Tree, memtables: Vec<Arc<FilteredMemtable>>) -> Arc<Self> {
         // Two calls to the library. A compaction may come between them, which does not change the
         // content.
         let version = tree.current_version();
@@ -125,6 +133,23 @@ impl SuperVersion {
                 run.get(first..=last)
             });
             approximate_size::approximate(touched.flatten(), range)
+        };
+        let all_runs =
+            Vec::from_iter(version.iter_levels().flat_map(|level| level.iter()).cloned());
+        let runs = move |(start, end): &(Bytes, Bytes), sources: &mut Vec<Entries<'static>>| {
+            for run in &all_runs {
+                let Some((first, last)) = run.range_overlap_indexes(&(&start[..]..&end[..])) else {
+                    continue;
+                };
+                let entries = run[first].range(Slice::from(start.clone())..);
+                if first == last {
+                    sources.push(Box::new(entries));
+                } else {
+                    let run = run.clone();
+                    let later = (first + 1..=last).flat_map(move |at| Box::new(run[at].iter()));
+                    sources.push(Box::new(entries.chain(later)));
+                }
+            }
         };
         let tables = move |key: &[u8], seqno: SeqNo| {
             let hash = Bloom::get_hash(key);
@@ -142,7 +167,7 @@ impl SuperVersion {
             Box::new(items.map(|item| item.map(|item| (item.key.user_key, item.value)))) as PairIter
         };
         let (tables, scan, size) = (Box::new(tables), Box::new(scan), Box::new(size));
-        Arc::new(Self { memtables, tables, scan, size })
+        Arc::new(Self { memtables, tables, scan, runs: Box::new(runs), size })
     }
 }
 
@@ -150,15 +175,24 @@ impl TreeView {
     /// The value of a stored key.
     pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Bytes>> {
         let Self { version, seqno } = self;
-        let in_memory = version.memtables.iter().find_map(|memtable| memtable.get(key, *seqno));
-        let found = match in_memory {
+        let mut memtables = self.memtables_with(PrefixHash::of_key(key));
+        let found = match memtables.find_map(|memtable| memtable.get(key, *seqno)) {
             Some(found) => Some(found),
             None => (version.tables)(key, *seqno)?,
         };
         Ok(found.filter(|found| !found.is_tombstone()).map(|found| found.value.into()))
     }
 
-    /// Iterates over a range of stored keys.
+    /// Iterates forward over the stored keys from a start to before an end.
+    pub(super) fn forward(&self, range: &(Bytes, Bytes)) -> MergingIter {
+        let mut sources = Vec::with_capacity(SOURCES_EXPECTED);
+        let memtables = self.memtables_with(PrefixHash::of_range(&range.0, &range.1));
+        sources.extend(memtables.map(|it| memtable_entries(it.clone(), range.0.clone().into())));
+        (self.version.runs)(range, &mut sources);
+        MergingIter::new(sources, range.1.clone(), self.seqno)
+    }
+
+    /// Iterates over a range of stored keys, from both ends.
     pub(super) fn range(&self, range: Range<'_>) -> PairIter {
         self.range_at(range, self.seqno)
     }
@@ -172,6 +206,11 @@ impl TreeView {
     /// Estimates the size of a range of stored keys in the tables, without reading them.
     pub(super) fn size(&self, range: &(Bytes, Bytes)) -> Size {
         (self.version.size)(range)
+    }
+
+    /// Returns the memtables that may have keys with a prefix, newest first.
+    fn memtables_with(&self, prefix: Option<PrefixHash>) -> impl Iterator<Item = &Arc<Memtable>> {
+        self.version.memtables.iter().filter(move |it| it.may_contain(prefix)).map(|it| &it.entries)
     }
 
     fn advance(&mut self, seqno: SeqNo) {
