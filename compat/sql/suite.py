@@ -24,7 +24,8 @@ FILE_SECONDS_MAX = 600
 def run_file(arguments, suite, name, log):
     """Returns true if the file passes. Otherwise the log has its first difference."""
     command = [arguments.tester, "-port", str(arguments.port), "-check-error", "-color", "never",
-               "-retry-connection-count", "3", name]
+               "-retry-connection-count", "3",
+               f"-collation-disable={arguments.old_collations}", name]
     with open(log, "w") as output:
         try:
             return subprocess.run(command, cwd=suite, stdout=output, stderr=output,
@@ -36,8 +37,9 @@ def run_file(arguments, suite, name, log):
 def failures(arguments, suite, kind, names):
     """Runs files, and returns those that fail. A failure leaves state, so the servers restart."""
     left, failed = list(names), []
+    config = suite / ("disable_new_collation.toml" if arguments.old_collations else "config.toml")
     while left:
-        with running_cluster(arguments, kind=kind, sql_options=["--config", suite / "config.toml"]):
+        with running_cluster(arguments, kind=kind, sql_options=["--config", config]):
             has_passed = True
             while left and has_passed:
                 name, started = left.pop(0), time.monotonic()
@@ -55,14 +57,17 @@ def main():
     parser.add_argument("tester", type=program, help="binary of mysql-tester")
     parser.add_argument("suite", type=pathlib.Path, help="directory tests/integrationtest of TiDB")
     parser.add_argument("files", nargs="*", help="names such as expression/json; default: all")
-    arguments = parser.parse_args()
+    parser.add_argument("--old-collations", action="store_true",
+                        help="run the files about collations on a cluster that compares bytes")
+    arguments = parser.parse_intermixed_args()
     # The results were recorded in this zone.
     os.environ["TZ"] = "Asia/Shanghai"
     suite = pathlib.Path(tempfile.mkdtemp(prefix="kiva-suite-"))
     shutil.copytree(arguments.suite, suite, dirs_exist_ok=True, copy_function=shutil.copyfile)
     zipfile.ZipFile(suite / "s.zip").extractall(suite)
+    paths = suite.glob("t/**/collation*.test" if arguments.old_collations else "t/**/*.test")
     names = arguments.files or sorted(str(path.relative_to(suite / "t").with_suffix(""))
-                                      for path in suite.glob("t/**/*.test"))
+                                      for path in paths)
     on_kiva = failures(arguments, suite, OnKiva, names)
     on_both = failures(arguments, suite, OnBuiltIn, on_kiva)
     only_kiva = [name for name in on_kiva if name not in on_both]
