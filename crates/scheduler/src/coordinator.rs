@@ -36,7 +36,7 @@ use crate::limits::{
 };
 use crate::operator::{
     Instruction, InvalidOperator, ManualOperator, Operator, OperatorOrigin, OperatorPlan,
-    OperatorStatus, OperatorStep, ScatterPlanner,
+    OperatorStatus, OperatorStep, ScatterGroups,
 };
 use crate::regions::{RegionHeartbeat, RegionMap};
 use balance_interval::BalanceInterval;
@@ -113,6 +113,7 @@ pub struct Coordinator {
     /// Finished operators that are not yet saved to the history.
     unsaved: Vec<(Moment, OperatorView)>,
     merge_candidates: MergeCandidates,
+    scatter_groups: ScatterGroups,
     /// Recent moves by load balancing.
     load_moves: RecentLoadMoves,
     /// Region at which the patrol continues.
@@ -188,13 +189,14 @@ impl Coordinator {
     /// Scatters these regions over the stores, each with its own operator, in place of one that a
     /// task started. A region that is already being scattered is returned without an instruction,
     /// so that a client can repeat the request. Regions without a leader or with another manual
-    /// operator are skipped.
+    /// operator are skipped. Earlier requests of the same group count for the distribution.
     pub fn scatter(
         &mut self,
         regions: &[RegionId],
+        group: &str,
         mut context: SchedulingContext<'_>,
     ) -> Vec<(OperatorView, Option<Instruction>)> {
-        let mut planner = ScatterPlanner::default();
+        let mut planner = self.scatter_groups.take(group, context.now);
         let mut started = Vec::with_capacity(regions.len());
         for region in regions {
             let report = context.regions.by_id(*region).filter(|report| report.is_reported());
@@ -213,6 +215,7 @@ impl Coordinator {
                 }
             }
         }
+        self.scatter_groups.put(group, planner, context.now);
         started
     }
 

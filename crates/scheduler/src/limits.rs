@@ -218,6 +218,15 @@ pub const REPORTED_WAIT: Duration = Duration::from_secs(5 * 60);
 /// of the shortest lock wait timeout.
 pub const LOCK_WAIT_TTL: Duration = Duration::from_millis(300);
 
+/// Number of scatter groups whose placement is remembered. A group is usually a table.
+pub const SCATTER_GROUPS_MAX: usize = 256;
+
+/// Time after which an unused scatter group is forgotten, as in PD: its regions may have moved.
+pub const SCATTER_GROUP_TTL: Duration = Duration::from_secs(180);
+
+/// Characters of the name of a scatter group that count.
+pub const SCATTER_GROUP_CHARS_MAX: usize = 64;
+
 const _: () = assert!(TRANSFER_TIMEOUT.as_millis() > 2 * RESEND_FAST.as_millis());
 const _: () = assert!(IDS_LOW < IDS_BATCH);
 const _: () = assert!(MAINTENANCE_INTERVAL.as_millis() * 3 <= TIMESTAMP_WINDOW.as_millis());

@@ -241,6 +241,9 @@ pub const LINK_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// timeout of clients, which repeat the request for the missing ones.
 pub const SPLIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// Longest wait of a request to scatter new regions for their first heartbeats: about an election.
+pub const SCATTER_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Shortest interval of checks whether the requested splits are done.
 pub const SPLIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -219,7 +219,7 @@ fn a_group_is_scattered_with_one_move_per_region() {
     let mut world = World::with_peers(12, 3);
     world.stores = 6;
     let all: Vec<_> = (1..=12).map(|id| RegionId::new(id).unwrap()).collect();
-    let started = world.with(|coordinator, context| coordinator.scatter(&all, context));
+    let started = world.with(|coordinator, context| coordinator.scatter(&all, "", context));
     assert_eq!(started.len(), 12);
     let mut arriving = BTreeMap::new();
     let mut leaders = BTreeMap::new();
@@ -239,11 +239,26 @@ fn a_group_is_scattered_with_one_move_per_region() {
     assert_eq!(arriving, BTreeMap::from([(4, 4), (5, 4), (6, 3)]));
     assert_eq!(leaders, BTreeMap::from([(1, 2), (2, 2), (3, 2), (4, 2), (5, 2), (6, 2)]));
     // A repeated request returns the running operators; the first one is already finished.
-    let again = world.with(|coordinator, context| coordinator.scatter(&all, context));
+    let again = world.with(|coordinator, context| coordinator.scatter(&all, "", context));
     assert_eq!(again.len(), 12);
     for ((before, _), (now, instruction)) in started.iter().zip(&again).skip(1) {
         assert_eq!((now, instruction), (before, &None));
     }
+}
+
+#[test]
+fn requests_for_single_regions_scatter_each_group() {
+    let mut world = World::with_peers(6, 3);
+    world.stores = 3;
+    let leaders = [1, 2, 3, 4, 5, 6].map(|id| {
+        let (region, group) = (RegionId::new(id).unwrap(), ["even", "odd"][id as usize % 2]);
+        let started = world.with(|it, context| it.scatter(&[region], group, context));
+        match started[0].0.operator.steps().last() {
+            Some(OperatorStep::TransferLeader(leader)) => leader.store.get(),
+            other => panic!("{other:?}"),
+        }
+    });
+    assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);
 }
 
 #[test]

@@ -4,14 +4,43 @@
 //! usually prepares for heavy load on these regions. The regions are placed one after the other.
 //! Each one moves at most one peer, to the store with the fewest peers of the group so far, and its
 //! leader goes to the store with the fewest leaders of the group.
+//!
+//! TiDB sends one request for each region of a table, so a group outlasts its requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use kiva_base::{Peer, PeerRole, StoreId};
+use kiva_base::{Moment, Peer, PeerRole, StoreId};
 
 use super::OperatorPlan;
 use crate::cluster::ClusterView;
+use crate::limits::{SCATTER_GROUP_CHARS_MAX, SCATTER_GROUP_TTL, SCATTER_GROUPS_MAX};
 use crate::regions::RegionHeartbeat;
+
+/// Planners of the recent groups with their names and last uses, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct ScatterGroups(VecDeque<(String, Moment, ScatterPlanner)>);
+
+impl ScatterGroups {
+    /// Removes the planner of a group, or creates one.
+    pub(crate) fn take(&mut self, group: &str, now: Moment) -> ScatterPlanner {
+        self.0.retain(|(_, used, _)| now.since(*used) < SCATTER_GROUP_TTL);
+        let group = shortened(group);
+        let position = self.0.iter().position(|(name, ..)| *name == group);
+        position.and_then(|at| self.0.remove(at)).map(|(.., planner)| planner).unwrap_or_default()
+    }
+
+    /// Keeps a planner for the next request of its group.
+    pub(crate) fn put(&mut self, group: &str, planner: ScatterPlanner, now: Moment) {
+        if self.0.len() == SCATTER_GROUPS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((shortened(group), now, planner));
+    }
+}
+
+fn shortened(group: &str) -> String {
+    group.chars().take(SCATTER_GROUP_CHARS_MAX).collect()
+}
 
 /// Peers and leaders per store of the regions placed so far.
 #[derive(Debug, Default)]

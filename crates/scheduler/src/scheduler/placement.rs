@@ -147,8 +147,12 @@ impl Scheduler {
     }
 
     /// Scatters regions over the stores. Returns their operators, each with its first instruction.
-    pub fn scatter(&self, regions: &[RegionId]) -> Vec<(OperatorView, Option<Instruction>)> {
-        self.with_context(|coordinator, context| coordinator.scatter(regions, context))
+    pub fn scatter(
+        &self,
+        regions: &[RegionId],
+        group: &str,
+    ) -> Vec<(OperatorView, Option<Instruction>)> {
+        self.with_context(|coordinator, context| coordinator.scatter(regions, group, context))
     }
 
     /// Allocates ids for `count` new regions from a split, each with as many peers as `region`, and

@@ -63,12 +63,13 @@ mod meta_storage;
 mod query_region;
 mod regions;
 mod resource_groups;
+mod scatter;
 mod split;
 mod stream;
 
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
-use kiva_base::{RegionId, StoreId, Timestamp};
+use kiva_base::{StoreId, Timestamp};
 use kiva_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use kiva_proto::kivapb::cluster_server::ClusterServer;
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorageServer;
@@ -198,17 +199,6 @@ impl SchedulerService {
             }
             Err(Error::LeadershipLost(lost)) => Err(Status::unavailable(lost.to_string())),
         }
-    }
-
-    /// Starts to scatter regions over the stores, and returns the percentage of regions for which
-    /// it has started.
-    fn scatter(&self, ids: &[u64]) -> u64 {
-        let regions: Vec<_> = ids.iter().copied().filter_map(RegionId::new).collect();
-        let started = self.scheduler.scatter(&regions);
-        let percentage = (started.len() * 100).checked_div(ids.len()).unwrap_or(100);
-        let instructions = started.into_iter().filter_map(|(_, instruction)| instruction);
-        instructions.for_each(|instruction| self.send_instruction(instruction));
-        percentage as u64
     }
 }
 
@@ -526,14 +516,14 @@ impl Pd for SchedulerService {
         &self,
         request: Request<SplitAndScatterRegionsRequest>,
     ) -> Result<Response<SplitAndScatterRegionsResponse>, Status> {
-        let SplitAndScatterRegionsRequest { header, split_keys, .. } = request.into_inner();
+        let SplitAndScatterRegionsRequest { header, split_keys, group, .. } = request.into_inner();
         self.check(&header)?;
         let SplitRegionsResponse { header, finished_percentage, regions_id } =
             split::split_regions(self, split_keys).await;
         Ok(Response::new(SplitAndScatterRegionsResponse {
             header,
             split_finished_percentage: finished_percentage,
-            scatter_finished_percentage: self.scatter(&regions_id),
+            scatter_finished_percentage: scatter::start(self, &regions_id, &group).await,
             regions_id,
         }))
     }
@@ -558,7 +548,7 @@ impl Pd for SchedulerService {
             true => vec![one],
             false => request.regions_id,
         };
-        let finished_percentage = self.scatter(&ids);
+        let finished_percentage = scatter::start(self, &ids, &request.group).await;
         Ok(Response::new(ScatterRegionResponse { header: self.header(), finished_percentage }))
     }
 
