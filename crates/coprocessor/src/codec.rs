@@ -29,6 +29,9 @@ pub(crate) const INDEX_DATUMS_OFFSET: usize = 19;
 const HANDLE_ID: i64 = -1;
 /// Ids of the columns with the id of the partition, in older and newer clients.
 const TABLE_IDS: [i64; 2] = [-2, -3];
+/// Id of `_tidb_commit_ts`. No statement can name it, but the planner does not always prune it. It
+/// is read as a column that the row lacks, and so is `NULL`, as in TiDB when the value is unknown.
+const COMMIT_TS_ID: i64 = -5;
 
 const MALFORMED_KEY: Error = Error::Malformed("key of a table");
 
@@ -125,6 +128,7 @@ fn special_source(column: &ColumnInfo) -> Result<Option<ColumnSource>> {
     match column.column_id {
         id if TABLE_IDS.contains(&id) => Ok(Some(ColumnSource::TableId)),
         id if id == HANDLE_ID || column.pk_handle => Ok(Some(ColumnSource::IntHandle)),
+        COMMIT_TS_ID => Ok(None),
         id @ ..0 => Err(Error::Unsupported(format!("the special column {id}"))),
         _ => Ok(None),
     }

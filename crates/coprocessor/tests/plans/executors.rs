@@ -38,6 +38,13 @@ fn a_limit_passes_the_rows_that_tie_with_its_last_and_stops_the_scan() {
 }
 
 #[test]
+fn the_hidden_column_of_the_commit_timestamp_is_null() {
+    let mut source = scan(false);
+    source.tbl_scan.as_mut().unwrap().columns[1].column_id = -5;
+    assert_eq!(text(&select(&plan([source, limit(3)], &[0, 1]))), "0 NULL 1 NULL 2 NULL");
+}
+
+#[test]
 fn a_large_plan_with_names_is_run() {
     let mut source = scan(false);
     source.tbl_scan.as_mut().unwrap().columns[2].elems = vec!["b".into(); 10_000];
