@@ -93,7 +93,8 @@ pub(crate) fn encode(value: &Value, field_type: &FieldType, out: &mut Vec<u8>) {
         }
         Value::Decimal(decimal) => {
             out.push(DECIMAL);
-            decimal.encode(out);
+            // TiDB's statistics compare the bytes of a sample with those of a constant.
+            decimal.encode(field_type.length.unwrap_or_default(), out);
         }
         Value::Bytes(bytes) => {
             match field_type.sql {

@@ -10,6 +10,9 @@ use crate::sort_key::invert;
 /// Bytes of a stored group of so many digits.
 const GROUP_SIZES: [usize; WORD_DIGITS + 1] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
 
+/// Largest precision of a column.
+const PRECISION_MAX: usize = 65;
+
 const WORD: u32 = 1_000_000_000;
 const MALFORMED: Error = Error::Malformed("decimal");
 
@@ -106,12 +109,16 @@ impl Decimal {
         Ok((decimal.fit().ok_or(MALFORMED)?, 2 + bytes.len()))
     }
 
-    /// Appends the stored form with as few digits as the value needs.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends the stored form, with leading zeros up to a precision, if that is one of a column.
+    pub(crate) fn encode(&self, precision: usize, out: &mut Vec<u8>) {
         let cut = self.clone().cut(SCALE_MAX);
         let (words, scale) = (Words::of(&cut), usize::from(cut.scale));
-        let (whole, words) =
+        let (mut whole, mut words) =
             if scale == 0 { words.with_whole_digit() } else { (words.whole_digits(), words) };
+        if (whole + scale..=PRECISION_MAX).contains(&precision) {
+            whole = precision - scale;
+            words.count = words.fraction + whole.div_ceil(WORD_DIGITS);
+        }
         out.extend([(whole + scale) as u8, cut.scale]);
         let start = out.len();
         for ((digits, word), position) in groups(whole, scale).zip(words.iter()).zip(0..) {
@@ -162,13 +169,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_padded_form_has_the_precision_of_its_column_and_the_same_value() {
+        for (text, precision, stored) in [("4.00", 40, 40), ("-0.5", 10, 10), ("123", 2, 3)] {
+            let mut bytes = Vec::new();
+            decimal(text).encode(precision, &mut bytes);
+            let (decoded, size) = Decimal::decode(&bytes).expect("it is well formed");
+            assert_eq!((bytes[0], decoded.to_string(), size), (stored, text.into(), bytes.len()));
+        }
+    }
+
+    #[test]
     fn the_stored_form_is_that_of_mysql() {
         for (text, stored) in [
             ("1234567890.1234", [14, 4, 0x81, 0x0D, 0xFB, 0x38, 0xD2, 0x04, 0xD2]),
             ("-1234567890.1234", [14, 4, 0x7E, 0xF2, 0x04, 0xC7, 0x2D, 0xFB, 0x2D]),
         ] {
             let mut encoded = Vec::new();
-            decimal(text).encode(&mut encoded);
+            decimal(text).encode(0, &mut encoded);
             assert_eq!(encoded, stored);
         }
     }
@@ -186,7 +203,7 @@ mod tests {
         ) {
             let [one, other] = [decimal(&one), decimal(&other)];
             let mut stored = Vec::new();
-            one.encode(&mut stored);
+            one.encode(0, &mut stored);
             let (decoded, size) = Decimal::decode(&stored).unwrap();
             prop_assert_eq!((decoded.to_string(), size), (one.to_string(), stored.len()));
             let [first, second] = [&one, &other].map(|value| {
