@@ -94,6 +94,11 @@ impl Target {
     }
 
     pub(super) fn real_to_decimal(&self, real: f64, context: &mut Context) -> Result<Decimal> {
+        // A distance of vectors can be infinite.
+        if real.is_infinite() {
+            let message = "Truncated incorrect DECIMAL value: 'Inf'".to_owned();
+            return Err(Error::sql(code::TRUNCATED_WRONG_VALUE, message));
+        }
         let text = format!("{real:e}");
         let Some(decimal) = Decimal::parse(&text) else {
             let text = numeral::scientific(real);
@@ -111,7 +116,8 @@ impl Target {
             context.incorrect("DECIMAL", unsigned)?;
             return self.decimal(Decimal::default(), context);
         }
-        if number.split_once(['e', 'E']).is_some_and(|it| it.1.parse::<i64>().is_err()) {
+        let has_64_bits = |it: &str| it.parse::<i64>().is_ok() || it.parse::<u64>().is_ok();
+        if number.split_once(['e', 'E']).is_some_and(|(_, exponent)| !has_64_bits(exponent)) {
             context.truncated(code::BAD_NUMBER, "Bad Number".to_owned())?;
             return self.decimal(Decimal::default(), context);
         }
