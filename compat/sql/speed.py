@@ -3,15 +3,15 @@
     python3 speed.py kiva tidb-server
 
 Needs `sysbench` and Linux. The data is in the temporary directory: with TMPDIR=/dev/shm neither
-store waits for a disk. The two take turns, and the one that waits is paused.
+store waits for a disk. The two take turns. The one that waits is not paused, because it would
+lose its leases and begin its turn without them.
 """
 
 import argparse
-import contextlib
+import collections
 import os
 import pathlib
 import re
-import signal
 import statistics
 import subprocess
 import time
@@ -81,28 +81,17 @@ def scan_microseconds(cluster, arguments, scans=5):
     return (cpu_seconds(cluster.processes["kiva"]) - before) / scans / arguments.rows * 1e6
 
 
-@contextlib.contextmanager
-def paused(cluster):
-    for process in cluster.processes.values():
-        process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for process in cluster.processes.values():
-            process.send_signal(signal.SIGCONT)
-
-
 def compare(name, arguments, kiva, built_in, measure):
-    rounds = []
+    rounds, used = [], collections.Counter()
     for _ in range(arguments.rounds):
-        with paused(built_in):
-            ours = measure(kiva)
-        with paused(kiva):
-            rounds.append((ours, measure(built_in)))
+        used.subtract({name: cpu_seconds(it) for name, it in kiva.processes.items()})
+        ours = measure(kiva)
+        used.update({name: cpu_seconds(it) for name, it in kiva.processes.items()})
+        rounds.append((ours, measure(built_in)))
     ours, theirs = (statistics.median(column) for column in zip(*rounds))
     ratios = sorted(one / other for one, other in rounds)
     print(f"{name:22} {ours:10.0f} {theirs:10.0f} {statistics.median(ratios):6.2f}",
-          f"  {ratios[0]:.2f} to {ratios[-1]:.2f}", flush=True)
+          f"  {ratios[0]:.2f} to {ratios[-1]:.2f} {used['kiva'] / used.total():14.0%}", flush=True)
 
 
 def main():
@@ -116,16 +105,16 @@ def main():
         for cluster in (kiva, built_in):
             load(cluster, arguments)
         assert sql(kiva, SCAN) == sql(built_in, SCAN), "the stores have different sums"
-        print(f"{'per second, median':22} {'Kiva':>10} {'built-in':>10} {'ratio':>6}")
+        print(f"{'per second, median':22} {'Kiva':>10} {'built-in':>10} {'ratio':>6}",
+              f"{'CPU in Kiva':>29}")
         for name, workload in WORKLOADS.items():
             compare(name, arguments, kiva, built_in,
                     lambda it: transactions_per_second(it, arguments, workload))
         compare("rows of count and sum", arguments, kiva, built_in,
                 lambda it: rows_per_second(it, arguments, SCAN))
+        times = [scan_microseconds(kiva, arguments) for _ in range(arguments.rounds)]
         compare("rows of ADD INDEX", arguments, kiva, built_in, lambda it: rows_per_second(
             it, arguments, "alter table wide add index b (b)", "alter table wide drop index b"))
-        with paused(built_in):
-            times = [scan_microseconds(kiva, arguments) for _ in range(arguments.rounds)]
         print(f"count and sum: {statistics.median(times):.2f} µs of Kiva's processor time a row")
 
 
