@@ -61,7 +61,7 @@ pub struct StoreConfig {
     /// Load-based split: above this many keys per second for ten seconds, a region is split at the
     /// median of its load. Default 10,000.
     pub region_max_load: u64,
-    /// Whether a pessimistic lock is replicated before it is granted. Otherwise the crash of a
+    /// True if a pessimistic lock is replicated before it is granted. Otherwise the crash of a
     /// leader loses its locks, and may abort their transactions. Default false.
     pub replicate_pessimistic_locks: bool,
     /// Threshold of the slow-query log in milliseconds; 0 disables it. Default 1,000.
