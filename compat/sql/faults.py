@@ -92,8 +92,10 @@ def sysbench(cluster, arguments):
 
 def tpcc(cluster, arguments):
     def check(output):
-        # The exit status of go-tpc is zero after errors.
-        require("failed" not in output, f"go-tpc reports an error\n{output}")
+        # The exit status of go-tpc is zero after errors. It also reports the statements that it has
+        # cancelled itself at the end of its time.
+        cancelled = r"stopped due to timeout: [^\[]*? failed context deadline exceeded"
+        require("failed" not in re.sub(cancelled, "", output), f"go-tpc reports an error\n{output}")
 
     command = [arguments.go_tpc, "tpcc", "--host", HOST, "--port", str(cluster.port),
                "--db", "tpcc", "--warehouses", str(arguments.warehouses),
