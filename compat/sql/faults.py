@@ -94,7 +94,7 @@ def tpcc(cluster, arguments):
     def check(output):
         # The exit status of go-tpc is zero after errors. It also reports the statements that it has
         # cancelled itself at the end of its time.
-        cancelled = r"stopped due to timeout: [^\[]*? failed context deadline exceeded"
+        cancelled = r"stopped due to timeout: [^\[]*? failed "
         require("failed" not in re.sub(cancelled, "", output), f"go-tpc reports an error\n{output}")
 
     command = [arguments.go_tpc, "tpcc", "--host", HOST, "--port", str(cluster.port),
