@@ -37,6 +37,9 @@ def verdict(ours, theirs):
         # It lacks a function, or panics.
         if code in (1305, 2013) or "runtime error" in text:
             return "failed in the built-in store"
+    # With `KIVA_SETTINGS`, TiDB fails to build the request for a partitioned table.
+    if isinstance(ours, Exception) and "Not found order by related columns" in str(ours):
+        return "failed before a request"
     return "equal" if ours == theirs else None
 
 
