@@ -45,6 +45,19 @@ fn the_hidden_column_of_the_commit_timestamp_is_null() {
 }
 
 #[test]
+fn infinity_is_no_decimal_and_an_exponent_of_64_bits_overflows() {
+    let error_of_cast = |signature, tp, sql_type, constant: Vec<u8>| {
+        let of = |tp| Some(FieldType { tp, flen: -1, decimal: -1, ..Default::default() });
+        let constant = Expr { tp, val: constant.into(), field_type: of(sql_type), ..int(0) };
+        let cast = Expr { field_type: of(246), ..call(signature, [constant]) };
+        select(&plan([scan(false), selection([cast])], &[0])).error.map(|it| it.code)
+    };
+    let infinity = (f64::INFINITY.to_bits() | 1 << 63).to_be_bytes();
+    assert_eq!(error_of_cast(13, 4, 5, infinity.into()), Some(1292));
+    assert_eq!(error_of_cast(33, 5, VARCHAR, format!("1e{}", u64::MAX).into()), Some(1690));
+}
+
+#[test]
 fn a_large_plan_with_names_is_run() {
     let mut source = scan(false);
     source.tbl_scan.as_mut().unwrap().columns[2].elems = vec!["b".into(); 10_000];
