@@ -50,11 +50,14 @@ fn infinity_is_no_decimal_and_an_exponent_of_64_bits_overflows() {
         let of = |tp| Some(FieldType { tp, flen: -1, decimal: -1, ..Default::default() });
         let constant = Expr { tp, val: constant.into(), field_type: of(sql_type), ..int(0) };
         let cast = Expr { field_type: of(246), ..call(signature, [constant]) };
-        select(&plan([scan(false), selection([cast])], &[0])).error.map(|it| it.code)
+        let error = select(&plan([scan(false), selection([cast])], &[0])).error.unwrap();
+        format!("{} {}", error.code, error.msg)
     };
     let infinity = (f64::INFINITY.to_bits() | 1 << 63).to_be_bytes();
-    assert_eq!(error_of_cast(13, 4, 5, infinity.into()), Some(1292));
-    assert_eq!(error_of_cast(33, 5, VARCHAR, format!("1e{}", u64::MAX).into()), Some(1690));
+    let error = error_of_cast(13, 4, 5, infinity.into());
+    assert_eq!(error, "1292 Truncated incorrect DECIMAL value: 'Inf'");
+    let error = error_of_cast(33, 5, VARCHAR, format!("1e{}", u64::MAX).into());
+    assert!(error.starts_with("1690 "), "{error}");
 }
 
 #[test]

@@ -87,6 +87,16 @@ mod tests {
     use crate::tree::snapshot::stored_key;
 
     #[test]
+    fn a_range_has_a_prefix_only_within_the_versions_of_one_key() {
+        let key = |name: &'static str, suffix: &[u8]| {
+            stored_key(Cf::Write, &[&Key::from(name).encode().0, suffix].concat())
+        };
+        let hash = |end: &[u8]| PrefixHash::of_range(&key("a", b"1"), end).map(|it| it.0);
+        let of_key = PrefixHash::of_key(&key("a", b"")).expect("it is encoded").0;
+        assert_eq!([hash(&key("a", b"9")), hash(&key("b", b""))], [Some(of_key), None]);
+    }
+
+    #[test]
     fn a_full_memtable_has_all_its_prefixes_and_few_others() {
         let key = |number: u32| stored_key(Cf::Lock, &Key::from(number.to_string()).encode().0);
         let memtable = FilteredMemtable::new(Arc::new(Memtable::new(0)), 1 << 20);
