@@ -96,8 +96,7 @@ impl Target {
     pub(super) fn real_to_decimal(&self, real: f64, context: &mut Context) -> Result<Decimal> {
         // A distance of vectors can be infinite.
         if real.is_infinite() {
-            let message = "Truncated incorrect DECIMAL value: 'Inf'".to_owned();
-            return Err(Error::sql(code::TRUNCATED_WRONG_VALUE, message));
+            return Err(Error::truncated("DECIMAL", b"Inf"));
         }
         let text = format!("{real:e}");
         let Some(decimal) = Decimal::parse(&text) else {
