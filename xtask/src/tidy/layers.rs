@@ -17,7 +17,7 @@ const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 19] = [
+const TABLE: [Row; 20] = [
     row("base", &[]),
     row("proto", &[]),
     row("net", &[]),
@@ -51,10 +51,11 @@ const TABLE: [Row; 19] = [
             "net",
         ],
     ),
+    row("backup", &["base", "client"]),
     row("node", &["client", "net", "server"]),
     row("kiva", &["client", "node"]),
     // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
-    row("cli", &["base", "proto", "net", "client", "server", "node"]),
+    row("cli", &["base", "proto", "net", "client", "backup", "server", "node"]),
     row(
         "testkit",
         &[
