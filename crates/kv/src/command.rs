@@ -12,6 +12,7 @@ use kiva_txn::{Outcome, ReadRules};
 
 use crate::admission::AdmissionClass;
 use crate::error::{Error, Refusal};
+use crate::metrics::CommandKind;
 
 /// Context of a request: region, peer, deadline and read options. Ids are unchecked, as sent by the
 /// client.
@@ -137,6 +138,11 @@ pub trait Command: Send + 'static {
 
     /// Raw or transactional key space.
     const MODE: KeyMode;
+
+    /// Returns the kind under which metrics count the command.
+    fn kind(&self) -> CommandKind {
+        CommandKind::Other
+    }
 
     /// Calls `check` for all accessed keys, before the command is executed.
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error>;

@@ -13,6 +13,7 @@ use kiva_txn::{Get, Scan, ScanStream, TxnError};
 
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::Error;
+use crate::metrics::CommandKind;
 use crate::txn::{check_read_ts, lock_of};
 
 /// Plan that is executed on the data of one region at a timestamp.
@@ -30,6 +31,10 @@ impl Command for Coprocess {
     /// Never [`PlanError::Storage`], which fails the command.
     type Reply = Result<Response, PlanError>;
     const MODE: KeyMode = KeyMode::Txn;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::Coprocess
+    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         if self.request.has_index_lookup() {

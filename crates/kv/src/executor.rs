@@ -5,7 +5,7 @@
 //! take a snapshot, decide, propose; a write with a calculated commit timestamp is registered as
 //! in-flight before the decision. The properties of each command are in its own file, and
 //! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
-//! for the slow query log.
+//! for the metrics and the slow query log.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
+use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{KeyError, WaitFor};
@@ -45,10 +46,11 @@ use crate::latch::{LatchGuard, LatchScope, Latches};
 use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX};
 use crate::lock_wait::{LockWaitHandle, LockWaitRequest};
 use crate::memory_locks::overlay;
+use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
 use crate::raw::family::family;
 use crate::raw::layout::LegacyRawRelocation;
-use crate::slow_query_log::{CommandStage, CommandTimer, SlowQueryLog};
+use crate::slow_query_log::{CommandTimer, SlowQueryLog};
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -183,6 +185,16 @@ impl Executor {
         }
     }
 
+    /// Returns the durations and refusals of all commands since the start.
+    pub fn totals(&self) -> CommandTotals {
+        self.shared.slow_log.metrics.totals()
+    }
+
+    /// Returns a function that counts the error of a command.
+    fn error_counter(&self, kind: CommandKind) -> impl FnOnce(&Error) {
+        move |error| self.shared.slow_log.metrics.count_error(kind, error)
+    }
+
     /// Counts memory that belongs to no running command, such as unsent responses and partly
     /// received requests.
     pub fn track_memory(&self, class: AdmissionClass, bytes: usize) -> AdmissionPermit {
@@ -195,7 +207,8 @@ impl Executor {
         class: AdmissionClass,
         bytes: usize,
     ) -> Result<AdmissionPermit, RegionError> {
-        self.shared.admission.admit(class, bytes)
+        let admitted = self.shared.admission.admit(class, bytes);
+        admitted.inspect_err(|error| self.shared.slow_log.metrics.count_refusal(error))
     }
 
     /// Returns true if the commands of a class have reached their memory limit.
@@ -230,7 +243,17 @@ impl Executor {
     }
 
     /// Executes a read command.
-    pub async fn read<C: ReadCommand>(
+    pub fn read<C: ReadCommand>(
+        &self,
+        ctx: &CommandContext,
+        command: C,
+    ) -> impl Future<Output = Result<C::Reply, Error>> {
+        // No async function, whose future would have the command twice.
+        let count = self.error_counter(command.kind());
+        self.execute_read(ctx, command).inspect_err(count)
+    }
+
+    async fn execute_read<C: ReadCommand>(
         &self,
         ctx: &CommandContext,
         command: C,
@@ -314,7 +337,16 @@ impl Executor {
 
     /// Executes a write command. Returns when the write is durable and applied. Dropping the future
     /// does not cancel a proposed write.
-    pub async fn write<C: WriteCommand>(
+    pub fn write<C: WriteCommand>(
+        &self,
+        ctx: &CommandContext,
+        command: C,
+    ) -> impl Future<Output = Result<C::Reply, Error>> {
+        let count = self.error_counter(command.kind());
+        self.execute_write(ctx, command).inspect_err(count)
+    }
+
+    async fn execute_write<C: WriteCommand>(
         &self,
         ctx: &CommandContext,
         command: C,
@@ -390,7 +422,17 @@ impl Executor {
 
     /// Acquires pessimistic locks. Waits for locks of other transactions in order of arrival, up to
     /// `timeout`; then returns the blocking lock.
-    pub async fn lock(
+    pub fn lock(
+        &self,
+        ctx: &CommandContext,
+        command: PessimisticLock,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<<PessimisticLock as Command>::Reply, Error>> {
+        let count = self.error_counter(command.kind());
+        self.execute_lock(ctx, command, timeout).inspect_err(count)
+    }
+
+    async fn execute_lock(
         &self,
         ctx: &CommandContext,
         command: PessimisticLock,
@@ -491,11 +533,12 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> Result<(), Error> {
-        let mut has_applied = false;
-        match self.delete_batches(ctx, command, &mut has_applied).await {
+        let (mut has_applied, count) = (false, self.error_counter(command.kind()));
+        let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
             Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
             deleted => deleted,
-        }
+        };
+        deleted.inspect_err(count)
     }
 
     async fn delete_batches<C: MultiEntryWrite>(

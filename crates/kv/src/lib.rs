@@ -21,6 +21,7 @@
 //! | `async_commit` | in-flight writes of async commit and 1PC |
 //! | `cancellation` | cancellation of long reads |
 //! | `slow_query_log` | slow query log |
+//! | [`metrics`] | durations by kind and stage, refusals by reason |
 //! | [`orphans`] | expired locks to be resolved |
 //! | [`txn_status_cache`] | status of large transactions |
 //! | [`gc`] | garbage collection |
@@ -60,6 +61,7 @@ pub mod limits;
 mod lock_wait;
 pub mod max_ts;
 mod memory_locks;
+pub mod metrics;
 pub mod options;
 pub mod orphans;
 pub mod raw;
@@ -80,4 +82,5 @@ pub use error::{Error, Failure, Refusal};
 pub use executor::{BlockingPool, Executor};
 pub use flashback::Flashback;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
+pub use metrics::{CommandKind, CommandStage, CommandTotals, KindTotals, RefusalReason};
 pub use options::Options;

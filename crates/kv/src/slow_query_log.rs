@@ -1,8 +1,9 @@
 //! Slow query log: reports commands that took too long, with the time spent in each stage.
 //!
 //! Each command has a timer that is told about every change of stage, at the cost of reading the
-//! clock. When a slow command ends, finished or cancelled, one log line lists its stages. Keys are
-//! never logged.
+//! clock. When a command ends, finished or cancelled, its times go into the
+//! [metrics](crate::metrics), and if it was slow, one log line lists its stages. Keys are never
+//! logged.
 
 use std::any::type_name;
 use std::sync::Arc;
@@ -14,56 +15,42 @@ use kiva_base::{Clock, Moment, Timestamp};
 
 use crate::command::{Command, CommandContext, KeyAccess, ReadStats};
 use crate::limits::SLOW_QUERY_LINES_MAX;
-
-/// Stage of a command.
-#[derive(Clone, Copy)]
-pub(crate) enum CommandStage {
-    /// Waits for latches.
-    Latches,
-    /// Waits for the lock of another transaction.
-    LockWait,
-    /// Waits for its snapshot: for in-flight commits, or for the leader to be confirmed.
-    View,
-    /// Waits for a thread for long reads.
-    Thread,
-    /// Reads and decides.
-    Execute,
-    /// Waits until its batch is replicated and applied.
-    Replication,
-}
+use crate::metrics::{CommandKind, CommandMetrics, CommandStage, StageTimes};
 
 /// Slow query log of one store.
 pub(crate) struct SlowQueryLog {
     clock: Arc<dyn Clock>,
-    /// Duration from which commands are logged; `None` disables the log.
-    threshold: Option<Duration>,
+    pub(crate) metrics: CommandMetrics,
+    /// Duration from which commands are logged; the maximum disables the log.
+    threshold_us: u64,
     count: AtomicU64,
     /// Second of the last line, with the number of lines in it.
     second: AtomicU64,
     logged: AtomicU64,
 }
 
-/// Timer of one command, which logs the command on drop if it was slow.
+/// Timer of one command, which records the command on drop, and logs it if it was slow.
 pub(crate) struct CommandTimer<'a> {
     log: &'a SlowQueryLog,
     mode: KeyMode,
+    kind: CommandKind,
     command: &'static str,
     region: u64,
     start_ts: Timestamp,
     keys: usize,
     stats: ReadStats,
-    started: Moment,
+    started_us: u64,
     stage: CommandStage,
     /// Start of the current stage.
-    since: Moment,
-    /// Time by stage in microseconds. Compact, since hundreds of commands are in flight.
-    spent_us: [u32; 6],
+    since_us: u64,
+    times: StageTimes,
 }
 
 impl SlowQueryLog {
     pub(crate) fn new(clock: Arc<dyn Clock>, threshold: Option<Duration>) -> Self {
-        let (count, second, logged) = Default::default();
-        Self { clock, threshold, count, second, logged }
+        let (metrics, count, second, logged) = Default::default();
+        let threshold_us = threshold.map_or(u64::MAX, as_us);
+        Self { clock, metrics, threshold_us, count, second, logged }
     }
 
     /// Returns the number of slow commands since the start.
@@ -91,19 +78,20 @@ impl SlowQueryLog {
             Ok(())
         });
         debug_assert!(counted.is_ok(), "the visitor never fails");
-        let now = self.clock.now();
+        let now_us = as_us(self.clock.now().elapsed());
         CommandTimer {
             log: self,
             mode: C::MODE,
+            kind: command.kind(),
             command: type_name::<C>(),
             region: ctx.region,
             start_ts: command.start_ts(),
             keys,
             stats: ReadStats::default(),
-            started: now,
+            started_us: now_us,
             stage,
-            since: now,
-            spent_us: [0; 6],
+            since_us: now_us,
+            times: StageTimes::default(),
         }
     }
 
@@ -126,10 +114,9 @@ impl CommandTimer<'_> {
 
     /// Enters the next stage, as of an earlier time.
     pub(crate) fn enter_stage_at(&mut self, stage: CommandStage, at: Moment) {
-        let spent = u32::try_from(at.since(self.since).as_micros()).unwrap_or(u32::MAX);
-        let all = &mut self.spent_us[self.stage as usize];
-        *all = all.saturating_add(spent);
-        (self.stage, self.since) = (stage, at);
+        let at_us = as_us(at.elapsed());
+        self.times.add(self.stage, at_us.saturating_sub(self.since_us));
+        (self.stage, self.since_us) = (stage, at_us);
     }
 
     /// Sets the size of the response.
@@ -137,10 +124,9 @@ impl CommandTimer<'_> {
         self.stats = stats;
     }
 
-    fn write_line(&self, took: Duration) {
-        let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    fn write_line(&self, took_us: u64) {
         let [latches, lock_wait, view, thread, execute, replication] =
-            self.spent_us.map(|us| us / 1_000);
+            self.times.spent_us.map(|us| us / 1_000);
         tracing::warn!(
             mode = %self.mode,
             command = self.command.rsplit("::").next().map(short_name),
@@ -149,7 +135,7 @@ impl CommandTimer<'_> {
             keys = self.keys,
             found = self.stats.pairs,
             found_bytes = self.stats.bytes,
-            took_ms = ms(took),
+            took_ms = took_us / 1_000,
             latches_ms = latches,
             lock_wait_ms = lock_wait,
             view_ms = view,
@@ -159,6 +145,13 @@ impl CommandTimer<'_> {
             "slow command"
         );
     }
+}
+
+/// Converts to whole microseconds. Moments are converted before they are subtracted, so that the
+/// sum over many stages of less than a microsecond is right.
+#[inline]
+fn as_us(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1_000_000).saturating_add(duration.subsec_micros().into())
 }
 
 /// Returns the name of a command without its mode. Single raw writes are executed as batches.
@@ -172,16 +165,16 @@ fn short_name(command: &str) -> &str {
 
 impl Drop for CommandTimer<'_> {
     fn drop(&mut self) {
-        let Some(threshold) = self.log.threshold else { return };
         let now = self.log.clock.now();
-        let took = now.since(self.started);
-        if took < threshold {
+        self.enter_stage_at(self.stage, now);
+        let took_us = self.since_us.saturating_sub(self.started_us);
+        self.log.metrics.record(self.kind, took_us, &self.times, self.stats.bytes);
+        if took_us < self.log.threshold_us {
             return;
         }
-        self.enter_stage_at(self.stage, now);
         self.log.count.fetch_add(1, Ordering::Relaxed);
         if self.log.may_log(now) {
-            self.write_line(took);
+            self.write_line(took_us);
         }
     }
 }

@@ -24,10 +24,11 @@ use crate::command::{
 use crate::error::{Error, Refusal};
 use crate::executor::Executor;
 use crate::limits::{PRIMARY_RETRY_DELAY, PRIMARY_WAIT_MAX, SHORT_BATCH_MAX, check_value};
+use crate::metrics::CommandKind;
 
 macro_rules! command {
     (
-        $command:ty => $reply:ty,
+        $command:ident => $reply:ty,
         $($ts:ident,)?
         |$this:ident, $check:ident| $visit_keys:expr
         $(, locks: $visit_locks:expr)?
@@ -36,6 +37,10 @@ macro_rules! command {
         impl Command for $command {
             type Reply = $reply;
             const MODE: KeyMode = KeyMode::Txn;
+
+            fn kind(&self) -> CommandKind {
+                CommandKind::$command
+            }
 
             fn visit_keys(&self, $check: KeyVisitor<'_>) -> Result<(), Error> {
                 let $this = self;
@@ -171,6 +176,10 @@ pub(crate) fn check_read_ts(as_of: Timestamp, view: &RegionView<'_>) -> Result<(
 impl Command for Prewrite {
     type Reply = Result<PrewriteReply, Vec<KeyError>>;
     const MODE: KeyMode = KeyMode::Txn;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::Prewrite
+    }
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         self.mutations.iter().try_for_each(|mutation| check(KeyAccess::Key(&mutation.key)))

@@ -273,3 +273,36 @@ fn slow_commands_are_counted() {
     block_on(quick).expect("a read");
     assert_eq!(executor.stats().slow, 2);
 }
+
+#[test]
+fn totals_have_the_stages_and_refusals_of_all_threads() {
+    use kiva_kv::{CommandKind, CommandStage, RefusalReason};
+    let store = Store::new();
+    let before = store.executor.totals();
+    std::thread::scope(|scope| {
+        for key in ["a", "b", "c"] {
+            let store = &store;
+            scope.spawn(move || store.put(key, "value"));
+        }
+    });
+    let written = store.executor.totals().since(&before);
+    let visits = |stage| written.of(CommandKind::RawPut).stage(stage).count();
+    assert_eq!(CommandStage::ALL.map(visits), [3, 0, 3, 0, 3, 3]);
+    assert!(store.executor.router().timings().log_sync.snapshot().count() > 0);
+
+    let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
+    let mut queued = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    assert!(poll(queued.as_mut()).is_none());
+    let misrouted = kiva_kv::CommandContext { region: 99, ..store.ctx.clone() };
+    assert!(block_on(executor.read(&misrouted, scan("", "", 10))).is_err());
+    store.clock.advance(Duration::from_millis(30));
+    pool.release();
+    block_on(queued).expect("a read");
+    let totals = executor.totals();
+    let scans = totals.of(CommandKind::RawScan);
+    assert_eq!(totals.all(), *scans);
+    assert_eq!((scans.took.count(), scans.took.sum, scans.found_bytes), (2, 30_000, 18));
+    assert_eq!(scans.stages.map(|stage| stage.sum), [0, 0, 0, 30_000, 0, 0]);
+    let refused = RefusalReason::ALL.into_iter().filter(|reason| totals.refused(*reason) > 0);
+    assert_eq!(Vec::from_iter(refused), [RefusalReason::RegionNotFound]);
+}

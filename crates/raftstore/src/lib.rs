@@ -47,6 +47,7 @@
 //! | [`merge`], [`snapshot`], [`digest`] | merge rules; snapshots; comparison of replicas |
 //! | [`read_delegate`], [`safe_ts`] | lease reads and stale reads |
 //! | [`proposal`], [`load`], [`log_gc`] | waiting callers; load of a region; log truncation |
+//! | [`timings`] | durations of log writes and of applying |
 //! | [`meta`], [`observer`], [`limits`] | metadata in the engine; port for region events; limits |
 //!
 //! # Invariants
@@ -99,5 +100,6 @@ mod safe_ts;
 pub mod snapshot;
 pub mod split;
 pub mod store;
+pub mod timings;
 pub mod transport;
 pub mod wire;

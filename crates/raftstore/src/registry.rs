@@ -11,6 +11,7 @@ use crate::gc_watermark::GcWatermark;
 use crate::limits::REGION_HINTS_MAX;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
+use crate::timings::ReplicaTimings;
 
 /// Regions of a store, shared by all threads. Clones share the data.
 #[derive(Clone, Default)]
@@ -25,6 +26,8 @@ pub struct RegionRegistry {
     pub(crate) gc_watermark: Arc<GcWatermark>,
     /// Delay of committed entries that wait for the engine.
     pub(crate) apply_delay: Arc<SlowStoreDetector>,
+    /// Durations of log writes and of applying.
+    pub(crate) timings: Arc<ReplicaTimings>,
 }
 
 impl RegionRegistry {

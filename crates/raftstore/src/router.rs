@@ -25,6 +25,7 @@ use crate::proposal::{Guard, ProposalError, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::registry::RegionRegistry;
+use crate::timings::ReplicaTimings;
 
 /// Routing information of a client request, unchecked. Zero means absent.
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +116,11 @@ impl Router {
     /// detector.
     pub fn apply_delay(&self) -> &SlowStoreDetector {
         &self.shared.regions.apply_delay
+    }
+
+    /// Returns the durations of log writes and of applying.
+    pub fn timings(&self) -> &ReplicaTimings {
+        &self.shared.regions.timings
     }
 
     /// Returns all local peers, by region id.

@@ -45,6 +45,7 @@ use crate::message::{BackgroundTask, Outbox, StoreMsg, TaskQueue};
 use crate::placement::Placement;
 use crate::snapshot::RateLimiter;
 use crate::store::StoreLoop;
+use crate::timings::ReplicaTimings;
 use crate::transport::Transport;
 use inline::InlineLoop;
 pub use inline::InlineRunner;
@@ -135,7 +136,7 @@ impl StoreThreads {
         let queues = TaskSenders { urgent, data, low_priority };
         let (mut threads, mut inline_loops) = (Vec::new(), Vec::new());
         for (number, (parts, workers)) in loops.into_iter().zip(all_workers).enumerate() {
-            let mailbox = parts.mailbox.clone();
+            let (mailbox, timings) = (parts.mailbox.clone(), parts.store.timings().clone());
             mailbox.set_waker(workers.clone());
             let driver = LoopDriver {
                 number,
@@ -152,6 +153,7 @@ impl StoreThreads {
                 driver: Arc::new(Mutex::new(driver)),
                 mailbox,
                 log: log.clone(),
+                timings,
                 clock: clock.clone(),
             };
             // Weak, or it would keep the replicas alive after a failure, and with them the waiters,
@@ -264,6 +266,7 @@ struct LoopWorker {
     driver: Arc<Mutex<LoopDriver>>,
     mailbox: Mailbox,
     log: Log,
+    timings: Arc<ReplicaTimings>,
     clock: Arc<dyn Clock>,
 }
 
@@ -290,7 +293,7 @@ impl LoopWorker {
     /// Writes the log batch of each iteration and syncs once for all of them. Receipts may arrive
     /// out of order: each covers the earlier ones, and so does a sync.
     fn write(&self, jobs: Vec<LogWriteJob>) -> Result<(), LogWriteError> {
-        let mut end = None;
+        let (mut end, started) = (None, self.clock.now());
         for job in &jobs {
             end = Some(self.log.write(&job.batch)?);
         }
@@ -299,7 +302,10 @@ impl LoopWorker {
         if let Some(end) = end {
             self.log.slow_store().begin_wait(began);
             self.log.sync(&end)?;
-            self.log.slow_store().end_wait(began, self.clock.now());
+            let now = self.clock.now();
+            self.log.slow_store().end_wait(began, now);
+            self.timings.log_sync.record_duration(now.since(began));
+            self.timings.log_append.record_duration(now.since(started));
         }
         for job in jobs {
             self.mailbox.send_without_wake(StoreMsg::Synced(job.after_sync));
@@ -348,7 +354,7 @@ impl LoopDriver {
             self.parts.store.handle(message, now);
         }
         let out = self.parts.store.end();
-        self.carry_out(out, workers)?;
+        self.carry_out(out, workers, clock)?;
         self.track_apply_stall(now);
         let has_more = !self.messages.is_empty() || !self.parts.mailbox.is_empty();
         let is_over = self.stopping.is_some_and(|end| now >= end || self.parts.store.is_idle());
@@ -366,6 +372,7 @@ impl LoopDriver {
             }
             Some(began) if self.apply_queue.is_empty() => {
                 delay.end_wait(began, now);
+                self.parts.store.timings().write_stall.record_duration(now.since(began));
                 self.stalled_since = None;
             }
             _ => {}
@@ -374,7 +381,7 @@ impl LoopDriver {
 
     /// Carries out the outbox, except for the log write, which is left to the workers. Returns
     /// `None` if the engine has failed.
-    fn carry_out(&mut self, out: Outbox, workers: &LoopWorkers) -> Option<()> {
+    fn carry_out(&mut self, out: Outbox, workers: &LoopWorkers, clock: &dyn Clock) -> Option<()> {
         let Outbox { log, after_sync, envelopes, snapshots, apply, tasks, .. } = out;
         let Outbox { reports, stale_peer_checks, split_id_requests, request_timestamp, .. } = out;
         if !log.is_empty() {
@@ -389,7 +396,7 @@ impl LoopDriver {
         }
         snapshots.into_iter().for_each(|(to, snapshot)| transport.send_snapshot(to, snapshot));
         self.apply_queue.push(apply, tasks);
-        self.run_engine_work()?;
+        self.run_engine_work(clock)?;
         reports.into_iter().for_each(|report| self.parts.placement.report_region(report));
         stale_peer_checks
             .into_iter()
@@ -404,17 +411,21 @@ impl LoopDriver {
     /// Passes queued work to the engine, unless a write stall is near. In that case the next
     /// iteration retries, at the latest with the next tick. Returns `None` if the engine has
     /// failed.
-    fn run_engine_work(&mut self) -> Option<()> {
+    fn run_engine_work(&mut self, clock: &dyn Clock) -> Option<()> {
         while let Some(work) = self.apply_queue.next(self.engine.health()) {
             match work {
-                EngineWork::Apply(messages) => match self.parts.apply.handle(messages) {
-                    Ok(applied) if applied.is_empty() => {}
-                    Ok(applied) => self.messages.push_back(StoreMsg::Applied(applied)),
-                    Err(error) => {
-                        tracing::error!(%error, "engine failed; shutting down");
-                        return None;
+                EngineWork::Apply(messages) => {
+                    let began = clock.now();
+                    match self.parts.apply.handle(messages) {
+                        Ok(applied) if applied.is_empty() => {}
+                        Ok(applied) => self.messages.push_back(StoreMsg::Applied(applied)),
+                        Err(error) => {
+                            tracing::error!(%error, "engine failed; shutting down");
+                            return None;
+                        }
                     }
-                },
+                    self.parts.store.timings().apply.record_duration(clock.now().since(began));
+                }
                 // If the thread has ended, the whole store stops.
                 EngineWork::Task(task) => {
                     drop(self.queues.of(task.queue()).send((self.number, task)));

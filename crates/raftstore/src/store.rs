@@ -54,6 +54,7 @@ use crate::peer::{PeerFsm, PeerParams};
 use crate::placement::PlacementCommand;
 use crate::registry::RegionRegistry;
 use crate::snapshot::subtract;
+use crate::timings::ReplicaTimings;
 use crate::transport::{Content, Envelope, Feedback, may_create};
 use create_peer::PendingPeers;
 use hibernate::Hibernation;
@@ -375,6 +376,11 @@ impl StoreLoop {
     /// Returns the delay of committed entries that wait for the engine.
     pub(crate) fn apply_delay(&self) -> &SlowStoreDetector {
         &self.regions.apply_delay
+    }
+
+    /// Returns the durations of log writes and of applying.
+    pub(crate) fn timings(&self) -> &Arc<ReplicaTimings> {
+        &self.regions.timings
     }
 
     /// Returns true if no request is pending on this loop.

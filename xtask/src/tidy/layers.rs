@@ -17,9 +17,10 @@ const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 20] = [
+const TABLE: [Row; 21] = [
     row("base", &[]),
     row("proto", &[]),
+    row("metrics", &[]),
     row("net", &[]),
     row("raft", &[]),
     row("api", &["base", "proto"]),
@@ -27,9 +28,9 @@ const TABLE: [Row; 20] = [
     row("txn", &["base", "api", "engine"]),
     row("coprocessor", &["base", "api", "engine", "txn"]),
     row("raftlog", &["base", "raft"]),
-    row("raftstore", &["base", "proto", "raft", "engine", "raftlog"]),
-    row("kv", &["base", "api", "engine", "txn", "coprocessor", "raftstore"]),
-    row("scheduler", &["base", "proto", "api", "engine", "raftstore"]),
+    row("raftstore", &["base", "proto", "metrics", "raft", "engine", "raftlog"]),
+    row("kv", &["base", "metrics", "api", "engine", "txn", "coprocessor", "raftstore"]),
+    row("scheduler", &["base", "proto", "metrics", "api", "engine", "raftstore"]),
     row("etcd", &["base", "proto", "engine", "raftstore"]),
     row("client", &["base", "proto", "net", "api"]),
     row(
@@ -49,6 +50,7 @@ const TABLE: [Row; 20] = [
             "etcd",
             "client",
             "net",
+            "metrics",
         ],
     ),
     row("backup", &["base", "client"]),

@@ -13,10 +13,15 @@ use super::{check_ttl, latches};
 use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::limits::check_value;
+use crate::metrics::CommandKind;
 
 impl Command for RawCompareAndSwap {
     type Reply = SwapReply;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawCompareAndSwap
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

@@ -10,10 +10,15 @@ use super::family::family;
 use super::latches;
 use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
 use crate::error::Error;
+use crate::metrics::CommandKind;
 
 impl Command for RawBatchDelete {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        if self.keys.len() == 1 { CommandKind::RawDelete } else { CommandKind::RawBatchDelete }
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

@@ -12,10 +12,15 @@ use super::layout::raw_family;
 use crate::command::{Command, KeyAccess, KeyVisitor, MultiEntryWrite, RegionView};
 use crate::error::Error;
 use crate::limits::{DELETE_RANGE_BYTES_MAX, DELETE_RANGE_KEYS_MAX};
+use crate::metrics::CommandKind;
 
 impl Command for RawDeleteRange {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawDeleteRange
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

@@ -9,10 +9,15 @@ use super::pair_stats;
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
 use crate::limits::SHORT_BATCH_MAX;
+use crate::metrics::CommandKind;
 
 impl Command for RawGet {
     type Reply = Option<Bytes>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawGet
+    }
 
     fn column_family(&self) -> &str {
         &self.cf
@@ -37,6 +42,10 @@ impl ReadCommand for RawGet {
 impl Command for RawBatchGet {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawBatchGet
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

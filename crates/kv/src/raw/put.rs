@@ -12,10 +12,15 @@ use super::{check_ttl, latches};
 use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::limits::check_value;
+use crate::metrics::CommandKind;
 
 impl Command for RawBatchPut {
     type Reply = ();
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        if self.pairs.len() == 1 { CommandKind::RawPut } else { CommandKind::RawBatchPut }
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

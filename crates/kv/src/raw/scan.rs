@@ -15,10 +15,15 @@ use super::pair_stats;
 use super::value::RawValue;
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
+use crate::metrics::CommandKind;
 
 impl Command for RawScan {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawScan
+    }
 
     fn column_family(&self) -> &str {
         &self.cf
@@ -71,6 +76,10 @@ fn ranges(scan: &RawBatchScan) -> impl Iterator<Item = (&Key, &Key)> {
 impl Command for RawBatchScan {
     type Reply = Vec<RawPair>;
     const MODE: KeyMode = KeyMode::Raw;
+
+    fn kind(&self) -> CommandKind {
+        CommandKind::RawScan
+    }
 
     fn column_family(&self) -> &str {
         &self.cf

@@ -1,0 +1,16 @@
+//! Durations of the work that writes wait for.
+
+use kiva_metrics::AtomicHistogram;
+
+/// Durations since the start of a store, recorded by its [runtime](crate::runtime).
+#[derive(Debug, Default)]
+pub struct ReplicaTimings {
+    /// Writes to the Raft log, each with its sync.
+    pub log_append: AtomicHistogram,
+    /// Syncs of the Raft log alone.
+    pub log_sync: AtomicHistogram,
+    /// Batches of committed entries that were applied to the engine.
+    pub apply: AtomicHistogram,
+    /// Periods in which committed entries waited for a stalled engine.
+    pub write_stall: AtomicHistogram,
+}
