@@ -15,6 +15,7 @@ use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
 
 use crate::exit::{CliError, ExitStatus};
+use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
 use flags::{EtcdFlags, address, duration_ms, invalid};
 
@@ -34,7 +35,7 @@ struct EtcdServers {
 }
 
 /// Runs the member until a signal arrives.
-pub(crate) fn run(args: EtcdArgs, log: Option<&str>) -> Result<ExitStatus, CliError> {
+pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliError> {
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--version" | "-version")) {
         let own = env!("CARGO_PKG_VERSION");
         writeln!(std::io::stdout(), "etcd Version: {ETCD_VERSION}\nKiva Version: {own}")?;
@@ -43,8 +44,17 @@ pub(crate) fn run(args: EtcdArgs, log: Option<&str>) -> Result<ExitStatus, CliEr
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let flags = EtcdFlags::parse(args.flags, variables)?;
+    log.log_format = match flags.text("log-format") {
+        "" => log.log_format,
+        "json" => Some(LogFormat::Json),
+        "text" | "console" => Some(LogFormat::Text),
+        other => return Err(invalid("log-format", other, "json or console")),
+    };
+    if !flags.text("log-file").is_empty() {
+        log.log_file = Some(flags.text("log-file").into());
+    }
     crate::logs::start(
-        log,
+        &log,
         match flags.text("log-level") {
             "panic" | "fatal" => "error",
             level @ ("debug" | "info" | "warn" | "error") => level,

@@ -56,10 +56,8 @@ Examples:
   kiva bench --workload raw-get --clients 64"
 )]
 struct Kiva {
-    /// Log filter for stderr: error, warn, info, debug, trace, or directives such as
-    /// kiva_server=debug [env: RUST_LOG]
-    #[arg(long, value_name = "FILTER", global = true)]
-    log: Option<String>,
+    #[command(flatten)]
+    log: logs::LogArgs,
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -94,6 +92,7 @@ pub fn main() -> ExitCode {
     match run(kiva) {
         Ok(status) => status.into(),
         Err(failure) => {
+            logs::copy_to_file(&failure);
             report(&failure);
             failure.status.into()
         }
@@ -107,7 +106,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
     );
     // Info messages of a client command would distract from its result.
     if !matches!(kiva.command, CliCommand::Etcd(_)) {
-        logs::start(kiva.log.as_deref(), if is_server { "info" } else { "warn" })?;
+        logs::start(&kiva.log, if is_server { "info" } else { "warn" })?;
     }
     if is_server {
         allocator::give_back_early();
@@ -116,7 +115,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Playground(args) => playground::run(args),
         CliCommand::Scheduler(args) => scheduler::run(args),
         CliCommand::Store(args) => store::run(args),
-        CliCommand::Etcd(args) => etcd::run(args, kiva.log.as_deref()),
+        CliCommand::Etcd(args) => etcd::run(args, kiva.log),
         CliCommand::Ctl(args) => ctl::run(args),
         CliCommand::Bench(args) => bench::run(args),
         CliCommand::Echo(args) => bench::echo::run(&args),

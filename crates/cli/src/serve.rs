@@ -16,7 +16,7 @@ use tracing::info;
 use crate::exit::{CliError, ExitStatus};
 use crate::output::note;
 use crate::runtime::block_on;
-use crate::signals::Signals;
+use crate::signals::ServerSignals;
 
 /// Running server, or several.
 pub(crate) trait ServerHandle: Send + 'static {
@@ -30,6 +30,8 @@ pub(crate) trait ServerHandle: Send + 'static {
     fn ready(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
+    /// Reads again the files that may change while the server runs. Called at SIGHUP.
+    fn reload(&self) {}
     /// Resolves after a fatal error, such as a failed disk.
     fn failed(&self) -> BoxFuture<'static, ()>;
     /// Waits for the requested shutdown to finish.
@@ -45,11 +47,11 @@ pub(crate) fn until_signal<R: ServerHandle>(
 ) -> Result<ExitStatus, CliError> {
     let (trigger, shutdown) = runtime::shutdown();
     block_on(async {
-        let mut signals = Signals::listen()?;
+        let mut signals = ServerSignals::listen()?;
         let mut starting = std::pin::pin!(runtime::blocking(move || start(shutdown)));
         let started = tokio::select! {
             started = &mut starting => started?,
-            () = signals.received() => {
+            () = signals.stop_requested(|| {}) => {
                 trigger.request();
                 // The error is a consequence of the abort.
                 return match starting.await {
@@ -70,7 +72,7 @@ pub(crate) fn until_signal<R: ServerHandle>(
         };
         let mut failed = started.failed();
         let outcome = tokio::select! {
-            () = signals.received() => Ok(()),
+            () = signals.stop_requested(|| started.reload()) => Ok(()),
             failure = serving => Err(failure),
             // Synced data is safe, and a supervisor can restart the process.
             () = &mut failed => Err(CliError::refused("the server has failed; see the log above")

@@ -33,9 +33,12 @@ pub(crate) struct StoreArgs {
     /// Advertised address for clients and other stores [default: the bound one]
     #[arg(long, value_name = "ADDR")]
     advertise_addr: Option<String>,
-    /// Address for /status and /health [default: 127.0.0.1:20180]
+    /// Address for /livez, /readyz, /metrics and /status [default: 127.0.0.1:20180]
     #[arg(long, value_name = "ADDR")]
     status_addr: Option<String>,
+    /// Advertised address of the status server [default: the bound one]
+    #[arg(long, value_name = "ADDR")]
+    advertise_status_addr: Option<String>,
     /// Location labels for the placement of replicas
     #[arg(long, value_name = "k=v,…", value_delimiter = ',', value_parser = parse_label)]
     labels: Option<Vec<(String, String)>>,
@@ -62,6 +65,7 @@ impl StoreArgs {
             addr: self.addr.unwrap_or(file.addr),
             advertise_addr: self.advertise_addr.or(file.advertise_addr),
             status_addr: self.status_addr.unwrap_or(file.status_addr),
+            advertise_status_addr: self.advertise_status_addr.or(file.advertise_status_addr),
             labels: labels.unwrap_or(file.labels),
             ..file
         };

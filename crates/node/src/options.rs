@@ -44,6 +44,7 @@ impl ClusterOptions {
             ("store.addr", stores.addr != store.addr),
             ("store.advertise-addr", stores.advertise_addr.is_some()),
             ("store.status-addr", stores.status_addr != store.status_addr),
+            ("store.advertise-status-addr", stores.advertise_status_addr.is_some()),
         ];
         match fields.iter().find(|(_, is_given)| *is_given) {
             Some((field, _)) => Err(OwnedSetting(field)),

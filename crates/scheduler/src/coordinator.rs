@@ -25,6 +25,7 @@ mod progress;
 use std::collections::{BTreeMap, VecDeque};
 
 use kiva_base::{Moment, PeerId, RegionId, StoreId};
+use kiva_metrics::LabelledCounters;
 
 use crate::balance::{self, RecentLoadMoves};
 use crate::check;
@@ -123,6 +124,8 @@ pub struct Coordinator {
     balance_interval: BalanceInterval,
     /// True once checkers have started.
     has_started: bool,
+    /// Starts and ends of operators, by description and event.
+    pub(crate) events: LabelledCounters<(&'static str, &'static str)>,
 }
 
 #[derive(Debug)]
@@ -541,6 +544,7 @@ impl Coordinator {
     }
 
     fn insert(&mut self, operator: Operator, now: Moment) {
+        self.events.count((operator.description, "create"));
         if let Some(store) = operator.receiving_store() {
             *self.arriving.entry(store).or_default() += 1;
         }
@@ -556,6 +560,13 @@ impl Coordinator {
         let Some(RunningOperator { operator, .. }) = self.running.remove(&region) else {
             return;
         };
+        let event = match status {
+            OperatorStatus::Running | OperatorStatus::Success => "finish",
+            OperatorStatus::Timeout => "timeout",
+            OperatorStatus::Cancelled => "cancel",
+            OperatorStatus::Replaced => "replace",
+        };
+        self.events.count((operator.description, event));
         self.release_arriving(operator.receiving_store());
         let is_transfer = self.leader_transfers.remove(&region).is_some();
         self.task_operators -=

@@ -74,6 +74,7 @@ pub use keyspace::{Keyspace, KeyspaceState};
 pub use members::{JoinRequest, Member};
 pub use operator::Instruction;
 pub use regions::RegionHeartbeat;
+pub use scheduler::metrics::{RegionCensus, SchedulerCounters};
 pub use scheduler::{Options, RegionOrder, SafePointAdvance, Scheduler, StoreDescription};
 pub use settings::{ApiVersion, ClusterSettings, RequestedSettings};
 pub use storage::LeadershipLost;

@@ -8,6 +8,7 @@
 mod config;
 mod gc;
 mod members;
+pub(crate) mod metrics;
 mod placement;
 mod quotas;
 mod rule_groups;
@@ -87,6 +88,7 @@ struct Shared {
     deadlocks: Mutex<DeadlockDetector>,
     /// Held for one request for tokens.
     quotas: Mutex<BTreeMap<String, Quota>>,
+    counters: metrics::SchedulerCounters,
     /// Time at which the scheduler was opened.
     started: Moment,
     flaws: SchedulerFlaws,
@@ -159,6 +161,7 @@ impl Scheduler {
                 state: RwLock::new(state),
                 coordinator: Mutex::new(Coordinator::default()),
                 deadlocks: Mutex::default(),
+                counters: metrics::SchedulerCounters::default(),
                 started: clock.now(),
                 flaws,
                 clock,
@@ -269,7 +272,9 @@ impl Scheduler {
         if self.shared.flaws.has(SchedulerFlaw::UnsavedTimestampWindow) {
             self.shared.oracle().on_saved(end_ms);
         }
-        self.save(writer, StateCommand::ExtendTimestampWindow { end_ms }).await
+        self.save(writer, StateCommand::ExtendTimestampWindow { end_ms }).await?;
+        self.shared.counters.timestamp_windows.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 
     // Ids.

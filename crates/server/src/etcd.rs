@@ -41,6 +41,7 @@ use crate::clock::SystemClock;
 use crate::config::EtcdConfig;
 use crate::leader_proxy::RequestBudget;
 use crate::limits::{ETCD_BYTES_PER_SYNC, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES};
+use crate::monitor::Monitor;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
     single_region,
@@ -66,6 +67,7 @@ pub type EtcdHandle = Arc<EtcdHost>;
 pub struct EtcdHost {
     pub(crate) config: EtcdConfig,
     pub(crate) stop: Shutdown,
+    pub(crate) monitor: Monitor,
     pub(crate) budget: RequestBudget,
     pub(crate) phase: watch::Sender<GroupPhase>,
     pub(crate) group: OnceLock<Arc<EtcdGroup>>,
@@ -115,13 +117,17 @@ pub(crate) struct RunningEtcd {
 
 impl EtcdHost {
     pub(crate) fn new(config: EtcdConfig, stop: Shutdown) -> EtcdHandle {
-        Arc::new(Self {
+        let host = Arc::new(Self {
             config,
+            monitor: Monitor::new(stop.clone()),
             stop,
             budget: RequestBudget::default(),
             phase: watch::Sender::default(),
             group: OnceLock::new(),
-        })
+        });
+        http::register_metrics(&host);
+        http::register_checks(&host);
+        host
     }
 
     /// Opens the replica in the background, and runs it until the member stops.

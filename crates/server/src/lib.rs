@@ -13,6 +13,7 @@ mod initial_regions;
 pub mod inspect;
 mod leader_proxy;
 pub mod limits;
+pub mod monitor;
 mod reachability;
 mod read_budget;
 mod replicas;

@@ -171,6 +171,18 @@ pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(3);
 /// future. Reads go on without a scheduler.
 pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Time without an answer of a scheduler after which a store is not ready: three heartbeats.
+pub const SCHEDULER_SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Time for one check of a probe. A supervisor that waits for some seconds learns the reason.
+pub const PROBE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Size of a request to change the log level: room for dozens of modules.
+pub const LOG_FILTER_SIZE_MAX: usize = 4096;
+
+/// Free disk space in percent below which metrics count a store as low on space, as PD's do.
+pub const LOW_SPACE_PERCENT: u64 = 20;
+
 /// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
 pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -3,12 +3,13 @@
 //! A store and a member of the scheduler differ in their regions and settings, not in how their
 //! replicas run.
 
+use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_base::{Clock, Moment, Peer};
-use kiva_engine::{Engine, Size};
+use kiva_engine::{Engine, Health, Size};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::meta::RegionRecord;
@@ -20,6 +21,7 @@ use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
 use kiva_raftstore::split::check::SizeBounds;
 
+use crate::monitor::{Monitor, Probe};
 use crate::runtime::{Shutdown, random_seed, shutdown};
 use crate::start_error::{StartIoError, io_error};
 use crate::transport::{AddressResolver, LocalStore, Network, TransportOptions};
@@ -80,6 +82,17 @@ impl RunningReplicas {
         let threads = StoreThreads::start(loops.collect(), engine, log.clone(), clock, alive)
             .map_err(io_error("start", "the threads of the replicas"))?;
         Ok(Self { router, log, snapshots, failure, threads, network })
+    }
+
+    /// Makes liveness depend on the engine. A failure of the log stops the server by itself.
+    pub(crate) fn watch_storage(&self, monitor: &Monitor) {
+        let engine = self.router.engine().clone();
+        monitor.add_check(Probe::Liveness, "storage", move || {
+            ready(match engine.health() {
+                Health::Poisoned => Err("the engine has failed".into()),
+                Health::Good | Health::Slowdown => Ok(()),
+            })
+        });
     }
 
     /// Stops the loops once their proposals are durable, and flushes the engine.

@@ -2,7 +2,7 @@
 //!
 //! Start-up order:
 //!
-//! 1. open the engine, and answer other members that discover this one
+//! 1. open the engine, and answer probes and other members that discover this one
 //! 2. load the member's id, or join or bootstrap a cluster ([`bootstrap`])
 //! 3. open the replica of the scheduler's region, and take part in its Raft group
 //! 4. serve requests while this member leads, otherwise forward them to the leader
@@ -14,6 +14,7 @@ mod bootstrap;
 mod gc;
 pub(crate) mod grpc;
 mod member_port;
+mod metrics;
 mod migration;
 mod start;
 
@@ -35,6 +36,7 @@ use tokio::time::sleep;
 
 use crate::config::{SchedulerConfig, ServerConfigError};
 use crate::etcd::RunningEtcd;
+use crate::monitor::Monitor;
 use crate::replicas::RunningReplicas;
 use crate::runtime::{BackgroundRuntime, RunningServer, Shutdown, ShutdownTrigger};
 use crate::start_error::{StartIoError, io_error};
@@ -115,16 +117,20 @@ pub fn run(
     let (address, peer_address) = (local_addr(&listener)?, local_addr(&peer_listener)?);
     let start = MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
     let meeting = start.serve_members(peer_listener)?;
+    let (serving, route, proxy) = start.serve_clients(listener)?;
     let mut background = BackgroundRuntime::start("leadership")
         .map_err(io_error("start", "the leadership thread"))?;
+    start.monitor.set_starting("the member waits for the others, to join or create the cluster");
     let bootstrapped = start.bootstrap(&background, &meeting)?;
+    start.monitor.set_starting("the member opens its data");
     let ident = bootstrapped.ident;
     let (replicas, etcd) = start.start_replicas(bootstrapped)?;
-    let (serving, port, proxy) = start.serve_clients(listener, ident)?;
+    let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let (background_end, ended) =
         start.start_background(&mut background, ident, &replicas, port.clone(), peer_route);
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
+    etcd.handle.monitor.set_started();
     Ok(RunningScheduler {
         serving,
         peers,
@@ -151,6 +157,11 @@ impl RunningScheduler {
     /// Handle to etcd's API on this member.
     pub fn etcd(&self) -> &crate::etcd::EtcdHandle {
         &self.etcd.handle
+    }
+
+    /// Probes and metrics of the member.
+    pub fn monitor(&self) -> &Monitor {
+        &self.etcd.handle.monitor
     }
 
     /// Scheduler in this process; `None` while another member leads.

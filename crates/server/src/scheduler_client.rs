@@ -8,6 +8,7 @@ mod channel;
 mod connect;
 mod deadlocks;
 mod gc;
+mod metrics;
 mod orphan_locks;
 mod probe;
 mod resolved_ts;
@@ -61,6 +62,7 @@ pub use channel::MemberChannel;
 pub use connect::connect;
 pub(crate) use deadlocks::break_deadlocks;
 pub(crate) use gc::run_gc;
+pub(crate) use metrics::SchedulerCallMetrics;
 pub(crate) use orphan_locks::resolve_orphan_locks;
 pub(crate) use probe::{EndpointProbe, probe};
 
@@ -721,6 +723,7 @@ impl HeartbeatTask {
     }
 
     fn to_wire(&self, report: &RegionReport) -> RegionHeartbeatRequest {
+        self.scheduler.metrics().on_report(report);
         let down = |(peer, seconds): &(Peer, u64)| PeerStats {
             peer: Some(wire::peer_to_wire(*peer)),
             down_seconds: *seconds,
@@ -747,6 +750,7 @@ impl HeartbeatTask {
             tracing::debug!(%error, "heartbeat refused");
             return;
         }
+        self.scheduler.metrics().on_instruction(answer);
         match step_from_wire(answer) {
             Ok(Some(step)) => self.router.on_placement_command(step),
             Ok(None) => {}

@@ -1,6 +1,6 @@
 //! One store, assembled: directory, engine, executor, services, heartbeats to the scheduler.
 //!
-//! Start-up order:
+//! The status server answers probes from the first moment to the last. Start-up order:
 //!
 //! 1. connect to a scheduler; learn the cluster's id and API version
 //! 2. open the engine, whose compaction filter depends on the API version
@@ -8,6 +8,8 @@
 //! 4. open the log and start the replicas
 //! 5. serve, then send heartbeats
 
+mod health;
+mod metrics;
 mod runtime;
 mod start;
 mod status;
@@ -24,11 +26,13 @@ use kiva_raftstore::meta::MetaError;
 use kiva_raftstore::open;
 
 use crate::config::{ServerConfigError, StoreConfig};
+use crate::monitor::Monitor;
 use crate::replicas::RunningReplicas;
 use crate::runtime::{BackgroundRuntime, RunningServer, Shutdown};
 use crate::scheduler_client::SchedulerClientError;
 use crate::start_error::{StartIoError, io_error};
 use start::StoreStart;
+use status::StatusServer;
 
 /// Errors that prevent a store from starting.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +92,8 @@ pub struct RunningStore {
     id: StoreId,
     api: ApiVersion,
     serving: RunningServer,
-    status: Option<RunningServer>,
+    status: Option<StatusServer>,
+    monitor: Monitor,
     background: BackgroundRuntime,
     replicas: RunningReplicas,
 }
@@ -105,26 +110,28 @@ pub fn run(
     let listener = listener.into();
     let start = StoreStart::new(config, listener.dialer(), shutdown)?;
     let address = local_addr(&listener)?;
-    let status_address = status_listener.as_ref().map(local_addr).transpose()?;
+    let monitor = start.monitor.clone();
+    let status = status_listener.map(|it| StatusServer::start(it, &monitor)).transpose()?;
+    let status_address = status.as_ref().map(StatusServer::address);
     let mut background =
         BackgroundRuntime::start("heartbeat").map_err(io_error("start", "the heartbeat thread"))?;
+    monitor.set_starting("the store waits for a scheduler");
     let cluster = start.find_cluster(&background)?;
+    monitor.set_starting("the store opens its data");
     let directory = start.open_directory(&cluster)?;
-    let store = start.register(
-        &background,
-        cluster,
-        &directory,
-        address.to_string(),
-        status_address.map(|address| address.to_string()).unwrap_or_default(),
-    )?;
+    let store =
+        start.register(&background, cluster, &directory, address.to_string(), status_address)?;
     let replicas = start.start_replicas(&background, directory, &store)?;
     let ident = store.ident;
     let serving = start.serve_clients(listener, ident, &replicas)?;
-    let status = status_listener
-        .map(|listener| start.serve_status(listener, ident, &replicas))
-        .transpose()?;
+    if let Some(status) = &status {
+        status.add_routes(start.status_routes(ident, &replicas));
+    }
+    start.start_monitoring(&background, &store, &replicas);
     let replicas = start.start_background(&mut background, store, replicas);
-    Ok(RunningStore { id: ident.store, api: ident.api, serving, status, background, replicas })
+    monitor.set_started();
+    let (id, api) = (ident.store, ident.api);
+    Ok(RunningStore { id, api, serving, status, monitor, background, replicas })
 }
 
 impl RunningStore {
@@ -140,7 +147,12 @@ impl RunningStore {
 
     /// Address of the status server, if there is one.
     pub fn status_address(&self) -> Option<SocketAddr> {
-        self.status.as_ref().map(RunningServer::address)
+        self.status.as_ref().map(StatusServer::address)
+    }
+
+    /// Probes and metrics of the store.
+    pub fn monitor(&self) -> &Monitor {
+        &self.monitor
     }
 
     /// API version of the cluster.
@@ -158,11 +170,9 @@ impl RunningStore {
     /// durable, memtables flushed.
     pub fn join(self) -> Result<(), StoreStartError> {
         self.serving.join();
-        if let Some(status) = self.status {
-            status.join();
-        }
         self.background.join();
         self.replicas.stop();
+        self.status.into_iter().for_each(StatusServer::join);
         Ok(())
     }
 }

@@ -39,6 +39,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_metrics::LabelledCounters;
 use kiva_net::Dialer;
 use kiva_proto::kivapb::Greeting;
 use kiva_raftstore::limits::{SNAPSHOT_TIMEOUT, SNAPSHOTS_RECEIVING_MAX, SNAPSHOTS_SENDING_MAX};
@@ -128,6 +129,7 @@ struct Shared {
     spawner: TaskSpawner,
     /// One link per store that was ever sent a message. Locked only for a lookup or an insertion.
     links: Mutex<BTreeMap<StoreId, Arc<StoreLink>>>,
+    link_failures: Arc<LabelledCounters<StoreId>>,
     /// Slots of outgoing snapshots, granted in order.
     send_slots: Semaphore,
     /// Slots of incoming snapshots. After a short wait the sender is asked to retry.
@@ -153,6 +155,7 @@ impl Network {
             clock,
             spawner: tasks.spawner(),
             links: Mutex::default(),
+            link_failures: Arc::default(),
             send_slots: Semaphore::new(options.snapshots_sending_max),
             receive_slots: Semaphore::new(options.snapshots_receiving_max),
             throttle: Mutex::new(RateLimiter::new(options.snapshot_bytes_per_second)),
@@ -164,6 +167,11 @@ impl Network {
     /// Sending end for one store loop.
     pub fn transport(&self) -> GrpcTransport {
         GrpcTransport { shared: Arc::clone(&self.shared), outgoing: BTreeMap::new() }
+    }
+
+    /// Numbers of broken connections and failed attempts, by the other store.
+    pub(crate) fn link_failures(&self) -> Arc<LabelledCounters<StoreId>> {
+        Arc::clone(&self.shared.link_failures)
     }
 
     /// gRPC service for the port that other stores call. Its streams end with `shutdown`.

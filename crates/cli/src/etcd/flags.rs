@@ -50,6 +50,8 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),
     ("snapshot-catchup-entries", "N", "", "Log entries kept for a slow member [default: 128000]"),
     ("log-level", "LEVEL", "info", "One of debug, info, warn, error"),
+    ("log-format", "FORMAT", "", "One of console, json [default: console]"),
+    ("log-file", "FILE", "", "File for the log, opened again at SIGHUP [default: stderr]"),
 ];
 
 /// Flags that tune parts of etcd that Kiva does not have. So do most that begin with
@@ -60,7 +62,7 @@ const IGNORED: &str = "\
     compaction-batch-limit compaction-sleep-interval corrupt-check-time cors discovery-fallback \
     downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
     feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
-    heartbeat-interval initial-cluster-token initial-election-tick-advance log-format \
+    heartbeat-interval initial-cluster-token initial-election-tick-advance \
     log-outputs log-rotation-config-json logger max-concurrent-streams max-learners \
     max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \

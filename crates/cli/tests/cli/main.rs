@@ -10,6 +10,7 @@
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
 //! | `inspect` | consistency check, inspection of stopped stores |
+//! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
 //! | `readme` | examples of the README |
 //! | `crash` | durability after `kill -9` under write load |
@@ -24,6 +25,7 @@ mod etcd;
 mod files;
 mod help;
 mod inspect;
+mod monitoring;
 mod process;
 mod readme;
 mod serve;

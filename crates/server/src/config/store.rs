@@ -1,6 +1,7 @@
 //! Configuration of a store.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -30,9 +31,12 @@ pub struct StoreConfig {
     pub addr: String,
     /// Address that clients dial; set it when it differs from `addr`. Default: the bound address.
     pub advertise_addr: Option<String>,
-    /// Listening address of the status server, with `/status` and `/health`. Default
+    /// Listening address of the status server, with probes, metrics and `/status`. Default
     /// `127.0.0.1:20180`.
     pub status_addr: String,
+    /// Address of the status server that Prometheus and tools dial. Default: the bound address; for
+    /// a wildcard, its port on the host that clients dial.
+    pub advertise_status_addr: Option<String>,
     /// Location labels, for placement. Default: none.
     pub labels: BTreeMap<String, String>,
     /// Threads that serve clients; 0 means one per core. Lower it if other processes need the
@@ -79,6 +83,7 @@ impl Default for StoreConfig {
             addr: "127.0.0.1:20160".to_owned(),
             advertise_addr: None,
             status_addr: "127.0.0.1:20180".to_owned(),
+            advertise_status_addr: None,
             labels: BTreeMap::new(),
             grpc_threads: 0,
             read_threads: 0,
@@ -110,6 +115,9 @@ impl StoreConfig {
         check_address("store.addr", &self.addr)?;
         check_address("store.status-addr", &self.status_addr)?;
         check_advertised("store.addr", &self.addr, self.advertise_addr.as_deref())?;
+        if let Some(advertised) = &self.advertise_status_addr {
+            check_advertised("store.status-addr", &self.status_addr, Some(advertised))?;
+        }
         if self.labels.len() > LABELS_MAX {
             return Err(invalid("store.labels", format!("has more than {LABELS_MAX} labels")));
         }
@@ -150,6 +158,19 @@ impl StoreConfig {
             return Err(invalid(FIELD, reason));
         }
         Ok(found)
+    }
+
+    /// Address of the status server for others, given the `bound` one and the address that clients
+    /// dial.
+    pub(crate) fn advertised_status(&self, bound: SocketAddr, client_address: &str) -> String {
+        let bare = |address: &str| address.rsplit("://").next().unwrap_or(address).to_owned();
+        match (&self.advertise_status_addr, bare(client_address).rsplit_once(':')) {
+            (Some(advertised), _) => bare(advertised),
+            (None, Some((host, _))) if bound.ip().is_unspecified() => {
+                format!("{host}:{}", bound.port())
+            }
+            (None, _) => bound.to_string(),
+        }
     }
 
     /// Configuration of one of `stores` stores that share a process and its memory budget.
@@ -205,6 +226,19 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::limits::STORE_WORKING_BYTES;
+
+    #[test]
+    fn a_wildcard_is_never_advertised_for_the_status_server() {
+        let of = |config: &StoreConfig, bound: &str, clients| {
+            config.advertised_status(bound.parse().unwrap(), clients)
+        };
+        assert_eq!(of(&good(), "10.0.0.1:80", "db1:20160"), "10.0.0.1:80");
+        assert_eq!(of(&good(), "0.0.0.0:80", "http://db1:20160"), "db1:80");
+        assert_eq!(of(&good(), "[::]:80", "[fd00::1]:20160"), "[fd00::1]:80");
+        let with = |it: &str| StoreConfig { advertise_status_addr: Some(it.into()), ..good() };
+        assert_eq!(of(&with("proxy:81"), "0.0.0.0:80", "db1:20160"), "proxy:81");
+        assert!(with("proxy:81").validate().is_ok() && with("0.0.0.0:81").validate().is_err());
+    }
 
     fn good() -> StoreConfig {
         StoreConfig {

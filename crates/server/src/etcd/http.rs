@@ -1,6 +1,8 @@
 //! Health checks, version and metrics of etcd's API. Each member answers for itself.
 
-use axum::extract::{Path, Query, State};
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -11,12 +13,16 @@ use kiva_etcd::{EtcdError, EtcdResult};
 use serde_json::json;
 
 use super::{ETCD_VERSION, EtcdHandle, EtcdHost};
+use crate::monitor::Probe;
 
 type QueryPairs = Query<Vec<(String, String)>>;
 
-const LIVENESS: &[&str] = &["serializable_read"];
-const READINESS: &[&str] =
-    &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+const CHECKS: [(Probe, &str); 4] = [
+    (Probe::Readiness, "data_corruption"),
+    (Probe::Liveness, "serializable_read"),
+    (Probe::Readiness, "linearizable_read"),
+    (Probe::Readiness, "non_learner"),
+];
 
 pub(crate) fn routes(host: EtcdHandle) -> Router {
     let version = json!({
@@ -24,15 +30,12 @@ pub(crate) fn routes(host: EtcdHandle) -> Router {
         "etcdcluster": STORAGE_VERSION,
         "storage": STORAGE_VERSION,
     });
-    let mut routes = Router::new()
+    Router::new()
         .route("/health", get(health))
-        .route("/metrics", get(metrics))
-        .route("/version", get(async || Json(version)));
-    for (path, checks) in [("/livez", LIVENESS), ("/readyz", READINESS)] {
-        let handler = get(move |host, only, query| probe(checks, host, only, query));
-        routes = routes.route(path, handler.clone()).route(&format!("{path}/{{check}}"), handler);
-    }
-    routes.fallback(crate::http::not_found).with_state(host)
+        .route("/version", get(async || Json(version)))
+        .with_state(host.clone())
+        .merge(host.monitor.routes())
+        .fallback(crate::http::not_found)
 }
 
 fn has(query: &QueryPairs, name: &str, value: &str) -> bool {
@@ -67,38 +70,25 @@ async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
     }
 }
 
-async fn probe(
-    checks: &[&str],
-    State(host): State<EtcdHandle>,
-    only: Option<Path<String>>,
-    query: QueryPairs,
-) -> (StatusCode, String) {
-    if only.as_ref().is_some_and(|only| !checks.contains(&only.as_str())) {
-        return (StatusCode::NOT_FOUND, format!("the checks are {}\n", checks.join(", ")));
-    }
-    let (mut lines, mut has_failed) = (String::new(), false);
-    for name in checks {
-        if only.as_ref().is_some_and(|only| only.0 != *name) || has(&query, "exclude", name) {
-            continue;
-        }
-        let result = check(&host, name).await;
-        has_failed |= result.is_err();
-        lines += &result.map_or_else(
-            |error| format!("[-]{name} failed: {error}\n"),
-            |()| format!("[+]{name} ok\n"),
-        );
-    }
-    match has_failed {
-        true => (StatusCode::SERVICE_UNAVAILABLE, lines),
-        false if query.iter().any(|(name, _)| name == "verbose") => {
-            (StatusCode::OK, lines + "ok\n")
-        }
-        false => (StatusCode::OK, "ok\n".to_owned()),
+/// Adds etcd's checks to the probes of the member.
+pub(super) fn register_checks(host: &EtcdHandle) {
+    for (probe, name) in CHECKS {
+        let weak = Arc::downgrade(host);
+        host.monitor.add_check(probe, name, move || {
+            let host = weak.upgrade();
+            async move {
+                let host = host.ok_or("the member has stopped")?;
+                check(&host, name).await.map_err(|error| error.to_string())
+            }
+        });
     }
 }
 
 async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
-    let group = host.group.get().ok_or(EtcdError::NO_LEADER)?;
+    let Some(group) = host.group.get() else {
+        // The member waits for others, which a restart would not change.
+        return if name == "serializable_read" { Ok(()) } else { Err(EtcdError::NO_LEADER) };
+    };
     let view = group.member.local_view()?;
     match name {
         "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),
@@ -110,17 +100,20 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     }
 }
 
-async fn metrics(State(host): State<EtcdHandle>) -> String {
-    let member = host.group.get().map(|group| &group.member);
-    let state =
-        member.and_then(|it| it.local_view().ok()).map(|view| view.state).unwrap_or_default();
-    let gauges = [
-        ("etcd_server_has_leader", member.is_some_and(|it| it.leader().is_some()).into()),
-        ("etcd_server_is_leader", member.is_some_and(|it| it.leader() == Some(it.id())).into()),
-        ("etcd_mvcc_db_total_size_in_bytes", state.size),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", state.size),
-        ("etcd_debugging_mvcc_current_revision", state.revision),
-        ("etcd_debugging_mvcc_compact_revision", state.compacted),
-    ];
-    gauges.map(|(name, value)| format!("# TYPE {name} gauge\n{name} {value}\n")).concat()
+/// Adds the size and the revisions of the data to the metrics of the member.
+pub(super) fn register_metrics(host: &EtcdHandle) {
+    let weak = Arc::downgrade(host);
+    host.monitor.add_metrics(move |out| {
+        let Some(host) = weak.upgrade() else { return };
+        let view = host.group.get().and_then(|group| group.member.local_view().ok());
+        let state = view.map(|view| view.state).unwrap_or_default();
+        for (name, help, value) in [
+            ("etcd_mvcc_db_total_size_in_bytes", "Size of the data.", state.size),
+            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the data.", state.size),
+            ("etcd_debugging_mvcc_current_revision", "Current revision.", state.revision),
+            ("etcd_debugging_mvcc_compact_revision", "Compacted revision.", state.compacted),
+        ] {
+            out.gauge(name, help).sample(&[], value);
+        }
+    });
 }

@@ -34,6 +34,7 @@ use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
     MEMBER_SEGMENT_BYTES, MEMBER_TICK, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
 };
+use crate::monitor::Monitor;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
 };
@@ -54,6 +55,7 @@ pub(super) struct MemberStart<'a> {
     engine: Arc<TreeEngine>,
     etcd: EtcdHandle,
     stop: Shutdown,
+    pub(super) monitor: Monitor,
 }
 
 /// Port for other members. Until this one belongs to a cluster it serves the discovery only.
@@ -93,7 +95,8 @@ impl<'a> MemberStart<'a> {
         };
         let engine = open_engine(config)?;
         let etcd = EtcdHost::new(config.etcd.clone(), stop.clone());
-        Ok(Self { config, etcd, member_config, clock: Arc::new(SystemClock), engine, stop })
+        let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
+        Ok(Self { config, etcd, member_config, clock, engine, stop, monitor })
     }
 
     /// Answers other members that discover this one.
@@ -211,8 +214,7 @@ impl<'a> MemberStart<'a> {
     pub(super) fn serve_clients(
         &self,
         listener: Listener,
-        ident: StoreIdent,
-    ) -> Result<(RunningServer, MemberPort, LeaderProxy), SchedulerStartError> {
+    ) -> Result<(RunningServer, watch::Sender<LeaderRoute>, LeaderProxy), SchedulerStartError> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
         let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
@@ -229,8 +231,20 @@ impl<'a> MemberStart<'a> {
             }),
         };
         let serving = serving.map_err(io_error("serve", address))?;
+        Ok((serving, route, proxy))
+    }
+
+    /// Makes the route of the clients, the probes and the metrics follow the leadership.
+    pub(super) fn member_port(
+        &self,
+        ident: StoreIdent,
+        route: watch::Sender<LeaderRoute>,
+        replica: &RunningReplicas,
+    ) -> MemberPort {
         let port = MemberPort::new(ident.store, self.engine.clone(), self.etcd.clone(), route);
-        Ok((serving, port, proxy))
+        replica.watch_storage(&self.monitor);
+        super::metrics::register(&self.etcd, replica.router.clone(), port.scheduler());
+        port
     }
 
     /// Starts to take part in elections. Returns a trigger that ends the background work, and the

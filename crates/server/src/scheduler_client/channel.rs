@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use kiva_base::Clock;
 use kiva_net::Dialer;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -14,6 +15,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
+use super::SchedulerCallMetrics;
+use crate::clock::SystemClock;
 use crate::http;
 use crate::limits::SCHEDULER_TIMEOUT;
 
@@ -22,6 +25,7 @@ use crate::limits::SCHEDULER_TIMEOUT;
 pub struct MemberChannel {
     dialer: Dialer,
     shared: Arc<Mutex<KnownMembers>>,
+    pub(super) metrics: Arc<SchedulerCallMetrics>,
 }
 
 struct KnownMembers {
@@ -41,7 +45,8 @@ impl MemberChannel {
     /// Starts with an established connection to the member at `address`.
     pub(super) fn new(dialer: Dialer, address: &str, channel: Channel) -> Self {
         let channels = vec![(http::url(address), channel)];
-        Self { dialer, shared: Arc::new(Mutex::new(KnownMembers { channels, active: 0 })) }
+        let shared = Arc::new(Mutex::new(KnownMembers { channels, active: 0 }));
+        Self { dialer, shared, metrics: Arc::default() }
     }
 
     /// Adds members for failover.
@@ -86,6 +91,7 @@ impl Service<Request<Body>> for MemberChannel {
         let members = self.clone();
         Box::pin(async move {
             let (active, channel) = members.current();
+            let (uri, began) = (request.uri().clone(), SystemClock.now());
             let answer = channel.oneshot(request).await;
             let is_unavailable = |answer: &Response<Body>| {
                 Status::from_header_map(answer.headers())
@@ -93,6 +99,8 @@ impl Service<Request<Body>> for MemberChannel {
             };
             if answer.as_ref().map_or(true, is_unavailable) {
                 members.fail_over(active);
+            } else {
+                members.metrics.on_answer(uri.path(), began, SystemClock.now());
             }
             answer
         })

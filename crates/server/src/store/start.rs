@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,12 +26,14 @@ use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
 use tonic::service::Routes;
 
+use super::metrics::StoreMetrics;
 use super::runtime::ReadPool;
-use super::{StoreStartError, status};
+use super::{StoreStartError, health, status};
 use crate::clock::SystemClock;
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
+use crate::monitor::Monitor;
 use crate::reachability::warn_if_unreachable;
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
 use crate::runtime::{
@@ -57,6 +60,7 @@ pub(super) struct StoreStart<'a> {
     schedulers: Vec<String>,
     clock: Arc<dyn Clock>,
     shutdown: Shutdown,
+    pub(super) monitor: Monitor,
 }
 
 /// Cluster of the schedulers, with the connection to them.
@@ -104,7 +108,8 @@ impl<'a> StoreStart<'a> {
     ) -> Result<Self, StoreStartError> {
         config.validate()?;
         let (memory, schedulers) = (config.memory()?, config.scheduler_addresses()?);
-        Ok(Self { config, dialer, memory, schedulers, clock: Arc::new(SystemClock), shutdown })
+        let (clock, monitor) = (Arc::new(SystemClock), Monitor::new(shutdown.clone()));
+        Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor })
     }
 
     /// Waits for a scheduler, and learns the cluster's id and settings from it.
@@ -169,11 +174,13 @@ impl<'a> StoreStart<'a> {
         cluster: FoundCluster,
         directory: &StoreDirectory,
         address: String,
-        status_address: String,
+        status_address: Option<SocketAddr>,
     ) -> Result<RegisteredStore, StoreStartError> {
+        let address = self.config.advertise_addr.clone().unwrap_or(address);
+        let status_address = status_address.map(|it| self.config.advertised_status(it, &address));
         let info = StoreRegistration {
-            address: self.config.advertise_addr.clone().unwrap_or(address),
-            status_address,
+            address,
+            status_address: status_address.unwrap_or_default(),
             labels: self.config.labels.clone(),
             started_s: self.clock.wall_ms() / 1_000,
             data_dir: self.config.data_dir.clone(),
@@ -309,27 +316,37 @@ impl<'a> StoreStart<'a> {
             .map_err(io_error("serve", address))?)
     }
 
-    /// Serves the status pages.
-    pub(super) fn serve_status(
-        &self,
-        listener: Listener,
-        ident: StoreIdent,
-        replicas: &StoreReplicas,
-    ) -> Result<RunningServer, StoreStartError> {
+    /// Returns the status pages of the started store.
+    pub(super) fn status_routes(&self, ident: StoreIdent, replicas: &StoreReplicas) -> HttpRouter {
         let (executor, log) = (replicas.executor.clone(), replicas.running.log.clone());
-        let settings = http::store_config::config(self.config, ident.api, self.memory.cache);
-        let tick = replicas.tick;
-        let routes = move || {
-            let config = settings.clone();
-            let config = get(move || async move { axum::Json(config) });
-            status::routes(ident, tick, executor.clone(), log.clone()).route("/config", config)
+        let config = http::store_config::config(self.config, ident.api, self.memory.cache);
+        let config = get(move || async move { axum::Json(config) });
+        status::routes(ident, replicas.tick, executor, log).route("/config", config)
+    }
+
+    /// Adds the checks and metrics of the started store.
+    pub(super) fn start_monitoring(
+        &self,
+        background: &BackgroundRuntime,
+        store: &RegisteredStore,
+        replicas: &StoreReplicas,
+    ) {
+        let StoreReplicas { running, executor, .. } = replicas;
+        let (monitor, clock) = (&self.monitor, &self.clock);
+        running.watch_storage(monitor);
+        health::watch_scheduler(monitor, &store.scheduler, clock.clone());
+        let replay =
+            health::watch_log_replay(monitor.clone(), running.router.clone(), clock.clone());
+        background.block_on(async { spawn(replay) });
+        let metrics = StoreMetrics {
+            executor: executor.clone(),
+            log: running.log.clone(),
+            scheduler_calls: store.scheduler.metrics().clone(),
+            link_failures: running.network.link_failures(),
+            data_dir: self.config.data_dir.clone(),
+            memory_bytes: self.config.memory_bytes,
         };
-        let make = move || {
-            PortService::new(Routes::default(), http::with_server_header("kiva-status", routes()))
-        };
-        let address = super::local_addr(&listener)?;
-        Ok(serve("status", listener, 1, make, self.shutdown.clone())
-            .map_err(io_error("serve", address))?)
+        monitor.add_metrics(move |out| metrics.write(out));
     }
 
     /// Starts the work that goes on until the shutdown: heartbeats, garbage collection, and the

@@ -1,17 +1,73 @@
 //! Status server of a store.
 
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router as HttpRouter;
-use axum::extract::State;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
 use axum::routing::get;
 use kiva_kv::Executor;
+use kiva_net::Listener;
 use kiva_raftlog::Log;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::router::Router;
 use serde_json::json;
+use tonic::service::Routes;
+use tower::ServiceExt;
 
-/// Routes of the status server: `/health` for probes, `/status` for administrators.
+use super::StoreStartError;
+use crate::http;
+use crate::monitor::{Monitor, log_level};
+use crate::runtime::{PortService, RunningServer, ShutdownTrigger, serve, shutdown};
+use crate::start_error::io_error;
+
+/// Running status server. It outlasts the rest of the store, and stops when it is dropped.
+pub(super) struct StatusServer {
+    serving: RunningServer,
+    stop: ShutdownTrigger,
+    /// Pages of the started store.
+    pages: Arc<OnceLock<HttpRouter>>,
+}
+
+impl StatusServer {
+    /// Serves probes, metrics and the log level. Other paths are unavailable at first.
+    pub(super) fn start(listener: Listener, monitor: &Monitor) -> Result<Self, StoreStartError> {
+        let pages = Arc::<OnceLock<HttpRouter>>::default();
+        let later = pages.clone();
+        let page = move |request: Request| async move {
+            let Some(pages) = later.get() else {
+                let error = axum::Json(json!({ "error": "the store is starting; see /readyz" }));
+                return (StatusCode::SERVICE_UNAVAILABLE, error).into_response();
+            };
+            pages.clone().oneshot(request).await.into_response()
+        };
+        let routes = monitor.routes().merge(log_level::routes()).fallback(page);
+        let make = move || PortService::new(Routes::default(), routes.clone());
+        let ((stop, stopped), address) = (shutdown(), super::local_addr(&listener)?);
+        let serving = serve("status", listener, 1, make, stopped);
+        Ok(Self { serving: serving.map_err(io_error("serve", address))?, stop, pages })
+    }
+
+    /// Adds the pages of the started store, once.
+    pub(super) fn add_routes(&self, routes: HttpRouter) {
+        self.pages.get_or_init(|| http::with_server_header("kiva-status", routes));
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.serving.address()
+    }
+
+    /// Stops the server, and waits for its requests.
+    pub(super) fn join(self) {
+        self.stop.request();
+        self.serving.join();
+    }
+}
+
+/// Pages of a started store: `/health` for probes, `/status` for administrators.
 pub(super) fn routes(
     ident: StoreIdent,
     tick: Duration,
@@ -65,8 +121,8 @@ pub(super) fn routes(
     };
     let health = |State(router): State<Router>| async move {
         match router.engine().health() {
-            kiva_engine::Health::Poisoned => axum::http::StatusCode::SERVICE_UNAVAILABLE,
-            _ => axum::http::StatusCode::OK,
+            kiva_engine::Health::Poisoned => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::OK,
         }
     };
     HttpRouter::new().route("/status", get(status)).route("/health", get(health)).with_state(router)

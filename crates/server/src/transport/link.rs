@@ -91,6 +91,7 @@ pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
         // Frames in transit may be lost too, so the store is reported even if the queue is empty.
         link.queue.clear();
         shared.inbox.report(&Feedback::Unreachable(link.store));
+        shared.link_failures.count(link.store);
         if was_accepted {
             backoff.reset();
         }

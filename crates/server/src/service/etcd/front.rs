@@ -30,6 +30,7 @@ use super::{EtcdService, REQUIRES_LEADER, gateway, status};
 use crate::etcd::{EtcdHandle, http};
 use crate::grpc_message;
 use crate::limits::ETCD_REQUEST_SLACK;
+use crate::monitor::log_level;
 use crate::runtime::{FrontService, is_grpc, spawn};
 use crate::service::is_client_streaming;
 use crate::transport::GROUP_HEADER;
@@ -37,7 +38,8 @@ use crate::wake_batch::WakeBatch;
 
 /// Beginnings of the paths that a scheduler's port leaves to etcd's API. `/health` is not among
 /// them: the scheduler has its own.
-const PATHS: [&str; 6] = ["/etcdserverpb.", "/v3", "/version", "/livez", "/readyz", "/metrics"];
+const PATHS: [&str; 7] =
+    ["/etcdserverpb.", "/v3", "/version", "/livez", "/ready", "/metrics", "/log-level"];
 
 /// Client port on one runtime.
 pub(crate) struct ClientFront {
@@ -57,7 +59,12 @@ impl ClientFront {
     pub(crate) fn start(host: EtcdHandle) -> Arc<Self> {
         let wakeups = WakeBatch::default();
         spawn(wakeups.driver());
-        Arc::new(Self { http: http::routes(host.clone()), host, wakeups, grpc: OnceLock::new() })
+        let http = match host.config.is_standalone() {
+            // Everything else that changes such a member is subject to etcd's users and roles.
+            true => http::routes(host.clone()),
+            false => http::routes(host.clone()).merge(log_level::routes()),
+        };
+        Arc::new(Self { http, host, wakeups, grpc: OnceLock::new() })
     }
 
     /// Returns the size limit of a message.

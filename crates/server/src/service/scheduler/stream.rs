@@ -6,7 +6,7 @@
 //! `UNAVAILABLE`; clients then look for another member.
 
 use futures_util::stream;
-use kiva_base::Timestamp;
+use kiva_base::{Clock, Timestamp};
 use kiva_proto::pdpb::{
     RegionHeartbeatRequest, RegionHeartbeatResponse, Timestamp as WireTimestamp, TsoRequest,
     TsoResponse,
@@ -17,6 +17,7 @@ use tonic::{Status, Streaming};
 
 use super::SchedulerService;
 use super::leader_streams::StreamRegistration;
+use crate::clock::SystemClock;
 use crate::limits::DRAINED_REQUESTS_MAX;
 use crate::runtime::Shutdown;
 
@@ -59,12 +60,13 @@ where
 
 async fn answer(service: &SchedulerService, request: TsoRequest) -> Result<TsoResponse, Status> {
     service.check(&request.header)?;
-    let count = request.count;
+    let (count, began) = (request.count, SystemClock.now());
     let last = match service.scheduler.try_timestamps(count) {
         Ok(Some(last)) => last,
         Ok(None) => service.scheduler.timestamps(count).await.map_err(ends_stream)?,
         Err(refusal) => return Err(ends_stream(refusal.into())),
     };
+    service.scheduler.counters().timestamp_requests.record_duration(SystemClock.now() - began);
     Ok(TsoResponse { header: service.header(), count, timestamp: Some(timestamp_to_wire(last)) })
 }
 
@@ -131,6 +133,7 @@ fn handle_report(
             let instruction = service.scheduler.on_region_heartbeat(report)?;
             if let Some(store) = store {
                 registration.on_report(store);
+                service.scheduler.counters().region_heartbeats.count(store);
             }
             Ok(instruction)
         });
