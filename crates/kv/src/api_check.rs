@@ -47,7 +47,8 @@ impl ApiCheck {
     /// Rejects a range whose bounds are too long, or that exceeds the prefix of its mode.
     pub fn check_range(self, start: &[u8], end: &[u8]) -> Result<(), Refusal> {
         let size = start.len().max(end.len());
-        if size > KEY_SIZE_MAX {
+        // A scan continues after a key by appending a zero byte to it.
+        if size > KEY_SIZE_MAX + 1 {
             return Err(Refusal::KeyTooLarge { size });
         }
         if self.cluster != ApiVersion::V2 {
@@ -116,6 +117,13 @@ mod tests {
         assert!(txn.check_range(b"x\0\0\0", b"y").is_ok());
         assert!(txn.check_range(b"x\0\0\0", b"ya").is_err());
         assert!(txn.check_range(b"x\0\0\0", b"").is_err());
+    }
+
+    #[test]
+    fn a_range_may_begin_after_the_longest_key() {
+        let start = kiva_base::successor(&[b'k'; KEY_SIZE_MAX]);
+        assert!(gate(V1, V1, Raw).check_range(&start, b"").is_ok());
+        assert!(gate(V1, V1, Raw).check_range(&kiva_base::successor(&start), b"").is_err());
     }
 
     #[test]
