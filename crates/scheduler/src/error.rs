@@ -71,6 +71,15 @@ pub enum RequestError {
     /// Requests need more timestamps than the clock provides.
     #[error("timestamp oracle exhausted: request smaller batches")]
     TimestampsExhausted,
+    /// The timestamp is too far in the future to advance the oracle to it.
+    #[error(
+        "timestamp {ts} is more than a day ahead of the cluster's time: check the clocks of the \
+         scheduler's machines"
+    )]
+    TimestampTooFar {
+        /// Requested timestamp.
+        ts: Timestamp,
+    },
     /// The number of ids is above the limit.
     #[error("{count} ids requested: a request can have at most {IDS_MAX}")]
     IdCount {

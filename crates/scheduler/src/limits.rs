@@ -17,6 +17,10 @@ pub const TIMESTAMP_AHEAD_MAX: Duration = Duration::from_secs(10);
 /// larger one the clock was or is wrong, and the oracle approaches it at double speed.
 pub const CLOCK_CORRECTION_MAX: Duration = Duration::from_secs(1);
 
+/// Largest advance of the timestamp oracle on request. It covers a clock in the wrong time zone. An
+/// advance cannot be undone, and the oracle runs at half speed until the system clock catches up.
+pub const TIMESTAMP_ADVANCE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
 /// Maximum number of timestamps per request: those of one millisecond, because they share it.
 pub const TIMESTAMPS_MAX: u32 = Timestamp::PER_MS as u32;
 

@@ -250,6 +250,16 @@ impl Scheduler {
         }
     }
 
+    /// Makes all later timestamps larger than `ts`, also those of later leaders. Saves.
+    pub async fn advance_timestamp(&self, ts: Timestamp) -> Result<(), Error> {
+        let clock = &self.shared.clock;
+        if !self.shared.oracle().advance_past(ts, clock.now(), clock.wall_ms()) {
+            return Err(RequestError::TimestampTooFar { ts }.into());
+        }
+        // An allocated timestamp is below a saved window end, at which later leaders begin.
+        self.timestamps(1).await.map(drop)
+    }
+
     fn has_lease(&self) -> bool {
         self.shared.storage.has_lease() || self.shared.flaws.has(SchedulerFlaw::UncheckedLease)
     }

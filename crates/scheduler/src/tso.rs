@@ -29,7 +29,9 @@ use std::time::Duration;
 
 use kiva_base::{Moment, Timestamp};
 
-use crate::limits::{CLOCK_CORRECTION_MAX, TIMESTAMP_AHEAD_MAX, TIMESTAMP_WINDOW, WALL_MAX_MS};
+use crate::limits::{
+    CLOCK_CORRECTION_MAX, TIMESTAMP_ADVANCE_MAX, TIMESTAMP_AHEAD_MAX, TIMESTAMP_WINDOW, WALL_MAX_MS,
+};
 
 /// The oracle. Pure: it gets the time and confirmations of saved windows as arguments.
 ///
@@ -96,6 +98,23 @@ impl TimestampOracle {
     pub fn is_window_due(&mut self, now: Moment, wall_ms: u64) -> bool {
         self.clock.advance(now, wall_ms);
         self.is_used && self.physical_ms() + millis(TIMESTAMP_WINDOW) / 2 >= self.window_end_ms
+    }
+
+    /// Sets the clock forward, so that all later timestamps are above `ts`. The next window makes
+    /// that durable. Returns false, without a change, if `ts` is more than
+    /// [`TIMESTAMP_ADVANCE_MAX`] ahead of both clocks.
+    pub fn advance_past(&mut self, ts: Timestamp, now: Moment, wall_ms: u64) -> bool {
+        self.clock.advance(now, wall_ms);
+        if ts.physical_ms() < self.physical_ms() {
+            return true;
+        }
+        // Measured from the system clock, so that repeated requests do not add up.
+        let limit_ms = wall_ms.min(WALL_MAX_MS) + millis(TIMESTAMP_ADVANCE_MAX);
+        let is_near = ts.physical_ms() <= limit_ms.max(self.physical_ms());
+        if is_near {
+            self.clock = SmoothedClock::new(ts.physical_ms() + 1, now);
+        }
+        is_near
     }
 
     /// Extends the window to an end that has been saved.
@@ -181,6 +200,20 @@ mod tests {
         oracle.on_saved(end);
         let first = Timestamp::new(START, 0);
         assert_eq!(oracle.allocate(1, at(0), START), Some(first));
+    }
+
+    #[test]
+    fn an_advance_needs_a_new_window_and_is_limited_to_a_day() {
+        let mut oracle = oracle();
+        assert!(oracle.advance_past(Timestamp::new(START - 1, 7), at(0), START));
+        assert_eq!(oracle.allocate(1, at(0), START), Some(Timestamp::new(START, 0)));
+        let day = millis(TIMESTAMP_ADVANCE_MAX);
+        assert!(oracle.advance_past(Timestamp::new(START + day, 7), at(0), START));
+        assert!(!oracle.advance_past(Timestamp::new(START + day + 2, 0), at(0), START));
+        assert_eq!(oracle.allocate(1, at(0), START), None);
+        let end = oracle.next_window(at(0), START).unwrap();
+        oracle.on_saved(end);
+        assert_eq!(oracle.allocate(1, at(0), START), Some(Timestamp::new(START + day + 1, 0)));
     }
 
     #[test]

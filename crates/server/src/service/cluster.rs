@@ -248,6 +248,17 @@ impl Cluster for SchedulerService {
         self.respond_with_config(changed)
     }
 
+    async fn advance_timestamp(
+        &self,
+        request: Request<AdvanceTimestampRequest>,
+    ) -> Result<Response<AdvanceTimestampResponse>, Status> {
+        let AdvanceTimestampRequest { header, past } = request.into_inner();
+        self.check(&header)?;
+        let advanced = self.scheduler.advance_timestamp(kiva_base::Timestamp(past)).await;
+        let (header, _) = self.respond(advanced)?;
+        Ok(Response::new(AdvanceTimestampResponse { header }))
+    }
+
     async fn add_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,

@@ -31,6 +31,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::DecreasingSafePoint { .. }
         | RequestError::SafePointExceedsTxnSafePoint { .. }
         | RequestError::ExternalTimestamp { .. }
+        | RequestError::TimestampTooFar { .. }
         | RequestError::KeyspaceWithoutGc(_)
         | RequestError::BarrierTtl(_)
         | RequestError::InvalidOperator(_)
