@@ -79,6 +79,7 @@ pub mod committer;
 pub mod resolver;
 
 mod gc;
+mod gc_barrier;
 pub mod raw;
 pub mod snapshot;
 
@@ -120,6 +121,7 @@ pub use error::{
     AlreadyWritten, CommitError, ConnectError, GaveUp, RawError, RetryCause, SchedulerError,
     TxnReadError,
 };
+pub use gc_barrier::GcBarrierError;
 pub use grpc::probe::{ProbeResult, probe_address};
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use kiva_base::{Key, KeyRange, Timestamp};
@@ -205,6 +207,30 @@ impl Client {
             core = ClientCore::new(ports, &options, id);
         }
         Ok(Self { core: Arc::new(core) })
+    }
+
+    /// Returns a client for another API version and keyspace, over the same connections. The
+    /// keyspace is used under API version 2 only.
+    pub async fn with_keyspace(
+        &self,
+        api_version: ApiVersion,
+        keyspace: &str,
+    ) -> Result<Self, ConnectError> {
+        let core = &self.core;
+        let ports = Ports {
+            stores: core.stores.clone(),
+            scheduler: core.scheduler.clone(),
+            clock: core.clock.clone(),
+            spawn: core.spawn.clone(),
+        };
+        let options = Options {
+            api_version,
+            keyspace: keyspace.to_owned(),
+            timeout: core.timeout,
+            commit_modes: core.commit_modes,
+            ..Options::default()
+        };
+        Self::with_ports(ports, options).await
     }
 
     /// Returns a handle for reads and writes without transactions.

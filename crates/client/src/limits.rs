@@ -72,6 +72,12 @@ pub const REGIONS_PAGE: u32 = 1_024;
 /// millisecond.
 pub const TIMESTAMPS_PER_CALL: usize = 10_000;
 
+/// TTL of the GC barrier of a running task. It outlasts a restart of the cluster, and a killed
+/// client holds old versions back no longer than they are kept by default.
+pub const GC_BARRIER_TTL: Duration = Duration::from_secs(10 * 60);
+/// Interval in which such a barrier is renewed. Each renewal is a write of the scheduler.
+pub const GC_BARRIER_RENEWAL: Duration = Duration::from_secs(60);
+
 /// TTL of a lock. Heartbeats extend it in time; the locks of a crashed client block others for this
 /// long.
 pub const LOCK_TTL: Duration = Duration::from_secs(3);

@@ -242,6 +242,15 @@ impl Raw {
         self.pairs(range, limit, Order::Forward).await
     }
 
+    /// Returns the first pairs of `range` in key order: at most `limit`, and no more than one
+    /// response of a store holds, which bounds the memory for large values. Only a range without
+    /// pairs gives an empty page.
+    pub async fn scan_page(&self, range: KeyRange, limit: usize) -> Result<Vec<KvPair>, RawError> {
+        let pages = ScanTemplate { cf: &self.cf, key_only: false };
+        let scan_range = self.scan_range(&range, limit, Order::Forward).one_page();
+        self.user_pairs(scan(&self.core, &pages, scan_range, self.retry_state()).await?)
+    }
+
     /// Returns the last `limit` pairs of `range` in reverse key order.
     pub async fn scan_reverse(
         &self,
@@ -418,7 +427,10 @@ impl Raw {
         limit: usize,
         direction: Order,
     ) -> Result<Vec<KvPair>, RawError> {
-        let found = self.pages(range, limit, direction, false).await?;
+        self.user_pairs(self.pages(range, limit, direction, false).await?)
+    }
+
+    fn user_pairs(&self, found: Vec<(Key, Bytes)>) -> Result<Vec<KvPair>, RawError> {
         let pair = |(Key(key), value)| {
             let key = self.core.raw.user(key)?;
             Ok(KvPair { key, value })

@@ -132,6 +132,37 @@ pub trait SchedulerPort: Send + Sync {
     fn safe_point(&self) -> SchedulerFuture<Timestamp>;
     /// Advances the safe point to `to`, never backward. Returns the current one.
     fn advance_safe_point(&self, to: Timestamp) -> SchedulerFuture<Timestamp>;
+    /// Sets the GC barrier of a service for `ttl_s` seconds, or removes it if that is zero. Returns
+    /// the oldest barrier or safe point; if that is above `ts`, no barrier was set.
+    fn update_gc_barrier(
+        &self,
+        _name: String,
+        _ts: Timestamp,
+        _ttl_s: i64,
+    ) -> SchedulerFuture<Timestamp> {
+        unsupported()
+    }
+    /// Makes all later timestamps larger than this one.
+    fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
+        unsupported()
+    }
+    /// Returns the API version of the cluster.
+    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
+        unsupported()
+    }
+    /// Returns the value of the global setting `name` below `path`.
+    fn global_config(&self, _path: String, _name: String) -> SchedulerFuture<Option<Bytes>> {
+        unsupported()
+    }
+    /// Writes such a setting, or deletes it.
+    fn set_global_config(
+        &self,
+        _path: String,
+        _name: String,
+        _value: Option<Bytes>,
+    ) -> SchedulerFuture<()> {
+        unsupported()
+    }
     /// Returns the details of a region.
     fn describe_region(&self, _: RegionId) -> SchedulerFuture<Option<RegionDetail>> {
         unsupported()

@@ -68,6 +68,8 @@ pub(crate) struct ScanRange {
     /// Start of the region that a backward scan has just left. Region boundaries may lie between
     /// two keys of this client, so `upper` is not enough.
     region_start: Option<Bytes>,
+    /// True if the scan ends with the first page that has pairs.
+    is_one_page: bool,
 }
 
 /// Returns the pairs of a range, up to its limit, in scan order. Keys are in wire form.
@@ -127,6 +129,9 @@ pub(crate) async fn scan<P: PagedScan>(
             page_limit = fitting.clamp(1, SCAN_PAGE as usize) as u32;
         }
         pairs.extend(page);
+        if remaining.is_one_page && !pairs.is_empty() {
+            break;
+        }
     }
     Ok(pairs)
 }
@@ -134,7 +139,12 @@ pub(crate) async fn scan<P: PagedScan>(
 impl ScanRange {
     /// Returns a scan of at most `limit` pairs, upward from `lower` or downward from `upper`.
     pub(crate) fn new(lower: Bytes, upper: Bytes, limit: usize, direction: Order) -> Self {
-        Self { lower, upper, limit, direction, region_start: None }
+        Self { lower, upper, limit, direction, region_start: None, is_one_page: false }
+    }
+
+    /// Ends the scan with the first page that has pairs.
+    pub(crate) fn one_page(self) -> Self {
+        Self { is_one_page: true, ..self }
     }
 
     /// Region boundary at which the next page starts.

@@ -13,14 +13,14 @@ use crate::rpc::{
     OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerFuture,
     SchedulerPort, StoreDetail, StoreInfo, StoreSettings,
 };
-use kiva_base::api_version::KeyMode;
+use kiva_base::api_version::{ApiVersion, KeyMode};
 
 pub use crate::deprecated::scheduler::*;
 
 /// Handle for requests to the scheduler. Cheap to clone.
 #[derive(Clone)]
 pub struct SchedulerClient {
-    core: Arc<ClientCore>,
+    pub(crate) core: Arc<ClientCore>,
 }
 
 impl SchedulerClient {
@@ -279,6 +279,40 @@ impl SchedulerClient {
         Ok(self.core.timestamp(&mut retry).await?)
     }
 
+    /// Makes all later timestamps larger than `past`, which may be up to a day ahead. Locks of
+    /// running transactions expire early if the timestamps jump.
+    pub async fn advance_timestamp(&self, past: Timestamp) -> Result<(), SchedulerError> {
+        self.call(|scheduler| scheduler.advance_timestamp(past)).await
+    }
+
+    /// Returns the API version of the cluster, whichever one this client uses.
+    pub async fn api_version(&self) -> Result<ApiVersion, SchedulerError> {
+        self.call(|scheduler| scheduler.api_version()).await
+    }
+
+    /// Returns the global setting `name` below `path`. The scheduler keeps such settings for tools,
+    /// as the key `path/name` of etcd's API.
+    pub async fn global_config(
+        &self,
+        path: &str,
+        name: &str,
+    ) -> Result<Option<Bytes>, SchedulerError> {
+        self.call(|scheduler| scheduler.global_config(path.to_owned(), name.to_owned())).await
+    }
+
+    /// Writes a global setting; `None` deletes it.
+    pub async fn set_global_config(
+        &self,
+        path: &str,
+        name: &str,
+        value: Option<Bytes>,
+    ) -> Result<(), SchedulerError> {
+        self.call(|scheduler| {
+            scheduler.set_global_config(path.to_owned(), name.to_owned(), value.clone())
+        })
+        .await
+    }
+
     /// Returns the GC safe point, below which old versions may be missing.
     pub async fn safe_point(&self) -> Result<Timestamp, SchedulerError> {
         self.call(|scheduler| scheduler.safe_point()).await
@@ -295,7 +329,7 @@ impl SchedulerClient {
         Self { core }
     }
 
-    async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         call: impl Fn(&dyn SchedulerPort) -> SchedulerFuture<T>,
     ) -> Result<T, SchedulerError> {

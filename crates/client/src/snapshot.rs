@@ -97,6 +97,19 @@ impl Snapshot {
         self.pairs(range, limit, Order::Forward).await
     }
 
+    /// Returns the first pairs of `range` in key order: at most `limit`, and no more than one
+    /// response of a store holds, which bounds the memory for large values. Only a range without
+    /// pairs gives an empty page.
+    pub async fn scan_page(
+        &self,
+        range: KeyRange,
+        limit: usize,
+    ) -> Result<Vec<KvPair>, TxnReadError> {
+        let pages = SnapshotScan { version: self.version, key_only: false };
+        let scan_range = self.scan_range(&range, limit, Order::Forward).one_page();
+        self.user_pairs(scan(&self.core, &pages, scan_range, self.retry_state()).await?)
+    }
+
     /// Returns the last `limit` pairs of `range` in reverse key order.
     pub async fn scan_reverse(
         &self,
@@ -138,7 +151,10 @@ impl Snapshot {
         limit: usize,
         direction: Order,
     ) -> Result<Vec<KvPair>, TxnReadError> {
-        let found = self.pages(range, limit, direction, false).await?;
+        self.user_pairs(self.pages(range, limit, direction, false).await?)
+    }
+
+    fn user_pairs(&self, found: Vec<(Key, Bytes)>) -> Result<Vec<KvPair>, TxnReadError> {
         let pair = |(Key(key), value)| {
             let key = self.core.txn.user(key)?;
             Ok(KvPair { key, value })
@@ -160,11 +176,15 @@ impl Snapshot {
         key_only: bool,
     ) -> Result<Vec<(Key, Bytes)>, TxnReadError> {
         let pages = SnapshotScan { version: self.version, key_only };
-        let (lower, upper) = self.core.txn.wire_range(&range);
+        let scan_range = self.scan_range(&range, limit, direction);
+        scan(&self.core, &pages, scan_range, self.retry_state()).await
+    }
+
+    fn scan_range(&self, range: &KeyRange, limit: usize, direction: Order) -> ScanRange {
+        let (lower, upper) = self.core.txn.wire_range(range);
         // Equal bounds are an empty range, but two empty bounds mean all keys.
         let limit = if range.is_empty() { 0 } else { limit };
-        let scan_range = ScanRange::new(lower, upper, limit, direction);
-        scan(&self.core, &pages, scan_range, self.retry_state()).await
+        ScanRange::new(lower, upper, limit, direction)
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::mpsc;
 use kiva_api::wire::{decode_regions, decode_timestamps};
+use kiva_base::api_version::ApiVersion;
 use kiva_base::codec::DecodeError;
 use kiva_base::{RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
@@ -20,7 +21,7 @@ use kiva_proto::kivapb::{
 };
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{
-    GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest, GetMembersResponse,
+    self, GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest, GetMembersResponse,
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, RequestHeader, ScanRegionsRequest,
     ScatterRegionRequest, SplitRegionsRequest, TsoRequest, TsoResponse, UpdateGcSafePointRequest,
 };
@@ -417,6 +418,84 @@ impl SchedulerPort for GrpcScheduler {
             let answer = answer.map_err(call_failed)?.into_inner();
             wire::header(answer.header)?;
             Ok(Timestamp(answer.new_safe_point))
+        })
+    }
+
+    fn update_gc_barrier(
+        &self,
+        name: String,
+        ts: Timestamp,
+        ttl_s: i64,
+    ) -> SchedulerFuture<Timestamp> {
+        self.call(move |mut leader| async move {
+            let request = pdpb::UpdateServiceGcSafePointRequest {
+                header: header(leader.cluster),
+                service_id: name.into(),
+                ttl: ttl_s,
+                safe_point: ts.0,
+            };
+            let answer = leader.client.update_service_gc_safe_point(request).await;
+            let answer = answer.map_err(call_failed)?.into_inner();
+            wire::header(answer.header)?;
+            Ok(Timestamp(answer.min_safe_point))
+        })
+    }
+
+    fn advance_timestamp(&self, past: Timestamp) -> SchedulerFuture<()> {
+        self.call(move |leader| async move {
+            let header = header(leader.cluster);
+            let request = kivapb::AdvanceTimestampRequest { header, past: past.0 };
+            let answer = leader.cluster_client().advance_timestamp(request).await;
+            wire::header(answer.map_err(call_failed)?.into_inner().header)
+        })
+    }
+
+    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
+        self.call(|leader| async move {
+            let request = kivapb::GetSettingsRequest { header: header(leader.cluster) };
+            let answer = leader.cluster_client().get_settings(request).await;
+            let answer = answer.map_err(call_failed)?.into_inner();
+            wire::header(answer.header)?;
+            match answer.settings.map(|settings| settings.api_version.try_into()) {
+                Some(Ok(kivapb::ApiVersion::V1)) => Ok(ApiVersion::V1),
+                Some(Ok(kivapb::ApiVersion::V1ttl)) => Ok(ApiVersion::V1Ttl),
+                Some(Ok(kivapb::ApiVersion::V2)) => Ok(ApiVersion::V2),
+                _ => Err(DecodeError::Malformed("an API version").into()),
+            }
+        })
+    }
+
+    fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {
+        self.call(|mut leader| async move {
+            let request = pdpb::LoadGlobalConfigRequest { names: vec![name], config_path: path };
+            let answer = leader.client.load_global_config(request).await;
+            let item = answer.map_err(call_failed)?.into_inner().items.pop();
+            let item = item.ok_or(DecodeError::Malformed("no setting"))?;
+            match item.error {
+                None => Ok(Some(item.payload)),
+                Some(error) if error.r#type() == pdpb::ErrorType::GlobalConfigNotFound => Ok(None),
+                Some(error) => Err(Error::Refused(error.message)),
+            }
+        })
+    }
+
+    fn set_global_config(
+        &self,
+        path: String,
+        name: String,
+        value: Option<Bytes>,
+    ) -> SchedulerFuture<()> {
+        self.call(|mut leader| async move {
+            let kind = if value.is_some() { pdpb::EventType::Put } else { pdpb::EventType::Delete };
+            let (kind, payload) = (kind as i32, value.unwrap_or_default());
+            let changes =
+                vec![pdpb::GlobalConfigItem { name, kind, payload, ..Default::default() }];
+            let request = pdpb::StoreGlobalConfigRequest { changes, config_path: path };
+            let answer = leader.client.store_global_config(request).await;
+            match answer.map_err(call_failed)?.into_inner().error {
+                None => Ok(()),
+                Some(error) => Err(Error::Refused(error.message)),
+            }
         })
     }
 

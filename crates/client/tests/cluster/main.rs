@@ -6,6 +6,7 @@
 mod async_commit;
 mod crash;
 mod data;
+mod gc_barrier;
 mod large;
 mod locks;
 mod lost_answers;

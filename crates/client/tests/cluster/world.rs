@@ -56,6 +56,9 @@ pub(crate) struct State {
     /// Overrides the next timestamp.
     pub(crate) next_ts: Option<u64>,
     pub(crate) scheduler_down: bool,
+    pub(crate) safe_point: Timestamp,
+    /// Expiry of each GC barrier.
+    pub(crate) barriers: BTreeMap<String, Duration>,
     pub(crate) raw: BTreeMap<Bytes, Bytes>,
     data: Data,
 }
@@ -690,7 +693,23 @@ impl SchedulerPort for World {
     }
 
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {
-        self.answer(|_| Timestamp::ZERO)
+        self.answer(|state| state.safe_point)
+    }
+
+    fn update_gc_barrier(
+        &self,
+        name: String,
+        ts: Timestamp,
+        ttl_s: i64,
+    ) -> SchedulerFuture<Timestamp> {
+        self.answer(move |state| {
+            if ttl_s == 0 {
+                state.barriers.remove(&name);
+            } else if ts >= state.safe_point {
+                state.barriers.insert(name, state.now + Duration::from_secs(ttl_s as u64));
+            }
+            state.safe_point
+        })
     }
 
     fn advance_safe_point(&self, to: Timestamp) -> SchedulerFuture<Timestamp> {
