@@ -13,7 +13,8 @@ use std::io;
 use std::process::ExitCode;
 
 use kiva_client::{
-    CommitError, ConnectError, GaveUp, RawError, RetryCause, SchedulerError, TxnReadError,
+    CommitError, ConnectError, GaveUp, GcBarrierError, RawError, RetryCause, SchedulerError,
+    TxnReadError,
 };
 
 /// Exit status of the process. The numbers are a stable interface for scripts.
@@ -140,6 +141,15 @@ impl From<SchedulerError> for CliError {
                 Self::new(ExitStatus::Unreachable, error).with_hint(CONNECT_HINT)
             }
             _ => Self::refused(error),
+        }
+    }
+}
+
+impl From<GcBarrierError> for CliError {
+    fn from(error: GcBarrierError) -> Self {
+        match error {
+            GcBarrierError::Scheduler(error) => error.into(),
+            error => Self::refused(error),
         }
     }
 }

@@ -40,8 +40,9 @@ without a change: csv has the header \"key,value\" (or the names you set), quote
 fields with a delimiter, quote, carriage return or line feed, and lines that end in a line feed; \
 jsonl has no spaces, and the key before the value.
 
-Transactional keys are a consistent snapshot. For raw keys there is none: a write during the \
-export may be included or not. Each export has only one of the two kinds.
+Transactional keys are a consistent snapshot, which garbage collection keeps until the export \
+ends. For raw keys there is none: a write during the export may be included or not. Each export \
+has only one of the two kinds.
 
 For raw keys with a TTL, jsonl has the remaining time as ttl_seconds, and csv has it with \
 --ttl-column ttl_seconds. If the file lacks the TTLs of some keys, the exit status is 1.
@@ -98,8 +99,20 @@ pub(crate) async fn run(
         true => ExportSource::Txn(client.snapshot(client.timestamp().await?)),
         false => ExportSource::Raw { raw: client.raw().with_cf(args.cf.as_str()), knows_ttl },
     };
+    let version = match &source {
+        ExportSource::Txn(snapshot) => Some(snapshot.version()),
+        ExportSource::Raw { .. } => None,
+    };
     let bar = progress::counting();
-    let copied = target.fill(source, range.clone(), &layout, &bar).await;
+    let fill = target.fill(source, range.clone(), &layout, &bar);
+    let copied = match version {
+        Some(version) => {
+            let name = format!("export-{version}");
+            let held = client.scheduler().with_gc_barrier(&name, version, fill).await;
+            held.unwrap_or_else(|error| Err(error.into()))
+        }
+        None => fill.await,
+    };
     bar.finish_and_clear();
     let ExportTotals { rows, lost_ttls: forgotten } = copied?;
     let done = format!("{} rows exported", thousands(rows));
