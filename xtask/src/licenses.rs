@@ -28,10 +28,21 @@ const ACCEPTED: [&str; 11] = [
     "Zlib",
 ];
 
-/// Checks all packages of the lock file; false when one is not acceptable.
+/// Platforms that Kiva is built for. The lock file also has packages that only others need.
+const PLATFORMS: [&str; 6] = [
+    "aarch64-apple-darwin",
+    "aarch64-unknown-linux-gnu",
+    "aarch64-unknown-linux-musl",
+    "x86_64-apple-darwin",
+    "x86_64-unknown-linux-gnu",
+    "x86_64-unknown-linux-musl",
+];
+
+/// Checks the packages that a build for these platforms uses; false when one is not acceptable.
 pub(crate) fn run(root: &Path) -> Result<bool> {
     let output = Command::new(cargo_path())
         .args(["metadata", "--format-version=1", "--locked"])
+        .args(PLATFORMS.iter().flat_map(|platform| ["--filter-platform", platform]))
         .current_dir(root)
         .output()
         .context("cargo metadata could not be started")?;
