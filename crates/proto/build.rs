@@ -18,6 +18,7 @@ const ROOTS: &[&str] = &[
     "v3lockpb.proto",
     "keyspacepb.proto",
     "kivapb.proto",
+    "kivapb/changes.proto",
     "meta_storagepb.proto",
     "pdpb/pd.proto",
     "resource_manager.proto",

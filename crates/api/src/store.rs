@@ -3,6 +3,7 @@
 //! Keys are user keys: with the keyspace prefix under API version 2, not memcomparable. An empty
 //! bound of a range is unbounded.
 
+mod changes;
 mod finish;
 mod pessimistic_lock;
 mod prewrite;
@@ -13,6 +14,7 @@ mod status;
 
 use kiva_base::KeyError;
 
+pub use changes::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
 pub use finish::{Cleanup, Commit, Heartbeat, ResolveLocks, Rollback, TxnDecision};
 pub use pessimistic_lock::{LockedKey, PessimisticLock, PessimisticRollback};
 pub use prewrite::{

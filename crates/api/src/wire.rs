@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `read`, `prewrite`, `pessimistic_lock` | reads, prewrites and locks, with their replies |
 //! | `finish`, `status` | requests that end or check a transaction, with their replies |
+//! | `changes` | reads of committed changes, with their replies |
 //! | `raw` | raw commands, with their replies |
 //! | `request` | any request or reply of a client, as a part of a batch stream |
 //! | `cluster`, `details`, `config` | requests to the scheduler, and its replies |
@@ -19,6 +20,7 @@
 //! | [`boundaries`] | region boundaries for each kind of client |
 
 pub mod boundaries;
+mod changes;
 mod cluster;
 mod config;
 mod details;

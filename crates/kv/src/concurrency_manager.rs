@@ -21,6 +21,8 @@ use kiva_raftstore::observer::{RegionEvent, RegionObserver, RegionScan, SafeTsEs
 use kiva_raftstore::router::ReadView;
 
 use crate::async_commit::InFlightWrites;
+use crate::changes::late_imports::LateImports;
+use crate::changes::recent_commits::RecentCommits;
 use crate::future_ts::FutureTsCheck;
 use crate::limits::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
 use crate::lock_wait::LockWaitQueues;
@@ -46,6 +48,8 @@ struct Shared {
     memory_lock_count: AtomicUsize,
     txn_status_cache: TxnStatusCache,
     orphans: Orphans,
+    recent_commits: RecentCommits,
+    late_imports: LateImports,
     /// Led regions. The mutex is held for one lookup or update.
     leader_regions: Mutex<BTreeMap<RegionId, LeaderRegion>>,
 }
@@ -123,6 +127,28 @@ impl ConcurrencyManager {
     /// Returns the locks whose client may have crashed.
     pub fn orphans(&self) -> &Orphans {
         &self.shared.orphans
+    }
+
+    /// Returns the index of recent commits, for change feeds.
+    pub(crate) fn recent_commits(&self) -> &RecentCommits {
+        &self.shared.recent_commits
+    }
+
+    /// Returns the imports that change feeds may have missed.
+    pub(crate) fn late_imports(&self) -> &LateImports {
+        &self.shared.late_imports
+    }
+
+    /// Returns the stored keys of all applied locks that may commit at or below `ts`, in the range
+    /// of this version; `None` if not all of them are tracked.
+    pub(crate) fn lock_keys(
+        &self,
+        region: RegionId,
+        version: u64,
+        ts: Timestamp,
+    ) -> Option<Vec<Bytes>> {
+        let all = self.leader_regions();
+        all.get(&region).filter(|leader| leader.split_version <= version)?.locks.started_until(ts)
     }
 
     /// Reports a lock that blocked a command.
@@ -299,6 +325,7 @@ impl ConcurrencyManager {
 
 impl RegionObserver for ConcurrencyManager {
     fn on_event(&self, event: &RegionEvent<'_>) {
+        self.recent_commits().on_event(event);
         match *event {
             RegionEvent::BecameLeader { region, term } => {
                 let locks = OldestLocks::unknown();
@@ -354,6 +381,7 @@ impl RegionObserver for ConcurrencyManager {
     }
 
     fn on_write(&self, region: RegionId, batch: &WriteBatch) {
+        self.recent_commits().on_write(region, batch);
         if self.shared.memory_lock_count.load(Ordering::SeqCst) > 0 {
             self.update_memory_locks(region, |locks| locks.on_proposed(batch));
         }
@@ -368,6 +396,7 @@ impl RegionObserver for ConcurrencyManager {
         // locks.
         self.max_ts().raise(fresh);
         self.future_ts().observe(fresh);
+        self.recent_commits().on_timestamp(region.id, term, fresh);
         let in_flight = self.in_flight().oldest_start_ts(&region.range);
         let mut all = self.leader_regions();
         let Some(leader) = all.get_mut(&region.id).filter(|leader| leader.term == term) else {

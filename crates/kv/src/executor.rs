@@ -130,6 +130,7 @@ impl Executor {
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             proposed: AtomicU64::new(0),
         };
+        shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
         Self { shared: Arc::new(shared) }
     }
 

@@ -14,6 +14,7 @@
 //! | [`txn`] | transactional commands |
 //! | [`import`] | bulk import |
 //! | `flashback` | reset of a range to an earlier timestamp |
+//! | `changes` | reads of committed changes, for the change feed |
 //! | [`latch`] | latches |
 //! | `lock_wait` | queues for locks, deadlock detection within the store |
 //! | `memory_locks` | in-memory pessimistic locks |
@@ -43,6 +44,7 @@ pub mod admission;
 pub mod api_check;
 mod async_commit;
 mod cancellation;
+mod changes;
 pub mod command;
 mod compaction_filter;
 pub mod concurrency_manager;

@@ -143,6 +143,21 @@ pub(crate) const INGEST_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Pause between two attempts during such a wait.
 pub(crate) const INGEST_RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// Time in milliseconds for which a commit stays indexed for change feeds, and a region counts as
+/// watched. It covers the restart of a consumer, and a scan of other regions.
+pub(crate) const RECENT_COMMITS_AGE_MS: u64 = 5 * 60 * 1_000;
+
+/// Memory of an indexed commit in bytes, besides its key: two entries, and their allocations.
+pub(crate) const RECENT_COMMIT_OVERHEAD: usize = 200;
+
+/// Most indexed commits that are read or expired at a time. Writes wait for that long, some tens of
+/// microseconds.
+pub(crate) const RECENT_COMMITS_STEP: usize = 1_024;
+
+/// Most imports that are remembered for change feeds. A feed notices one within a second, and all
+/// regions of an import share its commit timestamp.
+pub(crate) const LATE_IMPORTS_MAX: usize = 256;
+
 /// Rejects a value above the limit.
 pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
     let size = value.len();

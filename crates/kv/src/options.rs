@@ -23,6 +23,9 @@ pub struct Options {
     /// True if a pessimistic lock is granted only when it is replicated, so that it survives the
     /// crash of its leader. Default: false.
     pub replicates_pessimistic_locks: bool,
+    /// Memory for the keys of recent commits in watched regions, in bytes. A change feed that is
+    /// further behind needs a scan. Default 64 MiB.
+    pub recent_commits_size_max: usize,
 }
 
 impl Options {
@@ -36,6 +39,7 @@ impl Options {
             read_memory_max: 64 * MIB,
             response_size_max: RESPONSE_SIZE_MAX,
             replicates_pessimistic_locks: false,
+            recent_commits_size_max: 64 * MIB,
         }
     }
 }

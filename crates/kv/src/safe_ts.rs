@@ -81,6 +81,13 @@ impl OldestLocks {
         self.known.iter().map(|(key, start)| (key, *start))
     }
 
+    /// Returns the stored keys of the locks that started at or before `ts`; `None` if some of them
+    /// may be unknown.
+    pub(crate) fn started_until(&self, ts: Timestamp) -> Option<Vec<Bytes>> {
+        let old = self.known().filter(|(_, start)| *start <= ts);
+        (ts < self.unknown_from).then(|| old.map(|(key, _)| key.clone()).collect())
+    }
+
     /// Follows an applied batch.
     pub fn apply(&mut self, batch: &Bytes) {
         // The batch was validated before it was applied.

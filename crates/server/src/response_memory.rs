@@ -21,7 +21,9 @@ pub(crate) fn class(path: &str) -> Option<AdmissionClass> {
     match path.strip_suffix("Get") {
         Some(path) if path.ends_with("Batch") => Some(AdmissionClass::LongRead),
         Some(_) => Some(AdmissionClass::PointRead),
-        None => (path.ends_with("Scan") || path.ends_with("/Coprocessor"))
+        None => ["Scan", "/Coprocessor", "/ScanChanges"]
+            .iter()
+            .any(|method| path.ends_with(method))
             .then_some(AdmissionClass::LongRead),
     }
 }

@@ -49,6 +49,10 @@ pub enum TxnFlaw {
     GcDropsVisibleVersion,
     /// The safe point moves past transactions that still hold locks.
     SafePointIgnoresLocks,
+    /// A new leader takes its recent commits for all commits of the region.
+    FeedIgnoresElection,
+    /// A leader takes its recent commits for complete after it has evicted some.
+    FeedIgnoresEviction,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -77,7 +81,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -96,5 +100,7 @@ impl TxnFlaw {
         Self::ReadBelowGcWatermark,
         Self::GcDropsVisibleVersion,
         Self::SafePointIgnoresLocks,
+        Self::FeedIgnoresElection,
+        Self::FeedIgnoresEviction,
     ];
 }

@@ -64,7 +64,8 @@
 //! **[Rollback](mod@rollback)**, **[heartbeat](mod@heartbeat)**, **[scan lock](mod@scan_lock)** and
 //! **[cleanup](mod@cleanup)** support these, and **[gc]** finds versions that no read needs any
 //! more. An **[import]** writes committed versions without a transaction, and a **[flashback]**
-//! restores old ones that way.
+//! restores old ones that way. **[Scan changes](mod@scan_changes)** lists the versions of an
+//! interval, for the change feed.
 //!
 //! # The records
 //!
@@ -148,6 +149,7 @@ pub mod prewrite;
 pub mod resolve;
 pub mod rollback;
 pub mod scan;
+pub mod scan_changes;
 pub mod scan_lock;
 
 pub mod flaw;
@@ -182,6 +184,7 @@ pub use requirements::Requirements;
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
 pub use rollback::rollback;
 pub use scan::{ScanStream, scan};
+pub use scan_changes::{ChangeHints, scan_changes};
 pub use scan_lock::scan_lock;
 
 /// Returns `ts`, except for `MAX`, which never raises max-ts.

@@ -43,6 +43,9 @@ pub const PAGE_RECORDS_MAX: usize = 16 * 1024;
 /// Bytes of keys and values after which such a page is full.
 pub const PAGE_BYTES_MAX: usize = 256 * 1024;
 
+/// Bytes of versions after which a page of changes is full: enough to hide the network latency.
+pub const CHANGE_PAGE_SIZE_MAX: usize = 1024 * 1024;
+
 /// Most write records that an administrator is shown of a key. With long values they fill a
 /// response, and mostly the newest ones matter.
 pub const MVCC_INFO_RECORDS_MAX: usize = 100;

@@ -4,7 +4,7 @@
 //! elect their peers on this store, so the ingestion goes on there. Otherwise the client would send
 //! everything again after each split.
 
-use kiva_base::{Key, RegionError};
+use kiva_base::{Key, KeyRange, RegionError};
 use kiva_txn::WriteVersions;
 
 use super::upload::UploadFile;
@@ -70,8 +70,19 @@ async fn write_prefix(
         false => versions.pairs.len(),
     };
     let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
-    executor.write(ctx, prefix).await?;
-    Ok(count)
+    let range = key_range(executor, &prefix);
+    let written = executor.write(ctx, prefix).await;
+    if let (Some(range), Ok(()) | Err(Error::Unknown)) = (range, &written) {
+        let manager = executor.concurrency_manager();
+        manager.late_imports().on_written(range, versions.commit_ts, manager.max_ts().get());
+    }
+    written.map(|()| count)
+}
+
+/// Returns the encoded range from the first to the last key, if there are any.
+fn key_range(executor: &Executor, versions: &WriteVersions) -> Option<KeyRange> {
+    let ((first, _), (last, _)) = (versions.pairs.first()?, versions.pairs.last()?);
+    executor.txn_range(first, &Key(kiva_base::successor(last.as_bytes())))
 }
 
 /// Returns true for errors that a split or a moment of overload causes.

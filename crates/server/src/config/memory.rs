@@ -22,6 +22,8 @@ pub struct MemoryBudget {
     /// Results of long reads until the client has read them: a sixteenth. Point reads have half as
     /// much for themselves, and a single response may take twice as much.
     pub long_reads: u64,
+    /// Keys of recent commits, while change feeds run: a sixty-fourth.
+    pub recent_commits: u64,
 }
 
 impl MemoryBudget {
@@ -53,6 +55,7 @@ impl MemoryBudget {
             writes: budget / 16,
             requests: budget / 16,
             long_reads: budget / 16,
+            recent_commits: budget / 64,
         })
     }
 }

@@ -258,7 +258,7 @@ mod tests {
     fn the_parts_are_less_than_the_whole() {
         for budget in [128 << 20, 192 << 20, 1 << 30, 64 << 30] {
             let config = StoreConfig { memory_bytes: budget, ..good() };
-            let MemoryBudget { cache, memtable, writes, requests, long_reads } =
+            let MemoryBudget { cache, memtable, writes, requests, long_reads, recent_commits } =
                 config.memory().unwrap();
             assert!(cache + STORE_WORKING_BYTES <= budget);
             assert!(cache == budget / 2 || budget < 2 * STORE_WORKING_BYTES);
@@ -266,6 +266,7 @@ mod tests {
             assert!(
                 data + 2 * writes + 3 * requests + long_reads + long_reads / 2 <= budget / 32 * 31
             );
+            assert!(recent_commits < budget / 32, "it leaves room for regions and connections");
             // Commands that finish transactions must always find room in the proposal queue.
             assert!(requests < 2 * writes);
         }

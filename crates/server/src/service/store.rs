@@ -13,11 +13,13 @@
 //! | `context` | target region and flags of a request |
 //! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `region`, `debug` | the methods |
 //! | `import` | service for bulk imports |
+//! | `changes` | service for change feeds |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
 //! | `errors` | conversion of errors to protobuf |
 //! | `value_limit` | refusal of values that the client could not read back |
 
 mod batch;
+mod changes;
 mod context;
 mod coprocessor;
 mod debug;

@@ -263,6 +263,7 @@ impl<'a> StoreStart<'a> {
             write_memory_max: as_usize(self.memory.requests),
             read_memory_max: as_usize(self.memory.long_reads),
             response_size_max: as_usize(2 * self.memory.long_reads).min(RESPONSE_SIZE_MAX),
+            recent_commits_size_max: as_usize(self.memory.recent_commits),
             replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
             ..kiva_kv::Options::new(random_seed())
         };
@@ -300,9 +301,11 @@ impl<'a> StoreStart<'a> {
             let (reporter, health_service) = tonic_health::server::health_reporter();
             drop(reporter);
             let import = service.import_server(importer.clone());
+            let changes = service.changes_server();
             let tinykv = tinykv::store_server(service.clone());
             let grpc = Routes::new(service.into_server())
                 .add_service(import)
+                .add_service(changes)
                 .add_service(tinykv)
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())

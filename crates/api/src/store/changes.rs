@@ -1,0 +1,81 @@
+//! Reads of committed changes, on which the change feed is built.
+
+use bytes::Bytes;
+use kiva_base::{Key, LockInfo, Timestamp};
+
+/// Bytes that a version counts besides its key and values, so that tiny ones fill a page too.
+const VERSION_OVERHEAD: usize = 128;
+
+/// Request for the versions of a range that were committed in `(after, until]`. It is a read at
+/// `until`: once it has returned a page, no transaction adds a version to that page.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScanChanges {
+    /// First version, included.
+    pub start: VersionPosition,
+    /// Upper bound of the keys, excluded.
+    pub end: Key,
+    /// Lower bound of the commit timestamps, excluded.
+    pub after: Timestamp,
+    /// Upper bound of the commit timestamps, included.
+    pub until: Timestamp,
+    /// Timestamp that was allocated before the client read the data up to `after`. The request is
+    /// refused if an import may have added to that data since.
+    pub seen_at: Timestamp,
+    /// Total [size](KeyVersion::size) after which a page ends. Stores have a limit of their own.
+    pub page_size: usize,
+    /// Adds the value that each version has replaced.
+    pub with_old_values: bool,
+}
+
+/// Position among versions, which are sorted by key and then from newest to oldest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionPosition {
+    /// Key of the version.
+    pub key: Key,
+    /// Commit timestamp of the version.
+    pub commit_ts: Timestamp,
+}
+
+impl VersionPosition {
+    /// Returns the position before all versions of a key.
+    pub fn first_of(key: Key) -> Self {
+        Self { key, commit_ts: Timestamp::MAX }
+    }
+}
+
+/// Committed put or delete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyVersion {
+    /// Key that was written.
+    pub key: Key,
+    /// Start timestamp of the transaction, which identifies it.
+    pub start_ts: Timestamp,
+    /// Timestamp from which the version is visible.
+    pub commit_ts: Timestamp,
+    /// New value; `None` for a delete.
+    pub value: Option<Bytes>,
+    /// Replaced value; `None` if there was none, or if old values were not requested.
+    pub old_value: Option<Bytes>,
+}
+
+impl KeyVersion {
+    /// Returns the approximate size in memory, in bytes.
+    pub fn size(&self) -> usize {
+        let values = self.value.iter().chain(&self.old_value).map(Bytes::len);
+        VERSION_OVERHEAD + self.key.as_bytes().len() + values.sum::<usize>()
+    }
+}
+
+/// Reply to [`ScanChanges`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ChangePage {
+    /// Complete page.
+    Versions {
+        /// Versions in order. May be empty although more pages follow.
+        versions: Vec<KeyVersion>,
+        /// Start of the next page; `None` if the part of the range inside the region is finished.
+        next: Option<VersionPosition>,
+    },
+    /// Locks that may be committed in the interval, and must be resolved first. Never empty.
+    Locked(Vec<LockInfo>),
+}

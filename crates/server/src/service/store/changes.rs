@@ -1,0 +1,38 @@
+//! `kivapb.Changes`: reads of committed changes, for the change feed.
+
+use kiva_api::store::ScanChanges;
+use kiva_api::wire::ReplyMessage;
+use kiva_base::Timestamp;
+use kiva_proto::kivapb::changes_server::{Changes, ChangesServer};
+use kiva_proto::kivapb::{ScanChangesRequest, ScanChangesResponse};
+use kiva_txn::Isolation;
+use tonic::{Request, Response, Status};
+
+use super::StoreService;
+use super::errors::to_response;
+use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
+
+impl StoreService {
+    /// Service of changes for the routes of the same port.
+    pub(crate) fn changes_server(&self) -> ChangesServer<Self> {
+        ChangesServer::new(self.clone())
+            .max_decoding_message_size(REQUEST_SIZE_MAX)
+            .max_encoding_message_size(RESPONSE_SIZE_MAX)
+    }
+}
+
+#[tonic::async_trait]
+impl Changes for StoreService {
+    async fn scan_changes(
+        &self,
+        request: Request<ScanChangesRequest>,
+    ) -> Result<Response<ScanChangesResponse>, Status> {
+        let request = request.into_inner();
+        self.methods.check_cluster(&request.context)?;
+        let mut target = self.methods.read_target(&request.context, Timestamp(request.until_ts));
+        // Under any other level a page would not be final.
+        target.rules.isolation = Isolation::Snapshot;
+        let reply = self.methods.executor.scan_changes(&target, ScanChanges::decode(request)).await;
+        to_response(reply.map(ScanChangesResponse::from_reply)).map(Response::new)
+    }
+}
