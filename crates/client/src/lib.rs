@@ -3,7 +3,7 @@
 //! ## Modules
 //!
 //! ```text
-//!   Transaction ─ Snapshot      Raw      SchedulerClient     public handles
+//!   Transaction ─ Snapshot   Raw, Feed   SchedulerClient     public handles
 //!        │            │          │           │
 //!    committer     resolver   scan, multi_region             operations over many regions
 //!        └────────────┴────┬─────┘           │
@@ -78,6 +78,7 @@ mod own_writes;
 pub mod committer;
 pub mod resolver;
 
+pub mod feed;
 mod gc;
 mod gc_barrier;
 pub mod raw;
@@ -120,6 +121,9 @@ pub use deprecated::root::*;
 pub use error::{
     AlreadyWritten, CommitError, ConnectError, GaveUp, RawError, RetryCause, SchedulerError,
     TxnReadError,
+};
+pub use feed::{
+    ChangeScan, CommittedTxn, Feed, FeedBuilder, FeedError, FeedEvent, KeyChange, KeyVersion,
 };
 pub use gc_barrier::GcBarrierError;
 pub use grpc::probe::{ProbeResult, probe_address};

@@ -105,6 +105,24 @@ pub const RESOLVED_TXNS_MAX: usize = 2_048;
 /// Maximum number of split requests to the scheduler, each of which waits for two seconds.
 pub const SPLIT_ATTEMPTS_MAX: usize = 5;
 
+/// Size of a page of changes in bytes. A feed has one in flight for each of its parallel regions.
+pub const CHANGE_PAGE_SIZE: usize = 1024 * 1024;
+/// Default memory of a feed for sorting changes, in bytes: some seconds of a busy cluster.
+pub const FEED_BUFFER_SIZE: usize = 64 * 1024 * 1024;
+/// Ratio of that memory to the largest event. Larger transactions are delivered in parts.
+pub const FEED_PARTS_PER_BUFFER: usize = 8;
+/// Time between the timestamp of a feed's round and its reads. Most transactions that had locks at
+/// the timestamp have finished by then, and are neither checked nor pushed.
+pub const FEED_LAG: Duration = Duration::from_millis(50);
+/// Minimum pause between two rounds of a feed that has caught up.
+pub const FEED_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// Pause for each region of a feed, which limits the requests for a wide range.
+pub const FEED_PAUSE_PER_REGION: Duration = Duration::from_millis(2);
+/// Maximum pause, which limits the delay of changes in a wide range.
+pub const FEED_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Interval at which a feed renews its GC barrier. Each renewal is a write of the scheduler.
+pub const FEED_BARRIER_INTERVAL: Duration = Duration::from_secs(10);
+
 const _: () = assert!(HEARTBEAT_INTERVAL.as_millis() * 3 <= LOCK_TTL.as_millis());
 const _: () = assert!(CALL_TIMEOUT.as_millis() < OPERATION_TIMEOUT.as_millis());
 const _: () = assert!(REPLICA_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());

@@ -48,6 +48,18 @@ pub trait StorePort: Send + Sync {
         Box::pin(async { reply.await.map(KvReply::from) })
     }
 
+    /// Reads a page of committed changes, like [`StorePort::send`]. Optional, because stores of
+    /// other vendors do not support it.
+    fn scan_changes(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _context: &Context,
+        _request: &store::ScanChanges,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<store::KeyResult<store::ChangePage>, CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved("ScanChanges"))))
+    }
+
     /// Returns the checksums of a replica for a consistency check; `None` if it has no data.
     /// Optional, because stores of other vendors do not support it.
     fn digest(

@@ -39,8 +39,8 @@
 //! servers on several machines, and connect with [`Client::connect`].
 
 pub use kiva_client::{
-    ApiVersion, Checksum, Client, CommitError, CommitModes, ConnectError, Key, KeyRange, KvPair,
-    LargeTransaction, Options, Raw, RawError, ReadFrom, SchedulerClient, SchedulerError, Snapshot,
-    Swap, Timestamp, Transaction, Ttl, TxnReadError,
+    ApiVersion, Checksum, Client, CommitError, CommitModes, ConnectError, Feed, FeedError,
+    FeedEvent, Key, KeyRange, KvPair, LargeTransaction, Options, Raw, RawError, ReadFrom,
+    SchedulerClient, SchedulerError, Snapshot, Swap, Timestamp, Transaction, Ttl, TxnReadError,
 };
 pub use kiva_node::{Cluster, ClusterOpenError, ClusterOptions, Config};

@@ -5,11 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use kiva_api::store::{BroadcastStatus, KvReply, KvRequest, LargeTxnStatus};
+use kiva_api::store::{
+    BroadcastStatus, ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, ScanChanges,
+};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
 use kiva_proto::kivapb::DigestRequest;
+use kiva_proto::kivapb::changes_client::ChangesClient;
 use kiva_proto::kivapb::replicas_client::ReplicasClient;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
@@ -42,6 +45,8 @@ pub(crate) struct GrpcStores {
 struct StoreConnections {
     address: String,
     clients: Vec<TikvClient<Channel>>,
+    /// Clients of the same connections for change feeds.
+    changes: Vec<ChangesClient<Channel>>,
     /// Batch streams, one per connection; empty with [`Wire::Unary`].
     streams: Vec<BatchStream>,
     next: AtomicUsize,
@@ -81,9 +86,12 @@ impl GrpcStores {
 
     fn connect(&self, store: &StoreInfo) -> Result<StoreConnections, CallError> {
         let mut clients = Vec::with_capacity(self.connections_per_store);
+        let mut changes = Vec::with_capacity(self.connections_per_store);
         for _ in 0..self.connections_per_store {
             let channel = channel(&self.dialer, &store.address)
                 .map_err(|error| CallError::Unsent(format!("store {}: {error}", store.id)))?;
+            let for_feeds = ChangesClient::new(channel.clone());
+            changes.push(for_feeds.max_decoding_message_size(MESSAGE_SIZE_MAX));
             clients.push(TikvClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX));
         }
         let stream = |client: &TikvClient<Channel>| {
@@ -96,6 +104,7 @@ impl GrpcStores {
         Ok(StoreConnections {
             address: store.address.clone(),
             clients,
+            changes,
             streams,
             next: AtomicUsize::new(0),
         })
@@ -143,6 +152,27 @@ impl StorePort for GrpcStores {
                 let waited = timeout.as_millis();
                 Err(CallError::Lost(format!("no answer in {waited} ms")))
             })
+        })
+    }
+
+    fn scan_changes(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ScanChanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
+        let request = request.encode(encode_context(context, timeout));
+        let client = self.connections_to(store).map(|it| it.round_robin(&it.changes).cloned());
+        let called = async move {
+            let mut client = client?.ok_or_else(|| CallError::Unsent("no connection".into()))?;
+            let answer = client.scan_changes(request).await;
+            let answer = answer.map_err(|status| call_error(&status, "ScanChanges"))?;
+            Ok(decode_response(answer.into_inner())?)
+        };
+        Box::pin(async move {
+            let waited = tokio::time::timeout(timeout, called).await;
+            waited.unwrap_or_else(|_| Err(CallError::Lost("no answer in time".to_owned())))
         })
     }
 

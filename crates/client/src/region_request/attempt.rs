@@ -25,6 +25,21 @@ use crate::options::ReadFrom;
 use crate::region_cache::{RecoveryAction, Route, recovery_action};
 use crate::rpc::{CallError, Context, StoreInfo};
 
+impl Route {
+    /// Returns the context of a command for the leader.
+    pub(crate) fn leader_context(&self, codec: &KeyCodec, retry: &RetryState) -> Context {
+        Context {
+            region: self.region.id,
+            epoch: self.region.epoch,
+            peer: self.leader,
+            api_version: codec.api_version(),
+            read_from: ReadFrom::Leader,
+            resolved_locks: retry.resolved_locks.clone(),
+            is_retry: retry.is_lost,
+        }
+    }
+}
+
 impl ClientCore {
     /// Sends a command once.
     pub(crate) async fn call_once(
@@ -34,15 +49,7 @@ impl ClientCore {
         command: &KvRequest,
         retry: &RetryState,
     ) -> Result<KvReply, CallError> {
-        let context = Context {
-            region: route.region.id,
-            epoch: route.region.epoch,
-            peer: route.leader,
-            api_version: codec.api_version(),
-            read_from: ReadFrom::Leader,
-            resolved_locks: retry.resolved_locks.clone(),
-            is_retry: retry.is_lost,
-        };
+        let context = route.leader_context(codec, retry);
         // Locks found by a read are resolved by writes, which use the same retry state.
         if retry.read_from != ReadFrom::Leader
             && command.is_read()
