@@ -24,6 +24,7 @@ mod scan;
 mod store;
 mod tso;
 mod txn;
+mod watch;
 
 use clap::{Args, Subcommand};
 
@@ -55,6 +56,8 @@ enum CtlCommand {
     Raw(raw::RawArgs),
     /// Read and write keys in transactions
     Txn(txn::TxnArgs),
+    /// Show committed transactions as they happen, in commit order
+    Watch(watch::WatchArgs),
     /// Show, split, merge and move regions
     Region(region::RegionArgs),
     /// Show and configure stores
@@ -104,6 +107,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Cluster => cluster::run(connection, &mut out).await,
             CtlCommand::Raw(args) => raw::run(args, connection, &mut out).await,
             CtlCommand::Txn(args) => txn::run(args, connection, &mut out).await,
+            CtlCommand::Watch(args) => watch::run(&args, connection, &mut out).await,
             CtlCommand::Region(args) => region::run(args, connection, &mut out).await,
             CtlCommand::Store(args) => store::run(&args, connection, &mut out).await,
             CtlCommand::Log(args) => log::run(&args, &mut out),

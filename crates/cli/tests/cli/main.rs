@@ -9,6 +9,7 @@
 //! | `ctl` | commands, output and exit statuses |
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
+//! | `watch` | change feed |
 //! | `inspect` | consistency check, inspection of stopped stores |
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
@@ -29,3 +30,4 @@ mod monitoring;
 mod process;
 mod readme;
 mod serve;
+mod watch;

@@ -80,6 +80,13 @@ impl Server {
         Self::start(&[&free[..], more].concat())
     }
 
+    /// Waits for the next line of its output; empty after its exit.
+    pub(crate) fn next_line(&mut self) -> String {
+        let mut line = String::new();
+        self.stdout.read_line(&mut line).expect("a readable pipe");
+        line
+    }
+
     /// Returns the environment of the process.
     pub(crate) fn environment(&self) -> String {
         let file = format!("/proc/{}/environ", self.child.id());

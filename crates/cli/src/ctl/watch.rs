@@ -1,0 +1,256 @@
+//! `kiva ctl watch`: the change feed of a range.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use kiva_base::Timestamp;
+use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+
+use super::scan::{PairLine, RangeArgs};
+use crate::connection::ConnectionArgs;
+use crate::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use crate::exit::{CliError, ExitStatus};
+use crate::output::{Output, note};
+
+/// Least distance between two printed resolved timestamps without a change, in milliseconds.
+const RESOLVED_INTERVAL_MS: u64 = 1_000;
+
+/// Flags of `kiva ctl watch`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  kiva ctl watch --prefix orders/
+  kiva ctl watch --snapshot --json --hold search-index
+  kiva ctl watch --after 445566778899001122 --until now --old-values
+  kiva ctl watch --release search-index
+
+Shows transactions only, no raw writes. To resume, pass the last `resolved` timestamp of the JSON
+output to --after.")]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    range: RangeArgs,
+    /// Show the commits above this timestamp [default: now]
+    #[arg(long, alias = "from", value_name = "TIMESTAMP")]
+    after: Option<u64>,
+    /// Exit when all commits up to this timestamp, or up to `now`, are shown
+    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_end)]
+    until: Option<WatchEnd>,
+    /// Show the pairs that exist at the start first
+    #[arg(long)]
+    snapshot: bool,
+    /// Show the value that each change has replaced
+    #[arg(long)]
+    old_values: bool,
+    /// Keep garbage collection behind the output, by a barrier of this name that stays after the
+    /// exit
+    #[arg(long, value_name = "NAME")]
+    hold: Option<String>,
+    /// Time for which the barrier stays after the exit
+    #[arg(long, value_name = "SECONDS", default_value_t = 86_400, requires = "hold")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    hold_ttl: u64,
+    /// Remove the barrier of --hold, and exit
+    #[arg(long, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["after", "until", "snapshot", "old_values", "hold"])]
+    release: Option<String>,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+/// Value of `--until`.
+#[derive(Debug, Clone, Copy)]
+enum WatchEnd {
+    Now,
+    At(Timestamp),
+}
+
+fn parse_end(argument: &str) -> Result<WatchEnd, String> {
+    match argument.parse() {
+        Ok(ts) => Ok(WatchEnd::At(Timestamp(ts))),
+        Err(_) if argument == "now" => Ok(WatchEnd::Now),
+        Err(_) => Err("expected `now`, or a timestamp as `kiva ctl tso` prints it".to_owned()),
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(
+    args: &WatchArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let range = args.range.get(args.encoding.get())?;
+    let client = connection.connect(connection.options()).await?;
+    if let Some(name) = &args.release {
+        client.scheduler().remove_gc_barrier(&barrier_name(name)).await?;
+        return Ok(ExitStatus::Done);
+    }
+    let (mut watch, mut after) = (client.watch(range), args.after.map(Timestamp));
+    let until = match args.until {
+        None => Timestamp::MAX,
+        Some(WatchEnd::At(ts)) => ts,
+        Some(WatchEnd::Now) => {
+            let now = client.timestamp().await?;
+            after.get_or_insert(now);
+            now
+        }
+    };
+    if let Some(after) = after {
+        watch = watch.after(after);
+    }
+    if args.snapshot {
+        watch = watch.with_snapshot();
+    }
+    if args.old_values {
+        watch = watch.with_old_values();
+    }
+    if let Some(name) = &args.hold {
+        watch = watch.with_gc_barrier(barrier_name(name), Duration::from_secs(args.hold_ttl));
+    }
+    let mut feed = watch.until(until).start().await?;
+    let mut printer = FeedPrinter {
+        encoding: args.encoding.get(),
+        with_old_values: args.old_values,
+        until,
+        resolved_due: Timestamp::ZERO,
+    };
+    while let Some(event) = next_event(&mut feed).await? {
+        printer.print(&event, out)?;
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Returns the name of a barrier at the scheduler, apart from those of backups and other services.
+fn barrier_name(name: &str) -> String {
+    format!("watch-{name}")
+}
+
+/// Waits for the next event, also during an outage of the cluster.
+async fn next_event(feed: &mut Feed) -> Result<Option<FeedEvent>, FeedError> {
+    loop {
+        match feed.next().await {
+            Err(error) if error.is_retryable() => note(&format!("still trying: {error}")),
+            event => return event,
+        }
+    }
+}
+
+impl From<FeedError> for CliError {
+    fn from(error: FeedError) -> Self {
+        match error {
+            FeedError::Read(error) => error.into(),
+            FeedError::Scheduler(error) => error.into(),
+            FeedError::InvalidStart { .. } => Self::usage(error),
+            FeedError::TooOld { .. } => Self::refused(error).with_hint(
+                "use --snapshot without --after; --hold NAME keeps the changes for the next time",
+            ),
+            error => Self::refused(error),
+        }
+    }
+}
+
+/// Prints events: as text a line for each key, as JSON a line for each transaction.
+struct FeedPrinter {
+    encoding: Encoding,
+    with_old_values: bool,
+    until: Timestamp,
+    /// Smallest resolved timestamp that is worth a line.
+    resolved_due: Timestamp,
+}
+
+impl FeedPrinter {
+    fn print(&mut self, event: &FeedEvent, out: &mut Output) -> std::io::Result<()> {
+        match event {
+            FeedEvent::Snapshot { version, pairs } => {
+                pairs.iter().try_for_each(|pair| self.print_pair(*version, pair, out))
+            }
+            FeedEvent::Commit(txn) => {
+                self.resolved_due = Timestamp::ZERO;
+                self.print_commit(txn, out)
+            }
+            FeedEvent::Resolved(ts) => {
+                if out.is_json() && *ts >= self.resolved_due {
+                    out.object(&EventLine::Resolved { ts: ts.0 })?;
+                    let due = Timestamp::new(ts.physical_ms() + RESOLVED_INTERVAL_MS, 0);
+                    self.resolved_due = due.min(self.until);
+                }
+                out.flush()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn print_pair(&self, ts: Timestamp, pair: &KvPair, out: &mut Output) -> std::io::Result<()> {
+        let KvPair { key, value } = pair;
+        out.answer(&EventLine::Snapshot { ts: ts.0, pair: PairLine(key, Some(value)) }, || {
+            let (key, value) = (self.encoding.show(key.as_bytes()), self.encoding.show(value));
+            format!("{ts}\tsnapshot\t{key}\t{value}")
+        })
+    }
+
+    fn print_commit(&self, txn: &CommittedTxn, out: &mut Output) -> std::io::Result<()> {
+        let with_old_values = self.with_old_values;
+        if out.is_json() {
+            let changes = txn.changes.iter().map(|change| ChangeLine { change, with_old_values });
+            return out.object(&EventLine::Commit {
+                start_ts: txn.start_ts.0,
+                commit_ts: txn.commit_ts.0,
+                complete: txn.is_complete,
+                changes: changes.collect(),
+            });
+        }
+        let show = |value: &Option<Bytes>| self.encoding.show(value.as_deref().unwrap_or_default());
+        for change in &txn.changes {
+            let kind = if change.value.is_some() { "put" } else { "delete" };
+            let key = self.encoding.show(change.key.as_bytes());
+            let mut line = format!("{}\t{kind}\t{key}\t{}", txn.commit_ts, show(&change.value));
+            if with_old_values {
+                line = format!("{line}\t{}", show(&change.old_value));
+            }
+            out.line(&line)?;
+        }
+        Ok(())
+    }
+}
+
+/// JSON object of an event.
+#[derive(serde::Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum EventLine<'a> {
+    Snapshot {
+        ts: u64,
+        #[serde(flatten)]
+        pair: PairLine<'a>,
+    },
+    Commit {
+        start_ts: u64,
+        commit_ts: u64,
+        complete: bool,
+        changes: Vec<ChangeLine<'a>>,
+    },
+    Resolved {
+        ts: u64,
+    },
+}
+
+/// JSON object of a change. Absent values are `null`.
+struct ChangeLine<'a> {
+    change: &'a KeyChange,
+    with_old_values: bool,
+}
+
+impl Serialize for ChangeLine<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let KeyChange { key, value, old_value, .. } = self.change;
+        let mut map = serializer.serialize_map(None)?;
+        serialize_bytes(&mut map, "key", key.as_bytes())?;
+        let old = self.with_old_values.then_some(("old_value", old_value));
+        for (name, value) in [("value", value)].into_iter().chain(old) {
+            match value {
+                Some(value) => serialize_bytes(&mut map, name, value)?,
+                None => map.serialize_entry(name, &())?,
+            }
+        }
+        map.end()
+    }
+}
