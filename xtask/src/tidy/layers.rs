@@ -23,6 +23,7 @@ const TABLE: [Row; 21] = [
     row("metrics", &[]),
     row("net", &[]),
     row("raft", &[]),
+    row("status", &["base"]),
     row("api", &["base", "proto"]),
     row("engine", &["base"]),
     row("txn", &["base", "api", "engine"]),

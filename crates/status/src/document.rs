@@ -1,0 +1,301 @@
+//! The status document. Its JSON is an interface: fields and names are only added.
+
+use serde::{Deserialize, Serialize};
+
+use crate::activity::{SlowCommand, StoreActivity};
+
+/// Status of a cluster at one moment.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StatusDocument {
+    /// Id of the cluster, as text because JSON's numbers are too short for it.
+    pub cluster_id: String,
+    /// Time of the status in Unix milliseconds.
+    pub time_ms: u64,
+    /// Overall state.
+    pub health: ClusterHealth,
+    /// One or two sentences about health and fault tolerance.
+    pub summary: String,
+    /// Problems, the worst first.
+    pub messages: Vec<StatusMessage>,
+    /// Further failures that the cluster survives; `None` without a leading scheduler.
+    pub fault_tolerance: Option<FaultTolerance>,
+    /// What limits the speed; `None` without a leading scheduler.
+    pub limited_by: Option<Bottleneck>,
+    /// Current load.
+    pub load: LoadPoint,
+    /// Load of up to an hour, the oldest first.
+    pub history: Vec<LoadPoint>,
+    /// Where commands spent their time in the last minute, the largest share first.
+    pub stages: Vec<StageShare>,
+    /// Members of the scheduler.
+    pub members: Vec<MemberSummary>,
+    /// Stores, without tombstones.
+    pub stores: Vec<StoreSummary>,
+    /// Numbers of regions.
+    pub regions: RegionTotals,
+    /// Regions with the highest load.
+    pub hot_regions: Vec<HotRegion>,
+    /// Load by key range and time.
+    pub heat: HeatMap,
+    /// Slowest commands of the last hour.
+    pub slow_commands: Vec<SlowCommand>,
+    /// Number of running operators.
+    pub operator_count: usize,
+    /// Bytes that they copy between stores.
+    pub moving_bytes: u64,
+    /// Running operators, the oldest first.
+    pub operators: Vec<OperatorSummary>,
+    /// Finished operators, the latest first.
+    pub finished_operators: Vec<OperatorSummary>,
+    /// Backups, feeds and clients that hold garbage collection back.
+    pub gc_barriers: Vec<BarrierSummary>,
+}
+
+/// Overall state of a cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClusterHealth {
+    /// No warning and no error.
+    Healthy,
+    /// All keys are served, but something needs attention.
+    Degraded,
+    /// Some or all requests cannot be served.
+    #[default]
+    Unavailable,
+}
+
+/// Urgency of a message, the highest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Requests fail, or data is in danger.
+    Error,
+    /// Something needs attention before it gets worse.
+    Warning,
+    /// Worth knowing; the cluster is healthy nevertheless.
+    Notice,
+}
+
+impl Severity {
+    /// Returns the name in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warning => "warning",
+            Self::Notice => "notice",
+        }
+    }
+}
+
+/// Problem of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatusMessage {
+    /// Urgency.
+    pub severity: Severity,
+    /// Stable name for scripts, such as `store_down`.
+    pub name: String,
+    /// What is wrong.
+    pub text: String,
+    /// What to do.
+    pub advice: String,
+}
+
+/// Further failures after which all keys are still served.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct FaultTolerance {
+    /// Number of stores, whichever they are.
+    pub stores: usize,
+    /// Number of scheduler members.
+    pub members: usize,
+    /// Location label, such as `zone`, if all stores with any one of its values may fail.
+    pub location: Option<String>,
+}
+
+/// What limits the speed of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Bottleneck {
+    /// Stable name for scripts, such as `disk_slow`; `workload` if nothing limits.
+    pub name: String,
+    /// Description with the store or region and the figure.
+    pub text: String,
+}
+
+/// Load of all stores in an interval.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LoadPoint {
+    /// End of the interval in Unix milliseconds.
+    pub time_ms: u64,
+    /// Commands per second.
+    pub commands_per_s: u64,
+    /// Highest 99th percentile of a store's commands in microseconds.
+    pub p99_us: u64,
+}
+
+/// Share of a stage in the time of all commands.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StageShare {
+    /// Name of the stage, as in the metrics.
+    pub stage: String,
+    /// Share in percent.
+    pub percent: u64,
+}
+
+/// Member of the scheduler.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MemberSummary {
+    /// Name.
+    pub name: String,
+    /// Address for clients.
+    pub address: String,
+    /// State as the answering member sees it.
+    pub state: MemberState,
+}
+
+/// State of a scheduler member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    /// Leads.
+    Leader,
+    /// Votes, and responds to the leader.
+    Follower,
+    /// Responds to the leader, but does not vote yet.
+    Learner,
+    /// Does not respond to the leader.
+    Disconnected,
+    /// Not known, for lack of a leader.
+    Unknown,
+}
+
+/// Store with its data and load.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreSummary {
+    /// Id.
+    pub id: u64,
+    /// Address for clients.
+    pub address: String,
+    /// Names and values of its labels.
+    pub labels: Vec<(String, String)>,
+    /// State.
+    pub state: StoreLiveness,
+    /// Seconds since the last heartbeat.
+    pub silence_s: u64,
+    /// Size of the disk in bytes.
+    pub capacity_bytes: u64,
+    /// Free space on the disk in bytes.
+    pub available_bytes: u64,
+    /// Approximate size of its regions in bytes.
+    pub size_bytes: u64,
+    /// Number of regions with a peer on the store.
+    pub regions: usize,
+    /// Number of regions that it leads.
+    pub leaders: usize,
+    /// True if it gives its leaders away because of a slow disk.
+    pub is_slow: bool,
+    /// True if committed entries wait for its engine.
+    pub is_stalled: bool,
+    /// Last report, unless it is outdated.
+    pub activity: Option<StoreActivity>,
+}
+
+/// State of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoreLiveness {
+    /// In service.
+    #[default]
+    Up,
+    /// In service while its regions are moved away.
+    Offline,
+    /// Silent for a short time: its peers are kept.
+    Disconnected,
+    /// Silent for long, or without its data: its peers are replaced.
+    Down,
+}
+
+impl StoreSummary {
+    /// Returns true if the store serves requests.
+    pub fn is_live(&self) -> bool {
+        matches!(self.state, StoreLiveness::Up | StoreLiveness::Offline)
+    }
+}
+
+/// Numbers and size of all regions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RegionTotals {
+    /// All regions.
+    pub count: usize,
+    /// Approximate size of one replica of each in bytes.
+    pub size_bytes: u64,
+    /// Regions without a majority of their voters.
+    pub unavailable: usize,
+    /// Other regions without a leader.
+    pub leaderless: usize,
+    /// Available regions with fewer working voters than their rules ask for.
+    pub under_replicated: usize,
+}
+
+/// Region with a high load.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HotRegion {
+    /// Id.
+    pub id: u64,
+    /// First key, escaped and shortened; empty if unbounded.
+    pub start: String,
+    /// End of its range, likewise.
+    pub end: String,
+    /// Store of its leader.
+    pub leader_store: Option<u64>,
+    /// Keys read per second.
+    pub reads_per_s: u64,
+    /// Keys written per second.
+    pub writes_per_s: u64,
+}
+
+/// Keys read and written per second, by key range and time.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeatMap {
+    /// Time of one column in milliseconds. The last one ends with the document's time.
+    pub column_ms: u64,
+    /// Key ranges in order.
+    pub rows: Vec<HeatRow>,
+}
+
+/// Load of one key range over time.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HeatRow {
+    /// First key, escaped and shortened; empty if unbounded.
+    pub start: String,
+    /// Keys per second, the oldest first.
+    pub keys_per_s: Vec<u64>,
+}
+
+/// Change of a region by the scheduler.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OperatorSummary {
+    /// Id of the region.
+    pub region: u64,
+    /// Name of the change.
+    pub description: String,
+    /// Current step, or the result.
+    pub state: String,
+    /// Bytes that it still has to copy to another store.
+    pub copy_bytes: u64,
+    /// Seconds since its start, or since its end.
+    pub age_s: u64,
+}
+
+/// GC barrier.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BarrierSummary {
+    /// Name, escaped.
+    pub name: String,
+    /// Age of the oldest version that it holds, in seconds.
+    pub age_s: u64,
+    /// Seconds until it expires; `None` for never.
+    pub expires_in_s: Option<u64>,
+}

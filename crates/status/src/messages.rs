@@ -1,0 +1,154 @@
+//! Problems of a cluster, each with what to do about it.
+
+use crate::activity::StoreActivity;
+use crate::document::Severity::{self, Error, Notice, Warning};
+use crate::document::{MemberState, StatusDocument, StatusMessage, StoreLiveness, StoreSummary};
+use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
+use crate::units::{bytes, micros, plural, seconds};
+
+#[derive(Default)]
+struct MessageList(Vec<StatusMessage>);
+
+/// Returns all problems, the worst first.
+pub(crate) fn collect(status: &StatusDocument) -> Vec<StatusMessage> {
+    let mut list = MessageList::default();
+    for store in &status.stores {
+        list.check_store(store);
+        if let Some(activity) = &store.activity {
+            list.check_activity(store.id, activity);
+            list.check_tls(store.id, activity, status.time_ms / 1_000);
+        }
+    }
+    list.check_regions(status);
+    for member in status.members.iter().filter(|it| it.state == MemberState::Disconnected) {
+        let text =
+            format!("Scheduler member {} at {} is disconnected.", member.name, member.address);
+        let advice =
+            "Start it again. If it is lost, use `kiva ctl member remove`, and add another.";
+        list.add(Warning, "member_disconnected", text, advice);
+    }
+    list.0.sort_by_key(|message| message.severity);
+    list.0
+}
+
+/// Returns true if the syncs of a store delay its writes.
+pub(crate) fn has_slow_disk(store: &StoreSummary) -> bool {
+    store.is_live()
+        && (store.is_slow || store.activity.as_ref().is_some_and(|it| it.sync_us >= SYNC_SLOW_US))
+}
+
+/// Describes the syncs of a store with a slow disk.
+pub(crate) fn slow_disk_text(store: &StoreSummary) -> String {
+    match store.activity.as_ref().map(|it| it.sync_us).filter(|it| *it >= SYNC_SLOW_US) {
+        Some(sync_us) => format!("Disk syncs of store {} take {}.", store.id, micros(sync_us)),
+        None => format!("Disk syncs of store {} are slow.", store.id),
+    }
+}
+
+impl MessageList {
+    fn add(&mut self, severity: Severity, name: &str, text: String, advice: &str) {
+        self.0.push(StatusMessage { severity, name: name.into(), text, advice: advice.into() });
+    }
+
+    fn check_regions(&mut self, status: &StatusDocument) {
+        let regions = status.regions;
+        if regions.count == 0 {
+            self.add(Error, "no_stores", "The cluster has no store.".into(), "Start `kiva store`.");
+        }
+        if regions.unavailable > 0 {
+            let text =
+                format!("No majority of replicas: {}.", plural(regions.unavailable, "region"));
+            let advice = "Start the missing stores. If their data is lost, restore a backup.";
+            self.add(Error, "regions_unavailable", text, advice);
+        }
+        if regions.leaderless > 0 {
+            let text = format!("No leader: {}.", plural(regions.leaderless, "region"));
+            let advice = "An election takes seconds. If it lasts, check the network of the stores.";
+            self.add(Warning, "regions_leaderless", text, advice);
+        }
+        if regions.under_replicated > 0 {
+            let text = format!("Under-replicated: {}.", plural(regions.under_replicated, "region"));
+            let advice = match status.operator_count {
+                0 => "Start or add stores. `kiva ctl region why ID` tells what a region waits for.",
+                _ => "Wait for the operators, which add replicas.",
+            };
+            self.add(Warning, "regions_under_replicated", text, advice);
+        }
+    }
+
+    fn check_store(&mut self, store: &StoreSummary) {
+        let StoreSummary { id, address, .. } = store;
+        let silence = seconds(store.silence_s);
+        match store.state {
+            StoreLiveness::Up => {}
+            StoreLiveness::Offline => {
+                let left = plural(store.regions, "region");
+                let text = format!("Store {id} is being removed, and has {left} left.");
+                self.add(Notice, "store_offline", text, "Keep it running until it is a tombstone.");
+            }
+            StoreLiveness::Disconnected => {
+                let text =
+                    format!("Store {id} at {address} is disconnected, last seen {silence} ago.");
+                let advice = "Start it again. After `store-down-ms`, its replicas are replaced.";
+                return self.add(Warning, "store_disconnected", text, advice);
+            }
+            StoreLiveness::Down => {
+                let text = format!("Store {id} at {address} is down, last seen {silence} ago.");
+                let advice = format!("Start it again, or use `kiva ctl store remove {id}`.");
+                // Without replicas it is only a leftover.
+                let severity = if store.regions == 0 { Notice } else { Warning };
+                return self.add(severity, "store_down", text, &advice);
+            }
+        }
+        let (free, low) = (store.available_bytes, store.capacity_bytes / 100 * DISK_LOW_PERCENT);
+        let advice = "Free space on its disk, enlarge the disk, or add stores.";
+        if store.activity.as_ref().is_some_and(|it| it.is_disk_full) {
+            let text = format!("Store {id} has {} of disk left, and rejects writes.", bytes(free));
+            self.add(Error, "disk_full", text, advice);
+        } else if free < low.min(DISK_AMPLE_BYTES) {
+            let text = format!("Store {id} has only {} of disk left.", bytes(free));
+            self.add(Warning, "disk_low", text, advice);
+        }
+        if has_slow_disk(store) {
+            let advice = "Check the disk, and what else writes to it.";
+            self.add(Warning, "disk_slow", slow_disk_text(store), advice);
+        }
+        if store.is_stalled {
+            let text = format!("Writes of store {id} stall: its engine cannot keep up.");
+            self.add(Warning, "write_stall", text, "Write less, add stores, or use faster disks.");
+        }
+    }
+
+    fn check_activity(&mut self, id: u64, activity: &StoreActivity) {
+        if activity.divergent_replicas > 0 {
+            let text = format!("Store {id} has had replicas that differ from their leaders.");
+            let advice = "Keep its directory and its log, and check its memory and disk.";
+            self.add(Error, "replicas_divergent", text, advice);
+        }
+    }
+
+    fn check_tls(&mut self, id: u64, activity: &StoreActivity, now_s: u64) {
+        let renew = "Replace the certificate files; they are reloaded without a restart.";
+        match activity.certificate_expiry_s.map(|expiry| expiry.checked_sub(now_s)) {
+            Some(None) => {
+                let text = format!("The certificate of store {id} has expired.");
+                self.add(Error, "certificate_expired", text, renew);
+            }
+            Some(Some(left)) if left < CERTIFICATE_WARNING_S => {
+                let text = format!("The certificate of store {id} expires in {}.", seconds(left));
+                // Short-lived certificates are always this close to their end.
+                self.add(Notice, "certificate_expiring", text, renew);
+            }
+            Some(Some(_)) | None => {}
+        }
+        if let Some(error) = &activity.certificate_error {
+            let text = format!("Store {id} keeps its old certificate: {error}");
+            self.add(Warning, "certificate_rejected", text, "Correct the new files.");
+        }
+        if activity.accepts_plain {
+            let text = format!("Store {id} accepts connections without TLS.");
+            let advice = "When all clients use TLS, restart it with `tls = \"required\"`.";
+            self.add(Notice, "tls_optional", text, advice);
+        }
+    }
+}

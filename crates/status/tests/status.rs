@@ -1,0 +1,288 @@
+//! Documents and pages of described clusters.
+
+use bytes::Bytes;
+use kiva_base::{Key, KeyRange, RegionLoad};
+use kiva_status::*;
+
+const NOW_MS: u64 = 1_800_000_000_000;
+
+/// Healthy cluster with three members, in which stores 1 to 3 have all of three regions.
+struct Described {
+    facts: ClusterFacts,
+    activity: ActivityHistory,
+    heat: HeatHistory,
+}
+
+fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
+    RegionFacts {
+        id,
+        range: KeyRange::new(start, "").unwrap(),
+        leader_store: stores.first().copied(),
+        voters: stores.iter().map(|&store| VoterFacts { store, is_working: true }).collect(),
+        voters_wanted: stores.len(),
+        size_bytes: 1 << 20,
+        load: RegionLoad::default(),
+    }
+}
+
+fn cluster(zones: &[&str]) -> Described {
+    let store = |(id, zone): (u64, &&str)| StoreSummary {
+        id,
+        address: format!("db{id}:20160"),
+        labels: Vec::from_iter((!zone.is_empty()).then(|| ("zone".into(), zone.to_string()))),
+        capacity_bytes: 100 << 30,
+        available_bytes: 60 << 30,
+        regions: 3,
+        ..StoreSummary::default()
+    };
+    let member = |(name, state): (&str, _)| MemberSummary {
+        name: name.into(),
+        address: format!("{name}:2379"),
+        state,
+    };
+    let (leader, follower) = (MemberState::Leader, MemberState::Follower);
+    let facts = ClusterFacts {
+        cluster_id: u64::MAX,
+        time_ms: NOW_MS,
+        members: [("a", leader), ("b", follower), ("c", follower)].map(member).into(),
+        stores: (1..).zip(zones).map(store).collect(),
+        location_label: Some("zone".into()),
+        regions: vec![
+            region(7, "", &[1, 2, 3]),
+            region(8, "m", &[2, 3, 1]),
+            region(9, "t", &[1, 3, 2]),
+        ],
+        ..ClusterFacts::default()
+    };
+    Described { facts, activity: ActivityHistory::default(), heat: HeatHistory::default() }
+}
+
+fn three() -> Described {
+    cluster(&["", "", ""])
+}
+
+fn activity(commands: u64, p99_us: u64, stages: &[(&str, u64)]) -> StoreActivity {
+    let stages_us = stages.iter().map(|(name, micros)| (name.to_string(), *micros)).collect();
+    StoreActivity { interval_ms: 10_000, commands, p99_us, stages_us, ..StoreActivity::default() }
+}
+
+impl Described {
+    fn status(&self) -> StatusDocument {
+        diagnose(self.facts.clone(), &self.activity, &self.heat)
+    }
+
+    fn messages(&self) -> Vec<String> {
+        self.status().messages.into_iter().map(|message| message.name).collect()
+    }
+
+    fn limit(&self) -> String {
+        self.status().limited_by.unwrap().name
+    }
+}
+
+#[test]
+fn a_location_may_fail_only_if_no_region_has_two_voters_there() {
+    let summary = |zones| cluster(zones).status().summary;
+    let zone = "Healthy. It can lose 1 store or a whole zone, and 1 scheduler member.";
+    assert_eq!(summary(&["a", "b", "c"]), zone);
+    for zones in [&["a", "a", "b"], &["a", "b", ""], &["", "", ""]] {
+        assert_eq!(summary(zones), "Healthy. It can lose 1 store, and 1 scheduler member.");
+    }
+}
+
+#[test]
+fn the_weakest_region_determines_the_fault_tolerance() {
+    let mut five = cluster(&["", "", "", "", ""]);
+    five.facts.regions = vec![region(7, "", &[1, 2, 3, 4, 5]), region(8, "m", &[1, 2, 3, 4, 5])];
+    assert_eq!(five.status().fault_tolerance.unwrap().stores, 2);
+    five.facts.regions[0].voters[4].is_working = false;
+    assert_eq!(five.status().fault_tolerance.unwrap().stores, 1);
+    assert_eq!(five.messages(), ["regions_under_replicated"]);
+}
+
+#[test]
+fn one_lost_store_of_three_degrades_and_two_make_unavailable() {
+    let mut it = three();
+    it.facts.stores[1].state = StoreLiveness::Disconnected;
+    assert_eq!(it.status().summary, "Degraded. It can lose 1 scheduler member, but no store.");
+    assert_eq!(
+        it.messages(),
+        ["store_disconnected", "regions_leaderless", "regions_under_replicated"]
+    );
+    assert_eq!((it.status().regions.leaderless, it.limit().as_str()), (1, "no_leader"));
+
+    it.facts.stores[2].state = StoreLiveness::Down;
+    assert_eq!(it.status().summary, "Unavailable: 3 of 3 regions cannot be served.");
+    assert_eq!(it.messages(), ["regions_unavailable", "store_disconnected", "store_down"]);
+}
+
+#[test]
+fn a_replaced_store_and_a_removal_are_only_notices() {
+    let mut it = cluster(&["", "", "", ""]);
+    it.facts.stores[0].state = StoreLiveness::Offline;
+    (it.facts.stores[3].state, it.facts.stores[3].regions) = (StoreLiveness::Down, 0);
+    assert_eq!(it.messages(), ["store_offline", "store_down"]);
+    assert_eq!(it.status().health, ClusterHealth::Healthy);
+}
+
+#[test]
+fn a_silent_member_uses_up_the_tolerance_and_a_learner_does_not_count() {
+    let mut it = three();
+    it.facts
+        .members
+        .push(MemberSummary { state: MemberState::Learner, ..it.facts.members[0].clone() });
+    assert_eq!(it.status().fault_tolerance.unwrap().members, 1);
+    it.facts.members[2].state = MemberState::Disconnected;
+    assert_eq!(it.status().summary, "Degraded. It can lose 1 store, but no scheduler member.");
+}
+
+#[test]
+fn a_cause_is_named_before_its_effects() {
+    let mut it = three();
+    let mut now = activity(1_000, 90_000, &[("replication", 90), ("execute", 10)]);
+    let steps: [(_, fn(&mut StoreActivity, &mut ClusterFacts)); 8] = [
+        ("replication", |_, _| {}),
+        ("cpu", |it, _| it.cpu_percent = 95),
+        ("lock_conflicts", |it, _| _ = it.stages_us.insert("lock_wait".into(), 200)),
+        ("hot_region", |_, facts| facts.regions[1].load.keys_written = 900),
+        ("too_many_requests", |it, _| it.refused = 4),
+        ("write_stall", |_, facts| facts.stores[0].is_stalled = true),
+        ("disk_slow", |it, _| it.sync_us = 180_000),
+        ("disk_full", |it, _| it.is_disk_full = true),
+    ];
+    assert_eq!(it.limit(), "workload");
+    for (name, change) in steps {
+        change(&mut now, &mut it.facts);
+        it.activity.record(2, NOW_MS, now.clone());
+        assert_eq!(it.limit(), name);
+    }
+    assert_eq!(it.messages(), ["disk_full", "write_stall", "disk_slow"]);
+    assert_eq!(it.status().messages[2].text, "Disk syncs of store 2 take 180 ms.");
+}
+
+#[test]
+fn fast_commands_even_load_and_outdated_reports_limit_nothing() {
+    let mut it = three();
+    it.activity.record(1, NOW_MS, activity(1_000, 900, &[("replication", 90)]));
+    it.activity.record(2, NOW_MS - 30_000, StoreActivity { refused: 9, ..activity(7, 7, &[]) });
+    it.facts.regions.iter_mut().for_each(|region| region.load.keys_read = 5_000);
+    assert_eq!(it.limit(), "workload");
+    assert_eq!(tables::load(&it.status()), "100 commands/s, p99 900 µs.");
+}
+
+#[test]
+fn a_disk_is_low_by_its_share_unless_much_is_free() {
+    let mut it = three();
+    it.facts.stores[0].available_bytes = 9 << 30;
+    it.facts.stores[1].capacity_bytes = 8 << 40;
+    let texts = Vec::from_iter(it.status().messages.into_iter().map(|message| message.text));
+    assert_eq!(texts, ["Store 1 has only 9.0 GiB of disk left."]);
+}
+
+#[test]
+fn certificates_are_reported_before_and_after_their_expiry() {
+    let mut it = three();
+    for (store, days) in [(1, 31), (2, 29), (3, -1)] {
+        let certificate_expiry_s = (NOW_MS / 1_000).checked_add_signed(days * 86_400);
+        it.activity.record(
+            store,
+            NOW_MS,
+            StoreActivity { certificate_expiry_s, ..Default::default() },
+        );
+    }
+    assert_eq!(it.messages(), ["certificate_expired", "certificate_expiring"]);
+}
+
+#[test]
+fn a_steady_load_is_a_flat_curve_whenever_stores_report() {
+    let mut it = three();
+    for ago_ms in (0..720).rev().map(|it| it * 10_000) {
+        it.activity.record(1, NOW_MS - ago_ms - 3_000, activity(1_000, 10, &[]));
+        it.activity.record(2, NOW_MS - ago_ms - 8_000, activity(3_000, 20, &[]));
+    }
+    let history = it.status().history;
+    assert_eq!((history.len(), history[1].time_ms - history[0].time_ms), (59, 60_000));
+    assert!(history.iter().all(|it| (it.commands_per_s, it.p99_us) == (400, 20)), "{history:?}");
+}
+
+#[test]
+fn old_load_is_spread_over_the_regions_of_a_split() {
+    let mut it = three();
+    let mut before = vec![region(7, "", &[1]), region(8, "m", &[1])];
+    before[1].load.keys_read = 100;
+    it.heat.record(NOW_MS - 10_000, &before);
+    assert!(!it.heat.is_due(NOW_MS - 1) && it.heat.is_due(NOW_MS));
+    it.facts.regions[2].load.keys_written = 70;
+    it.heat.record(NOW_MS, &it.facts.regions);
+    let rows = it.status().heat.rows;
+    let rows = Vec::from_iter(rows.iter().map(|row| (row.start.as_str(), &row.keys_per_s[..])));
+    assert_eq!(rows, [("", &[0, 0][..]), ("m", &[50, 0]), ("t", &[50, 70])]);
+}
+
+#[test]
+fn the_slowest_commands_of_the_hour_are_kept() {
+    let mut it = three();
+    for (ago_s, took_us) in [(4_000, 99)].into_iter().chain((1..=20).map(|took| (9, took))) {
+        let (time_ms, command, stage) = (NOW_MS - ago_s * 1_000, "get".into(), "view".into());
+        it.activity.record_slow(SlowCommand {
+            time_ms,
+            store: 1,
+            region: 7,
+            command,
+            took_us,
+            stage,
+        });
+    }
+    let took = it.status().slow_commands.into_iter().map(|command| command.took_us);
+    assert!(took.eq((11..=20).rev()));
+}
+
+#[test]
+fn keys_and_labels_stay_text_in_the_page() {
+    let mut it = cluster(&["<b>", "\"", ""]);
+    let key = Key::from([&b"<script>\"\xff"[..], &[b'k'; 4096]].concat());
+    it.facts.regions[1] = region(8, key.encode().0, &[1, 2, 3]);
+    it.facts.regions[1].load.keys_read = 1;
+    it.heat.record(NOW_MS, &it.facts.regions);
+    let page = page::render(&it.status());
+    let shown = format!(r"&lt;script&gt;\&quot;\xff{}…", "k".repeat(54));
+    assert_eq!(page.matches(&shown).count(), 3, "in the table, the heat map and its tooltip");
+    assert!(page.contains("zone=&lt;b&gt;") && !page.contains("<script>"));
+}
+
+#[test]
+fn the_page_of_a_large_cluster_is_small() {
+    let mut it = cluster(&["a"; 100]);
+    it.facts.regions = (0..1_000).map(|id| region(id, format!("{id:04}"), &[1, 2, 3])).collect();
+    for (sample, ago_ms) in (0..).zip((0..360).rev().map(|it| it * 10_000)) {
+        it.facts.regions.iter_mut().for_each(|it| it.load.keys_read = it.id * sample % 977);
+        it.heat.record(NOW_MS - ago_ms, &it.facts.regions);
+    }
+    let status = it.status();
+    assert_eq!((status.heat.rows.len(), status.heat.rows[0].keys_per_s.len()), (16, 60));
+    assert!(page::render(&status).len() + page::STYLE.len() + page::SCRIPT.len() < 100_000);
+}
+
+#[test]
+fn extreme_reports_and_a_step_of_the_clock_cause_no_panic() {
+    let mut it = three();
+    it.facts.regions.iter_mut().for_each(|region| region.load.keys_read = u64::MAX);
+    for time_ms in [0, NOW_MS + 900_000, NOW_MS - 50_000, NOW_MS - 20_000, u64::MAX, NOW_MS] {
+        for (store, interval_ms) in [(1, 0), (2, u64::MAX), (3, 1)] {
+            let most = activity(u64::MAX, u64::MAX, &[("a", u64::MAX), ("b", u64::MAX)]);
+            it.activity.record(store, time_ms, StoreActivity { interval_ms, ..most });
+        }
+        it.heat.record(time_ms, &it.facts.regions);
+        assert!(page::render(&it.status()).contains("Healthy."));
+    }
+}
+
+#[test]
+fn a_document_survives_json_and_later_fields() {
+    let mut it = three();
+    it.activity.record(1, NOW_MS, activity(5, 6, &[("view", 7)]));
+    let mut json = serde_json::to_value(it.status()).unwrap();
+    assert_eq!(json["cluster_id"], u64::MAX.to_string());
+    json["stores"][0]["added_later"] = 1.into();
+    assert_eq!(serde_json::from_value::<StatusDocument>(json).unwrap(), it.status());
+}
