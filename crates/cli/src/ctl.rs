@@ -21,6 +21,7 @@ mod region_tree;
 mod rows;
 mod rule;
 mod scan;
+mod status;
 mod store;
 mod tso;
 mod txn;
@@ -50,6 +51,8 @@ pub(crate) struct CtlArgs {
 
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
+    /// Show health, bottleneck, data and moves; exit status 1 unless the cluster is healthy
+    Status,
     /// Show an overview: members, stores, running operators
     Cluster,
     /// Read and write raw keys
@@ -104,6 +107,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             note("--keyspace is ignored: keyspaces need --api-version 2");
         }
         let status = match args.command {
+            CtlCommand::Status => status::run(connection, &mut out).await,
             CtlCommand::Cluster => cluster::run(connection, &mut out).await,
             CtlCommand::Raw(args) => raw::run(args, connection, &mut out).await,
             CtlCommand::Txn(args) => txn::run(args, connection, &mut out).await,

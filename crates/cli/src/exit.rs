@@ -50,8 +50,8 @@ pub(crate) struct CliError {
 }
 
 /// Hint for an unreachable scheduler.
-const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; --schedulers \
-                     sets the client addresses of another one, by default with port 2379";
+pub(crate) const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; \
+                     --schedulers sets the client addresses of another one, by default with port 2379";
 /// Hint for a timeout.
 const TIMEOUT_HINT: &str = "check `kiva ctl store list` and `kiva ctl region list`, or set a \
                     longer --timeout";

@@ -6,6 +6,8 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
+use crate::encoding::Encoding;
+
 /// Standard output as text or JSON.
 pub(crate) struct Output {
     out: BufWriter<io::Stdout>,
@@ -28,6 +30,14 @@ impl Output {
     pub(crate) fn line(&mut self, line: &str) -> io::Result<()> {
         self.out.write_all(line.as_bytes())?;
         self.out.write_all(b"\n")
+    }
+
+    /// Writes a line of text, bold and in a colour on a terminal.
+    pub(crate) fn coloured_line(&mut self, colour: Colour, line: &str) -> io::Result<()> {
+        match self.is_coloured {
+            true => self.line(&format!("\x1b[1;{}m{line}\x1b[0m", colour as u8)),
+            false => self.line(line),
+        }
     }
 
     /// Writes bytes verbatim.
@@ -73,6 +83,21 @@ impl Output {
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
+}
+
+/// Colour of text, with its ANSI code.
+#[derive(Clone, Copy)]
+pub(crate) enum Colour {
+    Red = 31,
+    Green = 32,
+    Yellow = 33,
+}
+
+/// Escapes the characters of a text that would control a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    // Keys in the text are escaped already, so backslashes stay as they are.
+    let parts = text.split('\\').map(|part| Encoding::Text.show(part.as_bytes()));
+    Vec::from_iter(parts).join("\\")
 }
 
 /// Prints a note to stderr, so that stdout has only the result.

@@ -204,14 +204,16 @@ impl ServerHandle for Playground {
 
     fn hint(&self) -> Option<String> {
         let addresses: Vec<_> = self.addresses().iter().map(SocketAddr::to_string).collect();
-        (self.servers.api_version() == ApiVersion::V1).then(|| {
-            format!(
-                "for a SQL prompt, run each of these in another terminal:\n  \
-             tidb-server --store tikv --path {} --host 127.0.0.1 --status-host 127.0.0.1\n  \
-             mysql -h 127.0.0.1 -P 4000 -u root",
+        let mut hint = format!("the status page is at http://{}/", addresses.first()?);
+        if self.servers.api_version() == ApiVersion::V1 {
+            hint += &format!(
+                "\nfor a SQL prompt, run each of these in another terminal:\n  \
+                 tidb-server --store tikv --path {} --host 127.0.0.1 --status-host 127.0.0.1\n  \
+                 mysql -h 127.0.0.1 -P 4000 -u root",
                 addresses.join(",")
-            )
-        })
+            );
+        }
+        Some(hint)
     }
 
     /// After a restart the regions have to elect leaders first.

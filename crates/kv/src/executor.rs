@@ -50,7 +50,7 @@ use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
 use crate::raw::family::family;
 use crate::raw::layout::LegacyRawRelocation;
-use crate::slow_query_log::{CommandTimer, SlowQueryLog};
+use crate::slow_query_log::{CommandTimer, SlowQuery, SlowQueryLog};
 
 /// Rules of a stale read, which ignores locks: their transactions commit later.
 static STALE_READ_RULES: ReadRules = ReadRules {
@@ -189,6 +189,11 @@ impl Executor {
     /// Returns the durations and refusals of all commands since the start.
     pub fn totals(&self) -> CommandTotals {
         self.shared.slow_log.metrics.totals()
+    }
+
+    /// Returns the slowest of the slow commands since the last call, the slowest first.
+    pub fn take_slowest(&self) -> Vec<SlowQuery> {
+        self.shared.slow_log.take_slowest()
     }
 
     /// Returns a function that counts the error of a command.

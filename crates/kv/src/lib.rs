@@ -86,3 +86,4 @@ pub use flashback::Flashback;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use metrics::{CommandKind, CommandStage, CommandTotals, KindTotals, RefusalReason};
 pub use options::Options;
+pub use slow_query_log::SlowQuery;

@@ -75,6 +75,9 @@ pub const LOCK_WAITS_MAX: usize = 16 * 1024;
 /// Pairs between two cancellation checks of a long read, which take less than a millisecond.
 pub(crate) const CANCELLATION_CHECK_STEPS: u32 = 256;
 
+/// Slowest commands that are kept for the status page, between two reports.
+pub const SLOW_QUERIES_KEPT: usize = 10;
+
 /// Most lines per second in the slow query log. All slow commands are counted.
 pub(crate) const SLOW_QUERY_LINES_MAX: u64 = 20;
 

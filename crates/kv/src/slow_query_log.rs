@@ -6,15 +6,16 @@
 //! logged.
 
 use std::any::type_name;
-use std::sync::Arc;
+use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kiva_base::api_version::KeyMode;
 use kiva_base::{Clock, Moment, Timestamp};
 
 use crate::command::{Command, CommandContext, KeyAccess, ReadStats};
-use crate::limits::SLOW_QUERY_LINES_MAX;
+use crate::limits::{SLOW_QUERIES_KEPT, SLOW_QUERY_LINES_MAX};
 use crate::metrics::{CommandKind, CommandMetrics, CommandStage, StageTimes};
 
 /// Slow query log of one store.
@@ -27,6 +28,21 @@ pub(crate) struct SlowQueryLog {
     /// Second of the last line, with the number of lines in it.
     second: AtomicU64,
     logged: AtomicU64,
+    /// Slowest commands that nobody has taken yet, the slowest first.
+    slowest: Mutex<Vec<SlowQuery>>,
+}
+
+/// Command that took too long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowQuery {
+    /// Kind of the command.
+    pub kind: CommandKind,
+    /// Id of its region.
+    pub region: u64,
+    /// Duration in microseconds.
+    pub took_us: u64,
+    /// Stage in which it spent the most time.
+    pub longest_stage: CommandStage,
 }
 
 /// Timer of one command, which records the command on drop, and logs it if it was slow.
@@ -48,14 +64,26 @@ pub(crate) struct CommandTimer<'a> {
 
 impl SlowQueryLog {
     pub(crate) fn new(clock: Arc<dyn Clock>, threshold: Option<Duration>) -> Self {
-        let (metrics, count, second, logged) = Default::default();
+        let (metrics, count, second, logged, slowest) = Default::default();
         let threshold_us = threshold.map_or(u64::MAX, as_us);
-        Self { clock, metrics, threshold_us, count, second, logged }
+        Self { clock, metrics, threshold_us, count, second, logged, slowest }
     }
 
     /// Returns the number of slow commands since the start.
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// Returns the slowest commands since the last call, the slowest first.
+    pub(crate) fn take_slowest(&self) -> Vec<SlowQuery> {
+        std::mem::take(&mut self.slowest.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn remember(&self, query: SlowQuery) {
+        let mut slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        slowest.push(query);
+        slowest.sort_by_key(|it| Reverse(it.took_us));
+        slowest.truncate(SLOW_QUERIES_KEPT);
     }
 
     /// Starts the timer of a command in `stage`.
@@ -173,6 +201,15 @@ impl Drop for CommandTimer<'_> {
             return;
         }
         self.log.count.fetch_add(1, Ordering::Relaxed);
+        let spent_us = |stage: &CommandStage| self.times.spent_us[*stage as usize];
+        let longest_stage =
+            CommandStage::ALL.into_iter().max_by_key(spent_us).unwrap_or(self.stage);
+        self.log.remember(SlowQuery {
+            kind: self.kind,
+            region: self.region,
+            took_us,
+            longest_stage,
+        });
         if self.log.may_log(now) {
             self.write_line(took_us);
         }

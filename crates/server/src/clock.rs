@@ -34,6 +34,11 @@ impl Clock for SystemClock {
     }
 }
 
+/// Returns the processor time that all threads of this process have used.
+pub(crate) fn cpu_time() -> Duration {
+    read(ClockId::ProcessCPUTime)
+}
+
 /// Reads a clock. A time before 1970 becomes zero.
 fn read(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);

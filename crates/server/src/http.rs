@@ -31,6 +31,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use kiva_scheduler::{Error, Member, RequestError};
+use kiva_status::StatusDocument;
 use serde_json::{Value, json};
 
 use self::time::{date_to_text, duration_to_text};
@@ -61,6 +62,7 @@ pub fn routes(service: SchedulerService) -> Router {
         .merge(scheduling::routes());
     Router::new()
         .route("/health", get(health))
+        .route(kiva_status::page::JSON_PATH, get(status_document))
         .nest("/pd/api/v1", known)
         .nest("/pd/api/v2", keyspaces::routes())
         .fallback(not_found)
@@ -123,6 +125,10 @@ pub async fn not_found(uri: Uri) -> Response {
 
 async fn health() -> Json<Value> {
     Json(json!({ "health": true }))
+}
+
+async fn status_document(State(service): State<SchedulerService>) -> Json<StatusDocument> {
+    Json(service.status.document().await)
 }
 
 async fn members_health(State(service): State<SchedulerService>) -> Json<Value> {

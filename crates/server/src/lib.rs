@@ -4,6 +4,7 @@
 //! decisions are made here. Every port is served by [`runtime::serve`].
 
 pub mod clock;
+mod cluster_status;
 pub mod config;
 mod decompression;
 pub mod etcd;

@@ -186,6 +186,21 @@ pub const LOW_SPACE_PERCENT: u64 = 20;
 /// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
 pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Time to the first activity report of a store, so that a new cluster soon has a complete page.
+pub const FIRST_ACTIVITY_DELAY: Duration = Duration::from_secs(1);
+
+/// Bytes that the scheduler keeps of a name in an activity report.
+pub const ACTIVITY_NAME_SIZE_MAX: usize = 64;
+
+/// Bytes that it keeps of an error there: a path and a sentence.
+pub const ACTIVITY_ERROR_SIZE_MAX: usize = 512;
+
+/// Largest status document in bytes. A store takes less than one kilobyte of it.
+pub const STATUS_SIZE_MAX: usize = 16 * 1024 * 1024;
+
+/// Longest wait of a member for the status from a leader that has stopped answering.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Interval of reports of the resolved timestamp. Clients with stale reads ask for it every two
 /// seconds.
 pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);

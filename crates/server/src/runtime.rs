@@ -152,6 +152,11 @@ impl PortService {
         Self { front: Some(front), ..self }
     }
 
+    /// Puts HTTP routes in front of the present ones.
+    pub(crate) fn with_http_routes(self, routes: Router) -> Self {
+        Self { http: routes.fallback_service(self.http).with_state(()), ..self }
+    }
+
     /// Serves gRPC and HTTP with the same router.
     pub(crate) fn from_router(router: Router) -> Self {
         Self {

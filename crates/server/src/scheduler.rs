@@ -17,6 +17,7 @@ mod member_port;
 mod metrics;
 mod migration;
 mod start;
+mod status_page;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -4,6 +4,7 @@
 //! store and bootstraps an empty cluster, [`run_heartbeats`] reports the store and its regions.
 //! Each step can be repeated after a crash.
 
+mod activity;
 mod channel;
 mod connect;
 mod deadlocks;
@@ -58,6 +59,7 @@ use crate::limits::{
 };
 use crate::runtime::Shutdown;
 use crate::transport::SchedulerAddressResolver;
+pub(crate) use activity::ActivityTask;
 pub use channel::MemberChannel;
 pub use connect::connect;
 pub(crate) use deadlocks::break_deadlocks;

@@ -1,5 +1,6 @@
 //! gRPC services: decode a request, call the crate that executes it, encode the response.
 
+mod activity;
 pub mod cluster;
 pub(crate) mod discovery;
 pub(crate) mod etcd;

@@ -1,4 +1,4 @@
-//! What stores report about their commands, and an hour of these reports.
+//! Reports of stores about their commands, and an hour of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,7 +22,7 @@ pub struct StoreActivity {
     pub commands: u64,
     /// 99th percentile of their durations in microseconds.
     pub p99_us: u64,
-    /// Their time by stage in microseconds.
+    /// Time of these commands by stage in microseconds.
     pub stages_us: BTreeMap<String, u64>,
     /// Commands refused by admission control.
     pub refused: u64,

@@ -1,4 +1,4 @@
-//! What limits the speed of a cluster.
+//! Search for what limits the speed of a cluster.
 //!
 //! Causes come before their effects: a slow disk also makes commands wait for latches, and fills
 //! the queues. So the first reason that holds is named, and only that.

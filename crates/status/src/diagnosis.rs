@@ -62,24 +62,30 @@ pub fn diagnose(
     status
 }
 
-/// Returns the status that a member reports when it reaches no leader.
+/// Returns the status that a member reports when it reaches no leader. One that has not joined yet
+/// knows no cluster and no members.
 pub fn without_leader(
-    cluster_id: u64,
+    cluster_id: Option<u64>,
     time_ms: u64,
     members: Vec<MemberSummary>,
 ) -> StatusDocument {
+    let advice = match members.len() {
+        0 => "Start the members of `--initial-cluster` or `--join`.".into(),
+        count => format!(
+            "An election needs {} of the {} below. Start them, and check the network between them.",
+            count / 2 + 1,
+            plural(count, "member"),
+        ),
+    };
+    let text = "This member reaches no leader of the scheduler.".into();
     let message = StatusMessage {
         severity: Severity::Error,
         name: "no_scheduler_leader".into(),
-        text: "This member reaches no leader of the scheduler.".into(),
-        advice: format!(
-            "An election needs {} of the {} below. Start them, and check the network between them.",
-            members.len() / 2 + 1,
-            plural(members.len(), "member"),
-        ),
+        text,
+        advice,
     };
     StatusDocument {
-        cluster_id: cluster_id.to_string(),
+        cluster_id: cluster_id.map(|id| id.to_string()).unwrap_or_default(),
         time_ms,
         health: ClusterHealth::Unavailable,
         summary: "Unavailable: the scheduler has no leader, so transactions cannot start.".into(),

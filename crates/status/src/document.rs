@@ -20,13 +20,13 @@ pub struct StatusDocument {
     pub messages: Vec<StatusMessage>,
     /// Further failures that the cluster survives; `None` without a leading scheduler.
     pub fault_tolerance: Option<FaultTolerance>,
-    /// What limits the speed; `None` without a leading scheduler.
+    /// Bottleneck; `None` without a leading scheduler.
     pub limited_by: Option<Bottleneck>,
     /// Current load.
     pub load: LoadPoint,
     /// Load of up to an hour, the oldest first.
     pub history: Vec<LoadPoint>,
-    /// Where commands spent their time in the last minute, the largest share first.
+    /// Time of the last minute's commands by stage, the largest share first.
     pub stages: Vec<StageShare>,
     /// Members of the scheduler.
     pub members: Vec<MemberSummary>,
@@ -71,7 +71,7 @@ pub enum ClusterHealth {
 pub enum Severity {
     /// Requests fail, or data is in danger.
     Error,
-    /// Something needs attention before it gets worse.
+    /// Needs attention before it gets worse.
     Warning,
     /// Worth knowing; the cluster is healthy nevertheless.
     Notice,
@@ -95,9 +95,9 @@ pub struct StatusMessage {
     pub severity: Severity,
     /// Stable name for scripts, such as `store_down`.
     pub name: String,
-    /// What is wrong.
+    /// Description of the problem.
     pub text: String,
-    /// What to do.
+    /// Remedy.
     pub advice: String,
 }
 
@@ -112,7 +112,7 @@ pub struct FaultTolerance {
     pub location: Option<String>,
 }
 
-/// What limits the speed of a cluster.
+/// Limit on the speed of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Bottleneck {
     /// Stable name for scripts, such as `disk_slow`; `workload` if nothing limits.

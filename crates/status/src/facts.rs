@@ -1,4 +1,4 @@
-//! What the leading scheduler knows, as input of the diagnosis.
+//! Knowledge of the leading scheduler, as input of the diagnosis.
 
 use kiva_base::{EncodedKey, KeyRange, RegionLoad};
 

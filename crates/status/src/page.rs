@@ -57,7 +57,10 @@ pub fn render(status: &StatusDocument) -> String {
                         }
                     }
                     @if status.limited_by.is_some() { (cluster(status)) }
-                    div.pair { (table(tables::members(status))) (table(tables::gc_barriers(status))) }
+                    div.pair {
+                        (table(tables::members(status)))
+                        (table(tables::gc_barriers(status)))
+                    }
                 }
             }
         }
@@ -78,7 +81,7 @@ fn cluster(status: &StatusDocument) -> Markup {
                 h2 { "Limited by" }
                 p.lead { @if let Some(it) = &status.limited_by { (it.text) } }
                 @if !status.stages.is_empty() {
-                    p.hint { "Time of commands by stage, last minute" }
+                    p.hint { "Time by stage in the last minute" }
                     (charts::bars(status.stages.iter().map(|it| {
                         (it.stage.replace('_', " "), it.percent, format!("{} %", it.percent))
                     }), 100))
@@ -143,7 +146,8 @@ fn table(table: StatusTable) -> Markup {
                                 tr {
                                     th scope="row" { (row[0]) }
                                     @for (cell, name) in row.iter().zip(table.header).skip(1) {
-                                        td data-state=[(*name == "state").then_some(cell)] { (cell) }
+                                        @let state = (*name == "state").then_some(cell);
+                                        td data-state=[state] { (cell) }
                                     }
                                 }
                             }

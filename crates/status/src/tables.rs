@@ -61,7 +61,6 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
         "store",
         "state",
         "address",
-        "labels",
         "data",
         "disk free",
         "regions",
@@ -71,6 +70,7 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
         "sync",
         "CPU",
         "version",
+        "labels",
     ];
     table("Stores", &HEADER, &status.stores, |store: &StoreSummary| {
         let labels = store.labels.iter().map(|(name, value)| format!("{name}={value}"));
@@ -87,7 +87,6 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
             store.id.to_string(),
             name(store.state),
             store.address.clone(),
-            Vec::from_iter(labels).join(","),
             bytes(store.size_bytes),
             bytes(store.available_bytes),
             store.regions.to_string(),
@@ -97,6 +96,7 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
             sync,
             cpu,
             version,
+            Vec::from_iter(labels).join(","),
         ]
     })
 }

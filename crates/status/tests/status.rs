@@ -16,7 +16,7 @@ struct Described {
 fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
     RegionFacts {
         id,
-        range: KeyRange::new(start, "").unwrap(),
+        range: KeyRange::new(start, "").expect("an unbounded range"),
         leader_store: stores.first().copied(),
         voters: stores.iter().map(|&store| VoterFacts { store, is_working: true }).collect(),
         voters_wanted: stores.len(),
@@ -76,7 +76,7 @@ impl Described {
     }
 
     fn limit(&self) -> String {
-        self.status().limited_by.unwrap().name
+        self.status().limited_by.expect("a leader's status").name
     }
 }
 
@@ -140,7 +140,8 @@ fn a_silent_member_uses_up_the_tolerance_and_a_learner_does_not_count() {
 fn a_cause_is_named_before_its_effects() {
     let mut it = three();
     let mut now = activity(1_000, 90_000, &[("replication", 90), ("execute", 10)]);
-    let steps: [(_, fn(&mut StoreActivity, &mut ClusterFacts)); 8] = [
+    type Change = fn(&mut StoreActivity, &mut ClusterFacts);
+    let steps: [(_, Change); 8] = [
         ("replication", |_, _| {}),
         ("cpu", |it, _| it.cpu_percent = 95),
         ("lock_conflicts", |it, _| _ = it.stages_us.insert("lock_wait".into(), 200)),

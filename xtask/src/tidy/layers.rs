@@ -17,7 +17,7 @@ const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 21] = [
+const TABLE: [Row; 22] = [
     row("base", &[]),
     row("proto", &[]),
     row("metrics", &[]),
@@ -51,6 +51,7 @@ const TABLE: [Row; 21] = [
             "etcd",
             "client",
             "net",
+            "status",
             "metrics",
         ],
     ),
@@ -58,7 +59,7 @@ const TABLE: [Row; 21] = [
     row("node", &["client", "net", "server"]),
     row("kiva", &["client", "node"]),
     // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
-    row("cli", &["base", "proto", "net", "client", "backup", "server", "node"]),
+    row("cli", &["base", "proto", "net", "client", "status", "backup", "server", "node"]),
     row(
         "testkit",
         &[

@@ -11,21 +11,21 @@ use tempfile::TempDir;
 use crate::process::{CommandResult, Server, StoppedServer, kiva};
 
 /// Maximum number of polls. Each starts a process, so this is minutes.
-const POLLS_MAX: usize = 3_000;
+pub(crate) const POLLS_MAX: usize = 3_000;
 
 /// Directory for all processes of a test.
-struct TestDir(TempDir);
+pub(crate) struct TestDir(TempDir);
 
 impl TestDir {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().expect("a temporary directory"))
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.path().join(name).to_str().expect("UTF-8 paths").to_owned()
     }
 
-    fn scheduler(&self, name: &str) -> Server {
+    pub(crate) fn scheduler(&self, name: &str) -> Server {
         let address = ["--addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
         let named = ["scheduler", "--name", name, "--data-dir", &self.path(name)];
         Server::start(&[&named[..], &address].concat())
@@ -37,7 +37,7 @@ impl TestDir {
         named.iter().chain(&free).map(|&arg| arg.to_owned()).collect()
     }
 
-    fn store(&self, name: &str, scheduler: &Server) -> Server {
+    pub(crate) fn store(&self, name: &str, scheduler: &Server) -> Server {
         let args = self.store_args(name, scheduler);
         Server::start(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }

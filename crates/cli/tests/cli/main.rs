@@ -30,4 +30,5 @@ mod monitoring;
 mod process;
 mod readme;
 mod serve;
+mod status;
 mod watch;

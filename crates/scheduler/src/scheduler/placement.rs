@@ -9,7 +9,7 @@ use kiva_base::{KeyRange, Moment, PeerId, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
 use super::{Scheduler, StateWriter};
-use crate::cluster::StoreHealth;
+use crate::cluster::{ClusterView, StoreHealth};
 use crate::config::ScheduleConfig;
 use crate::coordinator::{Coordinator, Event, OperatorView, PlacementProgress, SchedulingContext};
 use crate::error::{Error, RequestError};
@@ -297,6 +297,17 @@ impl Scheduler {
     pub fn store_health(&self, view: &StoreView) -> StoreHealth {
         let now = self.shared.clock.now();
         view.health(self.shared.started, now, &self.config())
+    }
+
+    /// Returns the time since the last sign of life of a store, at most that of this term.
+    pub fn store_silence(&self, view: &StoreView) -> Duration {
+        view.silence(self.shared.started, self.shared.clock.now())
+    }
+
+    /// Returns the stores and rules as placement sees them.
+    pub fn cluster_view(&self) -> ClusterView {
+        let now = self.shared.clock.now();
+        self.shared.state().cluster(self.shared.started, now, self.shared.flaws)
     }
 
     /// Returns all information about a store.

@@ -27,6 +27,7 @@ use super::addresses::MemberAddressResolver;
 use super::background::{FileSettings, MemberTask};
 use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
 use super::member_port::MemberPort;
+use super::status_page::StatusPage;
 use crate::clock::SystemClock;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
@@ -218,8 +219,11 @@ impl<'a> MemberStart<'a> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
         let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
+        let page = StatusPage { leader: proxy.clone(), engine: self.engine.clone() };
+        let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
         let make = move || {
-            scheduler.clone().into_port_service().with_front(ClientFront::start(etcd.clone()))
+            let service = scheduler.clone().into_port_service().with_http_routes(page.clone());
+            service.with_front(ClientFront::start(etcd.clone()))
         };
         let address = super::local_addr(&listener)?;
         // Within the process there are few clients.

@@ -3,7 +3,7 @@
 //! the cluster.
 
 use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
-use kiva_base::StoreId;
+use kiva_base::{Clock, StoreId};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
 use kiva_proto::kivapb::{self, *};
@@ -13,6 +13,7 @@ use kiva_scheduler::{Error, JoinRequest, RegionOrder, RequestError, wire};
 use tonic::{Request, Response, Status};
 
 use super::scheduler::SchedulerService;
+use crate::clock::SystemClock;
 use crate::limits::{OUTCOMES_LISTED_MAX, REGIONS_LISTED_MAX};
 
 #[tonic::async_trait]
@@ -42,6 +43,20 @@ impl Cluster for SchedulerService {
         let log = log.unwrap_or_default();
         let (position, lost_below) = (log.position, log.lost_below);
         Ok(Response::new(ReportLogResponse { header, position, lost_below }))
+    }
+
+    async fn report_activity(
+        &self,
+        request: Request<ReportActivityRequest>,
+    ) -> Result<Response<ReportActivityResponse>, Status> {
+        let report = request.into_inner();
+        self.check(&report.header)?;
+        let (header, store) = self.respond(self.scheduler.store(report.store_id))?;
+        if let Some(view) = store {
+            let (activity, slow) = super::activity::from_wire(&report, SystemClock.wall_ms());
+            self.status.record(view.store.id, activity, slow).await;
+        }
+        Ok(Response::new(ReportActivityResponse { header }))
     }
 
     async fn report_waits(

@@ -85,6 +85,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::REPORTED_VERSION;
+use crate::cluster_status::StatusSource;
 use crate::etcd::EtcdHandle;
 use crate::http;
 use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
@@ -98,6 +99,7 @@ use regions::{covers, limit_from_wire, range_from_wire, report_for};
 #[derive(Clone)]
 pub struct SchedulerService {
     pub(super) scheduler: Scheduler,
+    pub(crate) status: StatusSource,
     /// Id of the leading member, which is this one.
     leader_id: StoreId,
     leader_streams: LeaderStreams,
@@ -119,7 +121,8 @@ impl SchedulerService {
         shutdown: Shutdown,
     ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
-        Self { scheduler, leader_id, leader_streams, etcd, shutdown }
+        let status = StatusSource::new(scheduler.clone(), leader_id);
+        Self { scheduler, status, leader_id, leader_streams, etcd, shutdown }
     }
 
     /// Sends an instruction to a region leader. Dropped if the leader's store has no stream.

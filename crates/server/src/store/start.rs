@@ -40,7 +40,8 @@ use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
 };
 use crate::scheduler_client::{
-    self, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection, StoreRegistration,
+    self, ActivityTask, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection,
+    StoreRegistration,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -385,6 +386,12 @@ impl<'a> StoreStart<'a> {
             executor.clone(),
             shutdown.clone(),
         );
+        let activity = ActivityTask {
+            scheduler: scheduler.clone(),
+            store: ident.store,
+            executor: executor.clone(),
+            log: running.log.clone(),
+        };
         let heartbeats = HeartbeatTask {
             scheduler,
             ident,
@@ -397,8 +404,9 @@ impl<'a> StoreStart<'a> {
             executor,
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
+        let reports = join(reports, activity.run(shutdown.clone()));
         background.spawn(async {
-            ((), (), ((), ()), (), ()) =
+            (((), ()), (), ((), ()), (), ()) =
                 join5(reports, deadlocks, gc, orphans, reachability_check).await;
         });
         background.block_on(leaders);

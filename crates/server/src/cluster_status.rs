@@ -1,0 +1,184 @@
+//! Status of the cluster as the leading scheduler sees it: the facts for [`kiva_status`], and the
+//! histories of one term.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kiva_base::{Clock, KeyRange, PeerRole, StoreId};
+use kiva_scheduler::cluster::{PeerHealth, StoreHealth};
+use kiva_scheduler::coordinator::OperatorView;
+use kiva_scheduler::gc::GcBarrier;
+use kiva_scheduler::operator::{OperatorStatus, OperatorStep};
+use kiva_scheduler::operator_history::OperatorOutcome;
+use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
+use kiva_status::limits::ROWS_MAX;
+use kiva_status::{
+    ActivityHistory, BarrierSummary, ClusterFacts, HeatHistory, MemberState, MemberSummary,
+    OperatorSummary, RegionFacts, SlowCommand, StatusDocument, StoreActivity, StoreLiveness,
+    StoreSummary, VoterFacts, diagnose,
+};
+
+use crate::clock::SystemClock;
+use crate::runtime::blocking;
+
+/// Source of status documents during one term of leadership. Clones share the histories.
+///
+/// Whatever visits all regions runs on a thread of its own, so that it delays no timestamp.
+#[derive(Clone)]
+pub(crate) struct StatusSource {
+    scheduler: Scheduler,
+    leader: StoreId,
+    histories: Arc<Mutex<(ActivityHistory, HeatHistory)>>,
+}
+
+impl StatusSource {
+    pub(crate) fn new(scheduler: Scheduler, leader: StoreId) -> Self {
+        Self { scheduler, leader, histories: Arc::default() }
+    }
+
+    /// Adds the report of a store, and a sample of the regions' load if one is due.
+    pub(crate) async fn record(
+        &self,
+        store: StoreId,
+        activity: StoreActivity,
+        slow: Vec<SlowCommand>,
+    ) {
+        let this = self.clone();
+        blocking(move || {
+            let (commands, heat) = &mut *this.histories();
+            let now_ms = SystemClock.wall_ms();
+            commands.record(store.get(), now_ms, activity);
+            slow.into_iter().for_each(|command| commands.record_slow(command));
+            if heat.is_due(now_ms) {
+                heat.record(now_ms, &this.regions());
+            }
+        })
+        .await;
+    }
+
+    /// Returns the current status.
+    pub(crate) async fn document(&self) -> StatusDocument {
+        let this = self.clone();
+        blocking(move || {
+            // The lock also keeps many readers from occupying all cores.
+            let (commands, heat) = &*this.histories();
+            diagnose(this.facts(), commands, heat)
+        })
+        .await
+    }
+
+    fn histories(&self) -> MutexGuard<'_, (ActivityHistory, HeatHistory)> {
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn facts(&self) -> ClusterFacts {
+        let (scheduler, time_ms) = (&self.scheduler, SystemClock.wall_ms());
+        let operators = scheduler.operators().into_iter();
+        let operators = operators.filter(|view| view.status == OperatorStatus::Running);
+        let finished = scheduler.operator_history(ROWS_MAX).into_iter();
+        ClusterFacts {
+            cluster_id: scheduler.cluster_id().get(),
+            time_ms,
+            members: scheduler.members().into_iter().map(|it| self.member(it)).collect(),
+            stores: scheduler.stores().iter().filter_map(|it| self.store(it)).collect(),
+            location_label: scheduler.config().location_labels.first().cloned(),
+            regions: self.regions(),
+            operators: operators.map(|view| self.operator(&view)).collect(),
+            finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
+            gc_barriers: scheduler.gc_barriers().iter().map(|it| barrier(it, time_ms)).collect(),
+        }
+    }
+
+    fn member(&self, member: Member) -> MemberSummary {
+        let state = match member.id {
+            id if id == self.leader => MemberState::Leader,
+            id if !self.scheduler.is_active_member(id) => MemberState::Disconnected,
+            id if self.scheduler.is_voting_member(id) => MemberState::Follower,
+            _ => MemberState::Learner,
+        };
+        MemberSummary { name: member.name, address: member.client_address, state }
+    }
+
+    fn store(&self, view: &StoreView) -> Option<StoreSummary> {
+        // The end of its heartbeat stream reveals a killed store long before its silence does.
+        let has_hung_up = view.stream_ended > view.last_contact;
+        let state = match (view.store.state, self.scheduler.store_health(view)) {
+            (StoreState::Tombstone, _) => return None,
+            (StoreState::Lost, _) | (_, StoreHealth::Down) => StoreLiveness::Down,
+            (_, StoreHealth::Disconnected) => StoreLiveness::Disconnected,
+            _ if has_hung_up => StoreLiveness::Disconnected,
+            (StoreState::Offline, _) => StoreLiveness::Offline,
+            (StoreState::Up, _) => StoreLiveness::Up,
+        };
+        let regions = self.scheduler.store_regions(view.store.id);
+        Some(StoreSummary {
+            id: view.store.id.get(),
+            address: view.store.address.clone(),
+            labels: view.labels(),
+            state,
+            silence_s: self.scheduler.store_silence(view).as_secs(),
+            capacity_bytes: view.stats.capacity,
+            available_bytes: view.stats.available,
+            size_bytes: regions.size_bytes,
+            regions: regions.peers,
+            leaders: regions.leaders,
+            is_slow: view.stats.is_slow,
+            is_stalled: view.stats.is_busy,
+            activity: None,
+        })
+    }
+
+    fn regions(&self) -> Vec<RegionFacts> {
+        let cluster = self.scheduler.cluster_view();
+        let region = |report: Arc<RegionHeartbeat>| {
+            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+            let voters = voters.map(|peer| VoterFacts {
+                store: peer.store.get(),
+                is_working: report.down_seconds(peer.id).is_none()
+                    && cluster.peer_health(&report, peer) != PeerHealth::LostLog,
+            });
+            RegionFacts {
+                id: report.region.id.get(),
+                range: report.region.range.clone(),
+                leader_store: report.leader.map(|leader| leader.store.get()),
+                voters: voters.collect(),
+                voters_wanted: cluster.desired_peers(&report.region).voters,
+                size_bytes: report.size_bytes,
+                load: report.load,
+            }
+        };
+        let regions = self.scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default();
+        regions.into_iter().map(region).collect()
+    }
+
+    fn operator(&self, view: &OperatorView) -> OperatorSummary {
+        let (operator, region) = (&view.operator, view.operator.region.get());
+        let steps = operator.remaining_steps().iter();
+        let copies = steps.filter(|step| matches!(step, OperatorStep::AddLearner(_))).count();
+        let report = self.scheduler.region_by_id(region).ok().flatten();
+        OperatorSummary {
+            region,
+            description: operator.description.to_owned(),
+            state: operator.current_step().map(ToString::to_string).unwrap_or_default(),
+            copy_bytes: report.map_or(0, |it| it.size_bytes.saturating_mul(copies as u64)),
+            age_s: self.scheduler.operator_age(view).as_secs(),
+        }
+    }
+}
+
+fn finished_operator(outcome: OperatorOutcome, now_ms: u64) -> OperatorSummary {
+    OperatorSummary {
+        region: outcome.region.get(),
+        description: outcome.description,
+        state: format!("{:?}", outcome.status).to_lowercase(),
+        copy_bytes: 0,
+        age_s: now_ms.saturating_sub(outcome.ended_ms) / 1_000,
+    }
+}
+
+fn barrier((barrier, ttl_s): &(GcBarrier, i64), now_ms: u64) -> BarrierSummary {
+    BarrierSummary {
+        name: barrier.service.escape_ascii().to_string(),
+        age_s: now_ms.saturating_sub(barrier.safe_point.physical_ms()) / 1_000,
+        expires_in_s: u64::try_from(*ttl_s).ok().filter(|_| barrier.expires_at != u64::MAX),
+    }
+}
