@@ -98,10 +98,12 @@ def main():
     parser = argument_parser(__doc__)
     for name, default in [("rows", 1_000_000), ("threads", 16), ("seconds", 5), ("rounds", 3)]:
         parser.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
+    parser.add_argument("--sql-config", type=os.path.abspath, help="configuration file of TiDB")
     arguments = parser.parse_args()
     beside = argparse.Namespace(**{**vars(arguments), "port": arguments.port + 8})
-    with (running_cluster(arguments, kind=OnKiva) as kiva,
-          running_cluster(beside, kind=OnBuiltIn) as built_in):
+    options = ["--config", arguments.sql_config] if arguments.sql_config else []
+    with (running_cluster(arguments, kind=OnKiva, sql_options=options) as kiva,
+          running_cluster(beside, kind=OnBuiltIn, sql_options=options) as built_in):
         for cluster in (kiva, built_in):
             load(cluster, arguments)
         assert sql(kiva, SCAN) == sql(built_in, SCAN), "the stores have different sums"
