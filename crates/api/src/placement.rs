@@ -6,7 +6,9 @@
 mod cluster;
 mod config;
 mod details;
+mod upgrade;
 
 pub use cluster::*;
 pub use config::*;
 pub use details::*;
+pub use upgrade::*;

@@ -13,7 +13,7 @@
 //! | `changes` | reads of committed changes, with their replies |
 //! | `raw` | raw commands, with their replies |
 //! | `request` | any request or reply of a client, as a part of a batch stream |
-//! | `cluster`, `details`, `config` | requests to the scheduler, and its replies |
+//! | `cluster`, `details`, `config`, `upgrade` | requests to the scheduler, and its replies |
 //! | `error` | region errors, key errors and locks |
 //! | `response` | error fields of all responses |
 //! | `region` | regions and peers |
@@ -35,6 +35,7 @@ mod region;
 mod request;
 mod response;
 mod status;
+mod upgrade;
 
 #[cfg(test)]
 mod placement_tests;

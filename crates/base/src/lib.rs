@@ -10,6 +10,7 @@
 //! | [`timestamp`] | transaction timestamps |
 //! | [`address`] | parser for network addresses |
 //! | [`api_version`] | API versions of a cluster and the stored form of its keys |
+//! | [`version`] | cluster versions and feature gates |
 //! | [`region`] | regions, their peers and epochs |
 //! | [`error`] | region errors and key errors, which clients act on |
 //! | [`deadlock`] | detection of deadlocks |
@@ -31,6 +32,7 @@ pub mod key;
 pub mod map;
 pub mod region;
 pub mod timestamp;
+pub mod version;
 
 pub use clock::{Clock, ManualClock, Moment};
 pub use disk_full::is_out_of_space;
@@ -39,3 +41,4 @@ pub use id::{ClusterId, PeerId, RaftTerm, RegionId, StoreId};
 pub use key::{EncodedKey, Key, KeyRange, Order, successor};
 pub use region::{Epoch, Peer, PeerRole, Region, RegionLoad};
 pub use timestamp::Timestamp;
+pub use version::{ClusterVersion, Feature, FeatureDisabled};

@@ -7,6 +7,7 @@ mod cluster;
 mod config;
 mod data;
 mod delete_range;
+mod drain;
 mod export;
 mod hot;
 mod import;
@@ -25,6 +26,7 @@ mod status;
 mod store;
 mod tso;
 mod txn;
+mod upgrade;
 mod watch;
 
 use clap::{Args, Subcommand};
@@ -83,6 +85,8 @@ enum CtlCommand {
     Hot(hot::HotArgs),
     /// Show, add and remove members of the scheduler
     Member(member::MemberArgs),
+    /// Check, watch and finish a rolling upgrade
+    Upgrade(upgrade::UpgradeArgs),
     /// Get timestamps from the timestamp oracle
     Tso(tso::TsoArgs),
     /// Import keys and values from a CSV, JSON lines or text file
@@ -123,6 +127,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Keyspace(args) => keyspace::run(&args, connection, &mut out).await,
             CtlCommand::Hot(args) => hot::run(&args, connection, &mut out).await,
             CtlCommand::Member(args) => member::run(&args, connection, &mut out).await,
+            CtlCommand::Upgrade(args) => upgrade::run(&args, connection, &mut out).await,
             CtlCommand::Tso(args) => tso::run(&args, connection, &mut out).await,
             CtlCommand::Import(args) => import::run(&args, connection, &mut out).await,
             CtlCommand::Export(args) => export::run(&args, connection, &mut out).await,

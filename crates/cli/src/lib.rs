@@ -14,6 +14,7 @@
 
 mod allocator;
 mod bench;
+mod check_config;
 mod connection;
 mod ctl;
 #[cfg(test)]
@@ -30,6 +31,7 @@ mod scheduler;
 mod serve;
 mod signals;
 mod store;
+mod systemd;
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -53,6 +53,9 @@ pub(crate) struct SchedulerArgs {
     /// Configuration file in TOML, section [scheduler]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Check the settings, the data directory and the addresses, and start nothing
+    #[arg(long)]
+    check_config: bool,
 }
 
 impl SchedulerArgs {
@@ -73,6 +76,7 @@ impl SchedulerArgs {
             tick_ms: file.tick_ms,
             store_down_ms: file.store_down_ms,
             location_labels: file.location_labels,
+            upgrade_delay_ms: file.upgrade_delay_ms,
             etcd: file.etcd,
         };
         config.validate()?;
@@ -82,7 +86,12 @@ impl SchedulerArgs {
 
 /// Runs the member until a signal arrives.
 pub(crate) fn run(args: SchedulerArgs) -> Result<ExitStatus, CliError> {
+    let is_check = args.check_config;
     let config = args.settings()?;
+    if is_check {
+        let addresses = [("addr", &config.addr), ("peer-addr", &config.peer_addr)];
+        return crate::check_config::run("scheduler", &config.data_dir, &addresses);
+    }
     let listener = serve::bind(&config.addr, "--addr")?;
     let peers = serve::bind(&config.peer_addr, "--peer-addr")?;
     serve::until_signal(move |shutdown| Ok(scheduler::run(&config, listener, peers, shutdown)?))

@@ -17,6 +17,7 @@ use crate::exit::{CliError, ExitStatus};
 use crate::output::note;
 use crate::runtime::block_on;
 use crate::signals::ServerSignals;
+use crate::systemd;
 
 /// Running server, or several.
 pub(crate) trait ServerHandle: Send + 'static {
@@ -79,6 +80,7 @@ pub(crate) fn until_signal<R: ServerHandle>(
                 .with_hint("acknowledged writes are on disk: fix the cause and restart")),
         };
         info!("shutting down after requests in flight");
+        systemd::notify("STOPPING=1");
         trigger.request();
         let joined = runtime::blocking(move || started.join()).await;
         outcome.and(joined)
@@ -92,6 +94,7 @@ fn announce(addresses: &[SocketAddr]) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "ready {}", addresses.join(","))?;
     out.flush()?;
+    systemd::notify("READY=1");
     Ok(())
 }
 

@@ -45,6 +45,9 @@ pub(crate) struct StoreArgs {
     /// Configuration file in TOML, section [store]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Check the settings, the data directory and the addresses, and start nothing
+    #[arg(long)]
+    check_config: bool,
 }
 
 fn parse_label(argument: &str) -> Result<(String, String), String> {
@@ -76,7 +79,12 @@ impl StoreArgs {
 
 /// Runs the store until a signal arrives.
 pub(crate) fn run(args: StoreArgs) -> Result<ExitStatus, CliError> {
+    let is_check = args.check_config;
     let config = args.settings()?;
+    if is_check {
+        let addresses = [("addr", &config.addr), ("status-addr", &config.status_addr)];
+        return crate::check_config::run("store", &config.data_dir, &addresses);
+    }
     let listener = serve::bind(&config.addr, "--addr")?;
     let status = serve::bind(&config.status_addr, "--status-addr")?;
     serve::until_signal(move |shutdown| {

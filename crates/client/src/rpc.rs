@@ -214,6 +214,18 @@ pub trait SchedulerPort: Send + Sync {
     fn remove_member(&self, _id: u64) -> SchedulerFuture<()> {
         unsupported()
     }
+    /// Returns the versions of the cluster and its nodes.
+    fn upgrade_status(&self) -> SchedulerFuture<UpgradeStatus> {
+        unsupported()
+    }
+    /// Finishes, holds or resumes an upgrade.
+    fn change_upgrade(&self, _: UpgradeAction) -> SchedulerFuture<UpgradeStatus> {
+        unsupported()
+    }
+    /// Moves all leaders away from a store for this time; zero ends the drain.
+    fn drain_store(&self, _: StoreId, _time: Duration) -> SchedulerFuture<()> {
+        unsupported()
+    }
     /// Starts an operator for a region and a store.
     fn add_operator(
         &self,

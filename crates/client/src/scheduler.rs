@@ -1,6 +1,7 @@
 //! Requests to the scheduler for tools and administrators.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, RegionId, StoreId, Timestamp};
@@ -11,7 +12,7 @@ use crate::region_request::ClientCore;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerFuture,
-    SchedulerPort, StoreDetail, StoreInfo, StoreSettings,
+    SchedulerPort, StoreDetail, StoreInfo, StoreSettings, UpgradeAction, UpgradeStatus,
 };
 use kiva_base::api_version::{ApiVersion, KeyMode};
 
@@ -135,6 +136,26 @@ impl SchedulerClient {
     /// Removes a member permanently. Refused if the remaining members would have no quorum.
     pub async fn remove_member(&self, id: u64) -> Result<(), SchedulerError> {
         self.call(|scheduler| scheduler.remove_member(id)).await
+    }
+
+    /// Returns the versions of the cluster and its nodes. Refused by a scheduler from before
+    /// cluster versions.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, SchedulerError> {
+        self.call(|scheduler| scheduler.upgrade_status()).await
+    }
+
+    /// Finishes, holds or resumes an upgrade. Nodes learn of a new version within seconds.
+    pub async fn change_upgrade(
+        &self,
+        action: UpgradeAction,
+    ) -> Result<UpgradeStatus, SchedulerError> {
+        self.call(|scheduler| scheduler.change_upgrade(action)).await
+    }
+
+    /// Starts to move all leaders away from a store. The drain ends after `time`, when the store
+    /// starts again, or when the scheduler gets another leader; zero ends it now.
+    pub async fn drain_store(&self, id: StoreId, time: Duration) -> Result<(), SchedulerError> {
+        self.call(|scheduler| scheduler.drain_store(id, time)).await
     }
 
     /// Starts an operator, and returns immediately. Refused if it is not possible, or while another

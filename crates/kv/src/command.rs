@@ -5,7 +5,10 @@
 //! nor have side effects.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Epoch, Key, KeyRange, LockInfo, Moment, RegionError, Timestamp};
+use kiva_base::{
+    ClusterVersion, EncodedKey, Epoch, Feature, Key, KeyRange, LockInfo, Moment, RegionError,
+    Timestamp,
+};
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::router::RequestContext;
 use kiva_txn::{Outcome, ReadRules};
@@ -64,6 +67,8 @@ pub struct RegionView<'a> {
     pub range: &'a KeyRange,
     /// API version of the cluster.
     pub api: ApiVersion,
+    /// Version of the cluster, which limits the formats to write.
+    pub cluster_version: ClusterVersion,
     /// Unix time in seconds, for TTLs.
     pub now_s: u64,
     /// Exclusive lower bound of a [calculated](WriteCommand::calculates_commit_ts) commit
@@ -170,6 +175,11 @@ pub trait Command: Send + 'static {
     /// Returns the column family that a raw command names; empty for the default one.
     fn column_family(&self) -> &str {
         ""
+    }
+
+    /// Returns the feature that the command needs, if older binaries cannot read what it writes.
+    fn feature(&self) -> Option<Feature> {
+        None
     }
 
     /// Rejects invalid parameters, without keys or data.

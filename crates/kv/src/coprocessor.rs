@@ -186,6 +186,7 @@ mod tests {
             snapshot: &*engine.snapshot(),
             range: &KeyRange::new("", Key::from("m").encode().0).expect("ascending"),
             api: ApiVersion::V1,
+            cluster_version: kiva_base::ClusterVersion::CURRENT,
             now_s: 0,
             max_ts: Timestamp::ZERO,
             gc_watermark: Timestamp::ZERO,

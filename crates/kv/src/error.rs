@@ -6,7 +6,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::codec::DecodeError;
-use kiva_base::{RegionError, Timestamp};
+use kiva_base::{FeatureDisabled, RegionError, Timestamp};
 use kiva_engine::EngineError;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_txn::TxnError;
@@ -56,6 +56,12 @@ impl From<ProposalError> for Error {
             // error.
             ProposalError::CommitTsTooSmall { .. } => Self::Region(RegionError::StaleCommand),
         }
+    }
+}
+
+impl From<FeatureDisabled> for Error {
+    fn from(error: FeatureDisabled) -> Self {
+        Self::Refused(Refusal::Disabled(error))
     }
 }
 
@@ -177,6 +183,9 @@ pub enum Refusal {
     /// The flashback is impossible.
     #[error("invalid flashback: {0}")]
     Flashback(String),
+    /// The cluster version is too low for the request.
+    #[error(transparent)]
+    Disabled(FeatureDisabled),
     /// The checksum algorithm is not supported.
     #[error("unknown checksum algorithm {0}: only 0, CRC-64/XZ, is served")]
     UnknownChecksum(i32),

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -21,7 +21,9 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{KeyError, WaitFor};
-use kiva_base::{Clock, Key, KeyRange, Moment, Region, RegionError, Timestamp, codec, error};
+use kiva_base::{
+    Clock, ClusterVersion, Key, KeyRange, Moment, Region, RegionError, Timestamp, codec, error,
+};
 use kiva_engine::WriteBatch;
 use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError};
@@ -74,6 +76,8 @@ pub struct Executor {
 
 struct Shared {
     api: ApiVersion,
+    /// Number of the cluster version, which only rises.
+    cluster_version: AtomicU32,
     router: Router,
     latches: Latches,
     concurrency: ConcurrencyManager,
@@ -119,6 +123,7 @@ impl Executor {
     ) -> Self {
         let shared = Shared {
             api,
+            cluster_version: AtomicU32::new(options.cluster_version.0),
             router,
             latches: Latches::new(options.seed),
             concurrency: ConcurrencyManager::default(),
@@ -143,6 +148,16 @@ impl Executor {
     /// Returns the API version of the cluster.
     pub fn api(&self) -> ApiVersion {
         self.shared.api
+    }
+
+    /// Returns the cluster version as far as this store knows it.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion(self.shared.cluster_version.load(Ordering::Relaxed))
+    }
+
+    /// Enables the features of a cluster version, which the store must have saved.
+    pub fn raise_cluster_version(&self, version: ClusterVersion) {
+        self.shared.cluster_version.fetch_max(version.0, Ordering::Relaxed);
     }
 
     /// Creates the command that executes a plan at a timestamp.
@@ -597,6 +612,9 @@ impl Shared {
         let api_check = ApiCheck { cluster: self.api, requested: ctx.api, mode: C::MODE };
         api_check.check_request()?;
         command.check(self.api)?;
+        if let Some(feature) = command.feature() {
+            ClusterVersion(self.cluster_version.load(Ordering::Relaxed)).check(feature)?;
+        }
         let region = replica.region();
         command.visit_keys(&mut |accessed| {
             let keys = match accessed {
@@ -774,6 +792,7 @@ impl Shared {
             snapshot: &*view.snapshot,
             range: &view.region.range,
             api: self.api,
+            cluster_version: ClusterVersion(self.cluster_version.load(Ordering::Relaxed)),
             now_s: self.clock.wall_ms() / 1_000,
             max_ts: Timestamp::ZERO,
             // Read after the snapshot was taken, so it covers every version missing there.
@@ -851,7 +870,7 @@ fn decide<C: WriteCommand>(command: &C, view: RegionView<'_>) -> Result<Outcome<
     }
     let relocation = LegacyRawRelocation::new(view.snapshot);
     let mut outcome = command.decide(&RegionView { snapshot: &relocation, ..view })?;
-    relocation.add_relocation(&mut outcome.batch);
+    relocation.add_relocation(&mut outcome.batch, view.cluster_version)?;
     Ok(outcome)
 }
 

@@ -9,7 +9,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::{KeyError, LockKind};
-use kiva_base::{Key, LockInfo, Region, RegionError, Timestamp};
+use kiva_base::{Feature, Key, LockInfo, Region, RegionError, Timestamp};
 use kiva_raftstore::flashback::FlashbackStep;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::router::Replica;
@@ -184,6 +184,10 @@ impl Command for Flashback {
 
     fn visit_keys(&self, check: KeyVisitor<'_>) -> Result<(), Error> {
         check(KeyAccess::WholeRange(&self.start, &self.end))
+    }
+
+    fn feature(&self) -> Option<Feature> {
+        Some(Feature::Flashback)
     }
 
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {

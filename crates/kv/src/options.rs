@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kiva_base::ClusterVersion;
+
 use crate::limits::RESPONSE_SIZE_MAX;
 
 /// Options of the [`Executor`](crate::Executor).
@@ -26,6 +28,8 @@ pub struct Options {
     /// Memory for the keys of recent commits in watched regions, in bytes. A change feed that is
     /// further behind needs a scan. Default 64 MiB.
     pub recent_commits_size_max: usize,
+    /// Cluster version at the start. Default: that of this binary.
+    pub cluster_version: ClusterVersion,
 }
 
 impl Options {
@@ -40,6 +44,7 @@ impl Options {
             response_size_max: RESPONSE_SIZE_MAX,
             replicates_pessimistic_locks: false,
             recent_commits_size_max: 64 * MIB,
+            cluster_version: ClusterVersion::CURRENT,
         }
     }
 }

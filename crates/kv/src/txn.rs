@@ -5,7 +5,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
-use kiva_base::{EncodedKey, Key, KeyRange, LockInfo, Timestamp};
+use kiva_base::{EncodedKey, Feature, Key, KeyRange, LockInfo, Timestamp};
 use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{
@@ -13,7 +13,7 @@ use kiva_txn::{
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
     ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, TxnDecision,
-    TxnStatus,
+    TxnStatus, ValueFamily,
 };
 
 use crate::admission::AdmissionClass;
@@ -33,6 +33,7 @@ macro_rules! command {
         |$this:ident, $check:ident| $visit_keys:expr
         $(, locks: $visit_locks:expr)?
         $(, checks_status: $checks_status:expr)?
+        $(, feature: $feature:expr)?
     ) => {
         impl Command for $command {
             type Reply = $reply;
@@ -61,6 +62,10 @@ macro_rules! command {
 
             $(fn checks_status(&self) -> bool {
                 $checks_status
+            })?
+
+            $(fn feature(&self) -> Option<Feature> {
+                $feature(self)
             })?
         }
     };
@@ -110,7 +115,8 @@ command!(Commit => KeyResult<Timestamp>, start_ts, |this, check| {
 });
 command!(PessimisticLock => KeyResult<Vec<LockedKey>>, start_ts, |this, check| {
     this.keys.iter().try_for_each(|(key, _)| check(KeyAccess::Key(key)))
-}, locks: |reply: &Self::Reply, visit| lock_of(reply.as_ref().err(), visit));
+}, locks: |reply: &Self::Reply, visit| lock_of(reply.as_ref().err(), visit),
+feature: |this: &Self| this.is_shared.then_some(Feature::SharedLocks));
 command!(PessimisticRollback => KeyResult<()>, start_ts, |this, check| {
     check(KeyAccess::Keys(&this.keys))
 });
@@ -198,6 +204,11 @@ impl Command for Prewrite {
         refusals.into_iter().flatten().for_each(|refusal| lock_of(Some(refusal), visit));
     }
 
+    fn feature(&self) -> Option<Feature> {
+        let is_shared = |mutation: &Mutation| matches!(mutation.op, MutationOp::SharedLock);
+        self.mutations.iter().any(is_shared).then_some(Feature::SharedLocks)
+    }
+
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
         self.mutations.iter().try_for_each(|mutation| match &mutation.op {
             MutationOp::Put(value) | MutationOp::Insert(value) => check_value(value),
@@ -237,7 +248,11 @@ impl WriteCommand for Prewrite {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
-        let outcome = kiva_txn::prewrite(view.snapshot, self, view.max_ts)?;
+        let family = match view.cluster_version.allows(Feature::SeparateFamilies) {
+            true => ValueFamily::Value,
+            false => ValueFamily::Default,
+        };
+        let outcome = kiva_txn::prewrite_into(view.snapshot, self, view.max_ts, family)?;
         // A late repetition succeeds because of the records of the first request, whatever its age.
         let is_written = |mutation: &Mutation| mutation.op != MutationOp::CheckNotExists;
         let is_repetition = outcome.reply.is_ok()

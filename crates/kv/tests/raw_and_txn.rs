@@ -5,21 +5,24 @@ mod support;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{
     PutPair, RawBatchDelete, RawBatchPut, RawChecksum, RawCompareAndSwap, RawDeleteRange, RawGet,
     RawScan,
 };
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
+use kiva_kv::Flashback;
 use kiva_txn::classify::{is_txn_record, may_be_txn_key};
 use kiva_txn::gc::gc_range;
 use kiva_txn::lock::Lock;
 use kiva_txn::write::Write;
 use kiva_txn::{
-    Commit, Get, MutationOp, MvccByKey, Pair, Rollback, Scan, ScanLock, ValueFamily, mvcc_by_key,
+    Commit, Get, MutationOp, MvccByKey, Pair, PessimisticLock, Rollback, Scan, ScanLock,
+    ValueFamily, WriteVersions, mvcc_by_key,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -602,4 +605,77 @@ fn a_transaction_moves_legacy_raw_data_at_its_keys() {
     assert_eq!(clients.get_raw(Cf::Lock, key.as_bytes()), Some("raw".into()));
     assert_eq!(clients.get_raw(Cf::Write, &key.append_ts(Timestamp(9))), Some("raw".into()));
     assert_eq!(clients.get_raw(Cf::Default, &key.append_ts(Timestamp(8))), Some("raw".into()));
+}
+
+impl Clients {
+    /// Restarts the store in a cluster of this version.
+    fn at_version(self, cluster_version: ClusterVersion) -> Self {
+        let options = kiva_kv::Options { cluster_version, ..kiva_kv::Options::new(7) };
+        Self { store: self.store.crash(options) }
+    }
+}
+
+#[test]
+fn at_cluster_version_1_nothing_is_written_to_the_separate_families() {
+    let clients = Clients::new().at_version(ClusterVersion::OLDEST);
+    let used = || {
+        let separate = [Cf::Value, Cf::RawDefault, Cf::RawLock, Cf::RawWrite];
+        separate.map(|cf| !all(&clients.store.engine, cf).is_empty())
+    };
+    let write_all = |text, start_ts| {
+        let raw_key = Key::from("r").encode().append_ts(Timestamp(5));
+        clients.set("k", long(text), start_ts);
+        assert_eq!(clients.get("k", start_ts + 1), Some(long(text)));
+        for cf in FAMILIES {
+            clients.put_raw(cf, &raw_key, text.as_bytes());
+            assert_eq!(clients.get_raw(cf, &raw_key), Some(text.into()));
+        }
+    };
+    write_all("old", 1);
+    assert_eq!(used(), [false; 4]);
+
+    // The place of this raw key has the long value.
+    let (key, value) = (Key::from("k").encode().append_ts(Timestamp(1)).into(), "raw".into());
+    let pairs = vec![PutPair { key, value, ttl_s: 0 }];
+    let put = RawBatchPut { cf: String::new(), for_cas: false, pairs };
+    let refusal = block_on(clients.store.executor.write(&clients.store.ctx, put)).unwrap_err();
+    assert!(refusal.to_string().contains("separate-families"), "{refusal}");
+
+    clients.store.executor.raise_cluster_version(ClusterVersion::CURRENT);
+    write_all("new", 3);
+    assert_eq!(used(), [true; 4]);
+    assert_eq!(clients.get("k", 2), Some(long("old")));
+}
+
+/// Stores hear of a new version one after the other, and leaders move in between.
+#[test]
+fn a_leader_that_has_not_heard_of_the_upgrade_replaces_values_in_the_separate_families() {
+    let clients = Clients::new();
+    clients.put_raw(Cf::Lock, b"changed", b"first");
+    clients.put_raw(Cf::Lock, b"deleted", b"first");
+    let clients = clients.at_version(ClusterVersion::OLDEST);
+    clients.put_raw(Cf::Lock, b"changed", b"second");
+    clients.delete_raw(Cf::Lock, b"deleted");
+    let expected = [(b"changed".to_vec(), "second".into())];
+    assert_eq!(clients.scan_raw(Cf::Lock, Order::Forward, 9), expected);
+}
+
+#[test]
+fn at_cluster_version_1_commands_with_new_records_are_refused_by_name() {
+    let Clients { store } = Clients::new().at_version(ClusterVersion::OLDEST);
+    let (executor, ctx) = (&store.executor, &store.ctx);
+    let (version, start_ts, commit_ts) = (Timestamp(1), Timestamp(2), Timestamp(3));
+    let lock = PessimisticLock { is_shared: true, ..support::lock_request("k", 5) };
+    let prewrite = support::prewrite(&[("k", MutationOp::SharedLock)], 5);
+    let import = WriteVersions { start_ts, commit_ts, pairs: vec![("k".into(), Some(long("v")))] };
+    let flashback = Flashback { start: "a".into(), end: "z".into(), version, start_ts };
+    for (result, feature) in [
+        (block_on(executor.lock(ctx, lock, Duration::ZERO)).map(drop), "shared-locks"),
+        (block_on(executor.write(ctx, prewrite)).map(drop), "shared-locks"),
+        (block_on(executor.write(ctx, import)), "bulk-import"),
+        (block_on(executor.prepare_flashback(ctx, &flashback)), "flashback"),
+    ] {
+        let refusal = result.unwrap_err().to_string();
+        assert!(refusal.contains(&format!("{feature} needs cluster version 2")), "{refusal}");
+    }
 }

@@ -191,6 +191,7 @@ fn every_write_is_covered_by_a_latch() {
             snapshot: &*snapshot,
             range: &range,
             api: ApiVersion::V1,
+            cluster_version: kiva_base::ClusterVersion::CURRENT,
             now_s: 0,
             max_ts: Timestamp::ZERO,
             gc_watermark: Timestamp::ZERO,

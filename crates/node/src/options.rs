@@ -57,6 +57,8 @@ impl ClusterOptions {
         let api_version = self.api_version.map(|version| version.to_string());
         SchedulerConfig {
             api_version: api_version.or_else(|| self.config.scheduler.api_version.clone()),
+            // All nodes change their binary together here, so nothing is gained by waiting.
+            upgrade_delay_ms: self.config.scheduler.upgrade_delay_ms.or(Some(0)),
             ..self.config.scheduler.clone()
         }
     }

@@ -6,6 +6,7 @@
 //! | `r` region(8) | format(1) conf_ver(8) version(8) start end peers members |
 //! | `a` region(8) | format(1) applied index(8) term(8) truncated index(8) term(8) |
 //! | `g` | format(1) timestamp(8) |
+//! | `v` | format(1) cluster version(4) |
 //! | `b` ring(2) slot(2) | format(1), then region id and apply state of each region in the batch |
 //!
 //! Numbers are big-endian; `start` and `end` are a varint length and the bytes; `peers` is a varint
@@ -14,7 +15,7 @@
 //! kind(1) and the other region: region(8), a varint length and its record. That of a region in
 //! flashback is followed by kind(1) and the start timestamp(8) instead.
 //!
-//! All but the first key change in the same batch as the data they describe, so a snapshot of the
+//! Records of regions change in the same batch as the data they describe, so a snapshot of the
 //! engine belongs to exactly one applied entry. Tombstones are not here but in the log, which is
 //! synced.
 //!
@@ -24,6 +25,7 @@
 //! is reused, regions without a newer state get a record of their own. A region without such a
 //! record has no replica here, even if an old slot still lists it.
 
+mod cluster_version;
 mod merge_state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,12 +34,15 @@ use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::codec::{DecodeError, decode_varint, encode_varint};
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, StoreId, Timestamp,
+    ClusterId, ClusterVersion, Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
+    Timestamp,
 };
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Order, WriteBatch};
 use kiva_raft::{EntryId, Index, Membership, NodeId, Term};
 use kiva_raftlog::codec;
 
+use cluster_version::VERSIONED_FORMAT;
+pub use cluster_version::{load_cluster_version, raise_cluster_version};
 pub use merge_state::MergeState;
 use merge_state::{decode_merge, encode_merge};
 pub(crate) use merge_state::{decode_named, encode_named};
@@ -143,12 +148,22 @@ pub enum MetaError {
     Engine(#[from] EngineError),
     /// Another version wrote this directory.
     #[error(
-        "this directory has format {found}, this version of kiva reads format {FORMAT}: open it \
+        "this directory has format {found}, this version reads format {VERSIONED_FORMAT}: open it \
          with the version that wrote it, or start the store on an empty directory"
     )]
     OtherFormat {
         /// Format of the directory.
         found: u8,
+    },
+    /// The cluster was upgraded beyond this binary.
+    #[error(
+        "this directory is at cluster version {found}, this binary supports up to {}: install the \
+         binary of the other nodes",
+        ClusterVersion::CURRENT
+    )]
+    NewerCluster {
+        /// Version of the cluster.
+        found: ClusterVersion,
     },
     /// Invalid record.
     #[error("the metadata of this store is damaged, in {record}: {source}")]
@@ -170,8 +185,10 @@ pub fn load_ident(view: &dyn EngineSnapshot) -> Result<Option<StoreIdent>, MetaE
         return Ok(None);
     };
     match bytes.first() {
-        // All records of a directory have the same format as this one, which is written first.
-        Some(&found) if !is_readable(found) => Err(MetaError::OtherFormat { found }),
+        // All records of a directory are readable if this one is, which is written first.
+        Some(&found) if !is_readable(found) && found != VERSIONED_FORMAT => {
+            Err(MetaError::OtherFormat { found })
+        }
         _ => decode_ident(&bytes).map(Some).map_err(damaged("the store's identity")),
     }
 }
@@ -466,7 +483,10 @@ fn decode_ring_slot(
 
 fn decode_ident(bytes: &[u8]) -> Result<StoreIdent, DecodeError> {
     let mut reader = FieldReader(bytes);
-    reader.format()?;
+    match bytes.first() {
+        Some(&VERSIONED_FORMAT) => reader.byte().map(drop)?,
+        _ => reader.format()?,
+    }
     let ident = StoreIdent {
         cluster: ClusterId::new(reader.number()?).ok_or(ZERO_ID)?,
         store: StoreId::new(reader.number()?).ok_or(ZERO_ID)?,

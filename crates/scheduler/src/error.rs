@@ -1,6 +1,6 @@
 //! Errors of the scheduler.
 
-use kiva_base::{StoreId, Timestamp};
+use kiva_base::{ClusterVersion, FeatureDisabled, StoreId, Timestamp};
 use kiva_engine::EngineError;
 
 use crate::config::{InvalidSetting, Task};
@@ -9,6 +9,7 @@ use crate::operator::InvalidOperator;
 use crate::regions::StaleHeartbeat;
 use crate::settings::SettingsMismatch;
 use crate::storage::LeadershipLost;
+use crate::upgrade::ClusterNode;
 use crate::wire::WireError;
 
 /// Rejected request. Nothing was changed.
@@ -238,6 +239,41 @@ pub enum RequestError {
     /// No operator is running for the region.
     #[error("region {0} has no operator")]
     NoOperator(u64),
+    /// The cluster version is too low for the change.
+    #[error(transparent)]
+    Disabled(#[from] FeatureDisabled),
+    /// The binary of a node could not read what the cluster writes.
+    #[error(
+        "{node} runs a binary that is too old for cluster version {version}: install the binary of \
+         the other nodes"
+    )]
+    BinaryTooOld {
+        /// Description of the node.
+        node: String,
+        /// Version of the cluster.
+        version: ClusterVersion,
+    },
+    /// Stores with different ticks would run side by side.
+    #[error(
+        "store {other} runs another binary, and those of cluster version 1 ignore tick-ms = \
+         {tick_ms}: stop all stores, wait until they are disconnected, and start them with one \
+         binary"
+    )]
+    MixedTicks {
+        /// Tick of the cluster in milliseconds.
+        tick_ms: u32,
+        /// Running store with the other binary.
+        other: StoreId,
+    },
+    /// An upgrade cannot finish yet.
+    #[error(
+        "the upgrade cannot finish without {}: start each with the new binary, or remove it",
+        nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    NodesNotUpgraded {
+        /// Nodes that are down or have an older binary.
+        nodes: Vec<ClusterNode>,
+    },
     /// The message is invalid.
     #[error(transparent)]
     Malformed(#[from] WireError),
@@ -276,6 +312,12 @@ pub enum SchedulerOpenError {
     /// The requested settings differ from those of the cluster.
     #[error(transparent)]
     Settings(#[from] SettingsMismatch),
+    /// The cluster was upgraded beyond this binary.
+    #[error(
+        "the cluster is at version {0}, this binary supports up to {current}: install the binary \
+         of the other nodes", current = ClusterVersion::CURRENT
+    )]
+    NewerCluster(ClusterVersion),
     /// A record cannot be decoded.
     #[error("the scheduler's record `{key}` is damaged: {reason}")]
     Damaged {

@@ -2,7 +2,7 @@
 //!
 //! The scheduler allocates timestamps ([`tso`]) and ids ([`id`]), knows every store ([`store`]) and
 //! region ([`regions`]), decides how far old versions may be collected ([`gc`]), and stores
-//! cluster-wide settings ([`settings`]).
+//! cluster-wide settings ([`settings`]) and the cluster version ([`upgrade`]).
 //!
 //! Placement keeps the desired peers on every region. [`check`] finds faults of a single region,
 //! given the current stores ([`cluster`]), and [`balance`] evens out the stores; an [`operator`]
@@ -66,6 +66,7 @@ pub mod state;
 pub mod storage;
 pub mod store;
 pub mod tso;
+pub mod upgrade;
 pub mod wire;
 
 pub use config::ScheduleConfig;

@@ -231,6 +231,18 @@ pub const SCATTER_GROUP_TTL: Duration = Duration::from_secs(180);
 /// Characters of the name of a scatter group that count.
 pub const SCATTER_GROUP_CHARS_MAX: usize = 64;
 
+/// Time for which the reported versions of a node are valid: several reports may get lost.
+pub const VERSION_REPORT_TTL: Duration = Duration::from_secs(10);
+
+/// Longest drain of a store. A forgotten one must not leave it without leaders for good.
+pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Largest `arriving-max` that a scheduler of cluster version 1 loads.
+pub const VERSION_1_ARRIVING_MAX: usize = 1_024;
+
+/// Tick of all stores of cluster version 1, whatever the setting of their cluster.
+pub const VERSION_1_TICK_MS: u32 = 50;
+
 const _: () = assert!(TRANSFER_TIMEOUT.as_millis() > 2 * RESEND_FAST.as_millis());
 const _: () = assert!(IDS_LOW < IDS_BATCH);
 const _: () = assert!(MAINTENANCE_INTERVAL.as_millis() * 3 <= TIMESTAMP_WINDOW.as_millis());

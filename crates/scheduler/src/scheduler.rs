@@ -3,7 +3,8 @@
 //!
 //! The other methods are in submodules: `placement` for heartbeats, operators and store logs,
 //! `config` for settings and rules, `rule_groups` for the rules and labels of clients, `members`
-//! for the scheduler's own members, `gc` for safe points, `quotas` for resource groups.
+//! for the scheduler's own members, `gc` for safe points, `quotas` for resource groups, `upgrade`
+//! for the cluster version and drains.
 
 mod config;
 mod gc;
@@ -12,6 +13,7 @@ pub(crate) mod metrics;
 mod placement;
 mod quotas;
 mod rule_groups;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -521,6 +523,9 @@ impl Scheduler {
     }
 
     async fn save(&self, writer: &mut StateWriter, command: StateCommand) -> Result<(), Error> {
+        if let Some(feature) = command.feature() {
+            self.cluster_version().check(feature).map_err(RequestError::from)?;
+        }
         Ok(self.write(writer, command).await?)
     }
 

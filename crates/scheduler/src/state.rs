@@ -6,6 +6,8 @@
 //!
 //! The layout of keys and records is in `docs/formats.md`, section "Scheduler".
 
+mod version;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,7 +31,10 @@ use crate::regions::{RegionHeartbeat, RegionMap};
 use crate::rules::{Rule, RuleGroup, Rules};
 use crate::settings::ClusterSettings;
 use crate::store::{Store, StoreSettings, StoreStats, StoreView};
+use crate::upgrade::{Upgrade, VersionRecord};
 use crate::wire;
+
+pub use version::{ETCD_FOUNDER, load_version};
 
 /// Permanent metadata of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,8 +50,10 @@ pub struct ClusterMeta {
 /// Change of the persistent state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StateCommand {
-    /// Creates the cluster.
+    /// Creates the cluster, at the version of this binary.
     CreateCluster(ClusterMeta),
+    /// Raises the cluster version, or changes the hold of upgrades.
+    PutVersion(VersionRecord),
     /// Registers the first store with the first region.
     Bootstrap {
         /// First store.
@@ -110,6 +117,7 @@ pub enum StateCommand {
 #[derive(Clone, Debug)]
 pub struct State {
     cluster_meta: ClusterMeta,
+    upgrade: Upgrade,
     is_bootstrapped: bool,
     window_end_ms: u64,
     ids_end: u64,
@@ -139,6 +147,7 @@ impl State {
     pub fn new(cluster_meta: ClusterMeta) -> Self {
         Self {
             cluster_meta,
+            upgrade: Upgrade::new(VersionRecord::NEW),
             is_bootstrapped: false,
             window_end_ms: 0,
             ids_end: 0,
@@ -163,6 +172,16 @@ impl State {
     /// Returns the permanent metadata of the cluster.
     pub fn cluster_meta(&self) -> ClusterMeta {
         self.cluster_meta
+    }
+
+    /// Returns the cluster version and the state of an upgrade.
+    pub fn upgrade(&self) -> &Upgrade {
+        &self.upgrade
+    }
+
+    /// Returns the state of an upgrade for an update.
+    pub fn upgrade_mut(&mut self) -> &mut Upgrade {
+        &mut self.upgrade
     }
 
     /// Returns true if a first store has created the first region.
@@ -351,7 +370,10 @@ impl State {
                     0 => config.arriving_max,
                     own => own as usize,
                 },
-                leader_weight: view.settings.leader_weight,
+                leader_weight: match self.upgrade.is_draining(view.store.id, now) {
+                    true => 0,
+                    false => view.settings.leader_weight,
+                },
                 data_weight: view.settings.data_weight,
                 stats: view.stats,
             }
@@ -374,6 +396,7 @@ impl State {
     pub fn apply(&mut self, command: StateCommand) {
         match command {
             StateCommand::CreateCluster(meta) => self.cluster_meta = meta,
+            StateCommand::PutVersion(record) => self.upgrade.on_saved(record),
             StateCommand::Bootstrap { store, region } => {
                 assert!(!self.is_bootstrapped, "a cluster is bootstrapped once");
                 self.is_bootstrapped = true;
@@ -432,6 +455,7 @@ impl State {
 const FAMILY: Cf = Cf::Default;
 
 const CLUSTER_META: &[u8] = b"s/birth";
+const CLUSTER_VERSION: &[u8] = b"s/version";
 const BOOTSTRAPPED: &[u8] = b"s/bootstrapped";
 const LEADER: &[u8] = b"s/leader";
 const WINDOW: &[u8] = b"s/window";
@@ -466,7 +490,11 @@ impl StateCommand {
             batch.put(FAMILY, key, &record);
         };
         match self {
-            Self::CreateCluster(meta) => put(CLUSTER_META, &wire::encode_cluster_meta(meta)),
+            Self::CreateCluster(meta) => {
+                put(CLUSTER_META, &wire::encode_cluster_meta(meta));
+                put(CLUSTER_VERSION, &version::encode(VersionRecord::NEW));
+            }
+            Self::PutVersion(record) => put(CLUSTER_VERSION, &version::encode(*record)),
             Self::Bootstrap { store, region } => {
                 put(BOOTSTRAPPED, &[]);
                 put(&key_with_id(STORE, store.id.get()), &wire::encode_store(store));
@@ -625,6 +653,7 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         return Ok(None);
     };
     let mut state = State::new(meta);
+    state.upgrade.on_saved(load_version(snapshot)?);
     state.is_bootstrapped = snapshot.get(FAMILY, BOOTSTRAPPED)?.is_some();
     state.window_end_ms = load_number(snapshot, WINDOW)?;
     state.ids_end = load_number(snapshot, IDS)?;
@@ -669,10 +698,7 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         state.operator_history.put(wire::decode_outcome(body).map_err(to_text)?);
         Ok(())
     })?;
-    if let Some(record) = snapshot.get(FAMILY, CONFIG)? {
-        let config = body(&record)
-            .and_then(|body| wire::decode_config(body).map_err(to_text))
-            .map_err(|reason| damaged(CONFIG, reason))?;
+    if let Some(config) = load_config(snapshot)? {
         state.put_config(config);
     }
     // Only checked for damage.
@@ -687,6 +713,14 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     })?;
     state.regions.on_loaded(on_disk);
     Ok(Some(state))
+}
+
+fn load_config(
+    snapshot: &dyn EngineSnapshot,
+) -> Result<Option<ScheduleConfig>, SchedulerOpenError> {
+    let Some(record) = snapshot.get(FAMILY, CONFIG)? else { return Ok(None) };
+    let config = body(&record).and_then(|body| wire::decode_config(body).map_err(to_text));
+    config.map(Some).map_err(|reason| damaged(CONFIG, reason))
 }
 
 fn load_rule_groups(

@@ -1,4 +1,5 @@
-//! Crashes of the scheduler at any moment, with a system clock that jumps arbitrarily.
+//! Crashes of the scheduler at any moment, with a system clock that jumps arbitrarily, and restarts
+//! with another binary.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 use std::sync::Arc;
@@ -7,17 +8,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, Region,
-    RegionId, StoreId, Timestamp,
+    ClusterId, ClusterVersion, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole,
+    RaftTerm, Region, RegionId, StoreId, Timestamp,
 };
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
+use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_scheduler::config::GcCollector;
 use kiva_scheduler::error::RequestError;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::limits::TIMESTAMPS_MAX;
+use kiva_scheduler::state::{ClusterMeta, ETCD_FOUNDER, StateCommand};
+use kiva_scheduler::upgrade::{ClusterNode, VersionReport};
 use kiva_scheduler::{
-    ApiVersion, Error, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreState,
-    StoreStats,
+    ApiVersion, ClusterSettings, Error, Options, RegionHeartbeat, RequestedSettings, Scheduler,
+    Store, StoreState, StoreStats,
 };
 use proptest::prelude::*;
 
@@ -451,4 +455,124 @@ fn ids_for_a_split_require_the_current_region() {
     let unheard = Region { id: RegionId::new(999).unwrap(), ..region };
     let unknown = done(test.scheduler.split_ids(&unheard, 1)).unwrap_err().to_string();
     assert!(unknown.contains("region 999 is unknown"), "{unknown}");
+}
+
+const NEW_BINARY: VersionReport =
+    VersionReport { binary: ClusterVersion::CURRENT, in_use: ClusterVersion::OLDEST };
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl TestScheduler {
+    /// Opens a cluster of two stores that a binary without cluster versions has left, with these
+    /// further records.
+    fn without_version(mut records: WriteBatch) -> (Self, [ClusterNode; 2]) {
+        let mut test = Self::new();
+        let (first, _) = test.bootstrap();
+        let second = store(done(test.scheduler.ids(1)).unwrap());
+        done(test.scheduler.put_store(second.clone())).unwrap();
+        records.delete(Cf::Default, b"s/version");
+        test.engine.write(&records).unwrap();
+        test.crash(u8::MAX);
+        (test, [first.id, second.id].map(ClusterNode::Store))
+    }
+
+    /// Lets the time pass, and the nodes report the new binary. Returns the cluster version after a
+    /// look for the automatic finish.
+    fn version_after(&self, time: Duration, nodes: &[ClusterNode]) -> u32 {
+        self.clock.advance(time);
+        nodes.iter().for_each(|node| self.scheduler.on_version_report(*node, NEW_BINARY).unwrap());
+        done(self.scheduler.finish_upgrade_after(DAY)).unwrap();
+        self.scheduler.cluster_version().0
+    }
+}
+
+#[test]
+fn an_upgrade_finishes_only_while_all_nodes_run_the_new_binary() {
+    let (mut test, nodes) = TestScheduler::without_version(WriteBatch::new());
+    let missing = |test: &TestScheduler| match done(test.scheduler.finish_upgrade()) {
+        Err(Error::Rejected(RequestError::NodesNotUpgraded { nodes })) => nodes,
+        other => other.map(|()| Vec::new()).unwrap(),
+    };
+    test.version_after(Duration::ZERO, &nodes[..1]);
+    assert_eq!(missing(&test), nodes[1..], "it has never reported");
+    test.version_after(Duration::ZERO, &nodes);
+    done(test.scheduler.admit_node(Some(nodes[0]), None)).unwrap();
+    assert_eq!(missing(&test), nodes[..1], "it has gone back");
+    test.version_after(Duration::from_secs(60), &nodes[..1]);
+    assert_eq!(missing(&test), nodes[1..], "it is down");
+    test.version_after(Duration::ZERO, &nodes);
+    test.crash(0);
+    assert_eq!(missing(&test), nodes, "an old leader may have served in between");
+
+    test.version_after(Duration::ZERO, &nodes);
+    assert_eq!(missing(&test), []);
+    test.crash(0);
+    let refusal = done(test.scheduler.admit_node(Some(nodes[0]), None)).unwrap_err().to_string();
+    assert!(refusal.starts_with(&format!("{} runs a binary that is too old", nodes[0])));
+}
+
+#[test]
+fn an_upgrade_finishes_by_itself_a_day_after_the_last_old_binary_unless_it_is_held() {
+    let (mut test, nodes) = TestScheduler::without_version(WriteBatch::new());
+    done(test.scheduler.hold_upgrade(true)).unwrap();
+    test.crash(0);
+    assert_eq!([DAY, DAY].map(|time| test.version_after(time, &nodes)), [1, 1]);
+    done(test.scheduler.hold_upgrade(false)).unwrap();
+    assert_eq!([DAY, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1]);
+    done(test.scheduler.admit_node(Some(nodes[1]), None)).unwrap();
+    assert_eq!([DAY, DAY / 2, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1, 3]);
+}
+
+#[test]
+fn settings_that_version_1_cannot_load_are_refused_until_the_finish() {
+    let (test, nodes) = TestScheduler::without_version(WriteBatch::new());
+    let set = |(name, value)| done(test.scheduler.set_setting(name, value)).is_ok();
+    let new = [("merges-max", "1"), ("gc-collector", "client"), ("arriving-max", "1025")];
+    assert_eq!(new.map(set), [false; 3]);
+    assert!(set(("arriving-max", "1024")));
+    // A collecting client is served as before, without the setting.
+    assert_eq!(done(test.scheduler.update_safe_point(Timestamp(1))).unwrap(), Timestamp(1));
+    done(test.scheduler.leave_gc_to_client()).unwrap();
+    assert_eq!(test.scheduler.config().gc_collector, GcCollector::Scheduler);
+    test.version_after(Duration::ZERO, &nodes);
+    done(test.scheduler.finish_upgrade()).unwrap();
+    assert_eq!(new.map(set), [true; 3]);
+}
+
+#[test]
+fn a_cluster_that_has_used_features_without_a_version_keeps_them_and_its_nodes() {
+    let mut founder = WriteBatch::new();
+    founder.put(ETCD_FOUNDER.0, ETCD_FOUNDER.1, &1_u64.to_be_bytes());
+    let (test, nodes) = TestScheduler::without_version(founder);
+    assert_eq!(test.scheduler.cluster_version(), ClusterVersion::UNRECORDED);
+    done(test.scheduler.set_setting("merges-max", "1")).unwrap();
+    done(test.scheduler.admit_node(Some(nodes[0]), None)).unwrap();
+}
+
+#[test]
+fn stores_of_version_1_do_not_run_beside_later_ones_with_another_tick() {
+    let settings = ClusterSettings { tick_ms: 200, ..ClusterSettings::default() };
+    let meta = ClusterMeta { cluster: ClusterId::new(7).unwrap(), settings, created_ms: 1 };
+    let (test, nodes) = TestScheduler::without_version(StateCommand::CreateCluster(meta).records());
+    let start = |node: ClusterNode, binary| test.scheduler.on_store_start(node.id(), binary);
+    let is_refused = |result| matches!(result, Err(RequestError::MixedTicks { .. }));
+    assert!(is_refused(start(nodes[0], Some(ClusterVersion::CURRENT))));
+    // Both stores stop.
+    test.clock.advance(Duration::from_secs(60));
+    start(nodes[0], Some(ClusterVersion::CURRENT)).unwrap();
+    test.scheduler.on_store_heartbeat(nodes[0].id().get(), StoreStats::default()).unwrap();
+    assert!(is_refused(start(nodes[1], None)));
+    start(nodes[1], Some(ClusterVersion::CURRENT)).unwrap();
+}
+
+#[test]
+fn a_drain_ends_after_its_time_or_with_the_next_start_of_the_store() {
+    let test = TestScheduler::new();
+    let (id, scheduler) = (test.bootstrap().0.id, &test.scheduler);
+    scheduler.drain_store(id.get(), DAY / 2).unwrap();
+    assert!(scheduler.is_draining(id));
+    test.clock.advance(DAY / 2);
+    assert!(!scheduler.is_draining(id));
+    scheduler.drain_store(id.get(), DAY / 2).unwrap();
+    scheduler.on_store_start(id, Some(ClusterVersion::CURRENT)).unwrap();
+    assert!(!scheduler.is_draining(id));
 }

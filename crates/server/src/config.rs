@@ -73,6 +73,9 @@ pub struct SchedulerConfig {
     /// Client addresses of members of a cluster to join, `ADDR,…`. Used only with an empty data
     /// directory. Default: none.
     pub join: Option<String>,
+    /// Time from the start of the last node with a new binary to the automatic finish of the
+    /// upgrade, in milliseconds. The value of the leader counts. Default: 86400000, a day.
+    pub upgrade_delay_ms: Option<u32>,
     /// Settings of etcd's API.
     pub etcd: EtcdConfig,
 }
@@ -93,6 +96,7 @@ impl Default for SchedulerConfig {
             location_labels: None,
             initial_cluster: None,
             join: None,
+            upgrade_delay_ms: None,
             etcd: EtcdConfig::default(),
         }
     }

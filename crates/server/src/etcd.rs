@@ -3,6 +3,7 @@
 //! The group has the members of the scheduler. It is founded once, also in a cluster from before
 //! it existed: the leader of the scheduler records itself as the founder and starts as the only
 //! voter. All others start empty, and are added by the leader of the group ([`background`]).
+//! Binaries of cluster version 1 have no such group, so there it waits for the end of the upgrade.
 
 mod background;
 pub(crate) mod http;
@@ -16,9 +17,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, Region};
+use kiva_base::{
+    Clock, ClusterId, Epoch, Feature, FeatureDisabled, KeyRange, Peer, PeerId, PeerRole, Region,
+};
 use kiva_engine::tree::{self, TreeEngine};
-use kiva_engine::{Cf, Engine, WriteBatch};
+use kiva_engine::{Engine, WriteBatch};
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_etcd::{EtcdMember, REGION, backup};
 use kiva_net::Listener;
@@ -32,7 +35,7 @@ use kiva_raftstore::runtime::InlineRunner;
 use kiva_scheduler::leadership::LeaderLoop;
 use kiva_scheduler::meta_storage::MetaStorage;
 use kiva_scheduler::replica::LeaderReplica;
-use kiva_scheduler::state::{load_cluster_meta, load_meta_storage};
+use kiva_scheduler::state::{ETCD_FOUNDER, load_cluster_meta, load_meta_storage, load_version};
 use kiva_scheduler::storage::RecordStorage;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -40,7 +43,9 @@ use tokio::time::sleep;
 use crate::clock::SystemClock;
 use crate::config::EtcdConfig;
 use crate::leader_proxy::RequestBudget;
-use crate::limits::{ETCD_BYTES_PER_SYNC, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES};
+use crate::limits::{
+    ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
+};
 use crate::monitor::Monitor;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
@@ -56,9 +61,6 @@ use crate::transport::{AddressResolver, LocalStore, TransportOptions};
 
 /// Version of etcd that is announced. Kubernetes chooses its features by it.
 pub const ETCD_VERSION: &str = "3.6.17";
-
-/// Record of the founder in the scheduler's region, in a family that the scheduler does not read.
-const FOUNDER: (Cf, &[u8]) = (Cf::Write, b"etcd-founder");
 
 /// Handle to etcd's API on one member.
 pub type EtcdHandle = Arc<EtcdHost>;
@@ -80,6 +82,8 @@ pub(crate) struct GroupPhase {
     is_ready: bool,
     /// True while there has been no leader for longer than elections take.
     pub(crate) is_leaderless: bool,
+    /// Set while the cluster version does not allow the group.
+    disabled: Option<FeatureDisabled>,
 }
 
 /// Open replica with its surroundings.
@@ -176,6 +180,28 @@ impl EtcdHost {
         )
     }
 
+    /// Returns the reason while the group waits for the end of an upgrade.
+    pub(crate) fn awaits_upgrade(&self) -> Option<FeatureDisabled> {
+        self.phase.borrow().disabled
+    }
+
+    /// Waits until the cluster version allows the group.
+    async fn enabled(&self, place: &EtcdPlace) -> Result<(), SchedulerStartError> {
+        loop {
+            let view = place.scheduler.engine().snapshot();
+            // A member that has just joined has no records yet.
+            let has_records = load_cluster_meta(&*view)?.is_some();
+            let disabled = load_version(&*view)?.version.check(Feature::EtcdApi).err();
+            drop(view);
+            self.phase.send_modify(|phase| phase.disabled = disabled.filter(|_| has_records));
+            match disabled {
+                None => return Ok(()),
+                Some(_) if has_records => sleep(ETCD_GATE_POLL_INTERVAL).await,
+                Some(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
     /// Waits until the replica is open.
     pub(crate) async fn opened(&self) -> &Arc<EtcdGroup> {
         let _ = self.phase.subscribe().wait_for(|_| self.group.get().is_some()).await;
@@ -208,8 +234,12 @@ impl EtcdHost {
 
     async fn run(&self, place: EtcdPlace) -> Result<(), SchedulerStartError> {
         let mut stop = self.stop.clone();
+        let is_founder = async {
+            self.enabled(&place).await?;
+            place.is_founder().await
+        };
         let is_founder = tokio::select! {
-            is_founder = place.is_founder() => is_founder?,
+            is_founder = is_founder => is_founder?,
             () = stop.requested() => return Ok(()),
         };
         let engine = place.open_engine(&self.config, is_founder)?;
@@ -272,7 +302,7 @@ impl EtcdPlace {
 
     /// Waits until the founder of the group is recorded.
     async fn is_founder(&self) -> Result<bool, SchedulerStartError> {
-        let ((family, key), me) = (FOUNDER, self.ident.store.get().to_be_bytes());
+        let ((family, key), me) = (ETCD_FOUNDER, self.ident.store.get().to_be_bytes());
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         loop {
             if let Some(founder) = self.scheduler.engine().snapshot().get(family, key)? {

@@ -205,6 +205,16 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// seconds.
 pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval between the version reports of a node: the delay of a new cluster version or a drain.
+pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Default time from the last new binary to the automatic finish of an upgrade, in milliseconds: a
+/// day's load shows most reasons to go back.
+pub const UPGRADE_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
+
+/// Interval at which a member looks whether the cluster version allows etcd's API.
+pub const ETCD_GATE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Shortest and longest interval between rounds of garbage collection. A round scans every region
 /// for locks, which wakes hibernating ones.
 pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(600);

@@ -18,6 +18,7 @@ mod metrics;
 mod migration;
 mod start;
 mod status_page;
+mod upgrade;
 
 use std::net::SocketAddr;
 use std::time::Duration;

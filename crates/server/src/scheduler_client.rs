@@ -13,6 +13,7 @@ mod metrics;
 mod orphan_locks;
 mod probe;
 mod resolved_ts;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,8 +23,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
-    Clock, ClusterId, Epoch, KeyRange, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
-    Timestamp,
+    Clock, ClusterId, ClusterVersion, Epoch, KeyRange, Moment, Peer, PeerId, PeerRole, Region,
+    RegionId, StoreId, Timestamp,
 };
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_kv::future_ts::TimestampSource;
@@ -67,6 +68,7 @@ pub(crate) use gc::run_gc;
 pub(crate) use metrics::SchedulerCallMetrics;
 pub(crate) use orphan_locks::resolve_orphan_locks;
 pub(crate) use probe::{EndpointProbe, probe};
+pub(crate) use version::VersionTask;
 
 /// Reasons why the scheduler cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -203,23 +205,25 @@ impl SchedulerConnection {
     }
 
     /// Reports the position at which the store's log ends. Returns `lost_below`: peers of this
-    /// store with smaller ids may have lost votes and acknowledged entries.
+    /// store with smaller ids may have lost votes and acknowledged entries. The cluster version
+    /// follows, unless the scheduler is too old to have one.
     pub async fn report_log(
         &mut self,
         store: StoreId,
         position: Position,
         is_start: bool,
-    ) -> Result<u64, SchedulerClientError> {
+    ) -> Result<(u64, Option<ClusterVersion>), SchedulerClientError> {
         let request = ReportLogRequest {
             header: self.header(),
             store_id: store.get(),
             position: position.0,
             is_start,
+            binary_version: ClusterVersion::CURRENT.0,
         };
         let response = self.cluster_service.report_log(request).await;
         let response = response.map_err(rpc_error("ReportLog"))?.into_inner();
         check_header("ReportLog", &response.header)?;
-        Ok(response.lost_below)
+        Ok((response.lost_below, ClusterVersion::new(response.cluster_version)))
     }
 
     /// Region as the scheduler knows it; `None` for an unknown id.

@@ -10,5 +10,6 @@ pub mod replicas;
 pub mod scheduler;
 pub mod store;
 pub(crate) mod tinykv;
+mod upgrade;
 
 pub(crate) use kiva_proto::is_client_streaming;

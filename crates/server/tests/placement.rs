@@ -135,8 +135,13 @@ impl TestScheduler {
         position: u64,
         is_start: bool,
     ) -> ReportLogResponse {
-        let request =
-            ReportLogRequest { header: self.header.clone(), store_id, position, is_start };
+        let request = ReportLogRequest {
+            header: self.header.clone(),
+            store_id,
+            position,
+            is_start,
+            binary_version: kiva_base::ClusterVersion::CURRENT.0,
+        };
         self.ours.report_log(request).await.unwrap().into_inner()
     }
 

@@ -11,9 +11,9 @@
 //! ```
 //!
 //! Locks and write records are recognized by their key and their first bytes. A long value can have
-//! any bytes, but a lock or a write record refers to it. Current releases write neither such long
-//! values nor raw data under keys that could be transactional in the same family, so the
-//! classification of a pair never changes while the pair exists.
+//! any bytes, but a lock or a write record refers to it. From cluster version 2 on, stores write
+//! neither such long values nor raw data under keys that could be transactional in the same family,
+//! so the classification of a pair never changes while the pair exists.
 
 use bytes::Bytes;
 use kiva_base::{EncodedKey, KeyRange, Timestamp, codec};

@@ -49,6 +49,7 @@ use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::outcome::{Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
+use crate::record::ValueFamily;
 use crate::requirements::Requirements;
 use crate::write::{Write, WriteKind};
 use write_locks::AcceptedMutations;
@@ -78,6 +79,16 @@ pub fn prewrite(
     view: &dyn EngineSnapshot,
     request: &Prewrite,
     max_ts: Timestamp,
+) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
+    prewrite_into(view, request, max_ts, ValueFamily::Value)
+}
+
+/// Does the same as [`prewrite`], with long values in this family.
+pub fn prewrite_into(
+    view: &dyn EngineSnapshot,
+    request: &Prewrite,
+    max_ts: Timestamp,
+    value_family: ValueFamily,
 ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
     if let Err(refusal) = encode_key(&request.primary) {
         return Ok(Outcome::refused(vec![refusal]));
@@ -116,7 +127,7 @@ pub fn prewrite(
             KeyCheck::Refuse(refusal) => return Ok(Outcome::refused(vec![refusal])),
         }
     }
-    checker.finish(max_ts)
+    checker.finish(max_ts, value_family)
 }
 
 /// State of a prewrite while it checks its keys.
@@ -418,6 +429,7 @@ impl<'a> PrewriteChecker<'a> {
     fn finish(
         self,
         max_ts: Timestamp,
+        value_family: ValueFamily,
     ) -> Result<Outcome<Result<PrewriteReply, Vec<KeyError>>>, TxnError> {
         if let Some(refusal) = self.assertion_failed {
             return Ok(Outcome::refused(vec![refusal]));
@@ -425,7 +437,8 @@ impl<'a> PrewriteChecker<'a> {
         if !self.locked.is_empty() {
             return Ok(Outcome::refused(self.locked));
         }
-        let (writer, reply) = self.accepted.write(self.request, &self.reader, max_ts)?;
+        let (writer, reply) =
+            self.accepted.write(self.request, &self.reader, max_ts, value_family)?;
         Ok(Outcome { batch: writer.into_batch(), reply: Ok(reply) })
     }
 }

@@ -18,7 +18,7 @@ pub enum ValueFamily {
     /// Value family, which holds nothing else.
     #[default]
     Value,
-    /// Default family, among raw values; written by earlier releases.
+    /// Default family, among raw values; written at cluster version 1.
     Default,
 }
 

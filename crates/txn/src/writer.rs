@@ -11,12 +11,19 @@ use crate::write::Write;
 #[derive(Debug, Default)]
 pub struct MvccWriter {
     batch: WriteBatch,
+    /// Family of new long values.
+    value_family: ValueFamily,
 }
 
 impl MvccWriter {
     /// Creates an empty batch.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates an empty batch whose long values go to this family.
+    pub fn with_value_family(value_family: ValueFamily) -> Self {
+        Self { value_family, ..Self::default() }
     }
 
     /// Writes or replaces the lock of the key.
@@ -39,7 +46,7 @@ impl MvccWriter {
         start_ts: Timestamp,
         value: &[u8],
     ) -> ValueFamily {
-        let family = ValueFamily::Value;
+        let family = self.value_family;
         self.batch.put(family.cf(), &key.append_ts(start_ts), value);
         family
     }

@@ -9,6 +9,7 @@ use kiva_client::rpc::{
 };
 use serde_json::{Map, Value, json};
 
+use super::drain;
 use super::region::{DetailLine, parse_store};
 use super::scan::{note_limit, parse_limit};
 use crate::connection::ConnectionArgs;
@@ -42,6 +43,8 @@ enum StoreCommand {
         #[arg(long)]
         cancel: bool,
     },
+    /// Move all leaders away from a store before its restart, and wait for that
+    Drain(drain::DrainArgs),
     /// Set labels of a store, in addition to its own
     Label {
         /// Store id
@@ -97,6 +100,9 @@ pub(crate) async fn run(
     }
     if let StoreCommand::Remove { store, cancel } = args.command {
         return describe(&client.scheduler().remove_store(store, cancel).await?, out);
+    }
+    if let StoreCommand::Drain(args) = &args.command {
+        return drain::run(args, &client.scheduler(), connection.timeout, out).await;
     }
     if let Some((store, change)) = settings_change(&args.command)? {
         let scheduler = client.scheduler();

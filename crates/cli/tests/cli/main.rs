@@ -13,6 +13,7 @@
 //! | `inspect` | consistency check, inspection of stopped stores |
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
+//! | `upgrade` | cluster versions, drains, checks of the configuration |
 //! | `readme` | examples of the README |
 //! | `crash` | durability after `kill -9` under write load |
 
@@ -31,4 +32,5 @@ mod process;
 mod readme;
 mod serve;
 mod status;
+mod upgrade;
 mod watch;

@@ -22,14 +22,14 @@ fn try_http(address: &str, line: &str, body: &str) -> Option<(u16, String)> {
     Some((head[9..12].parse().expect("a status"), body.to_owned()))
 }
 
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     try_http(address, &format!("GET {path}"), "").expect("an open port")
 }
 
 /// Polls for two minutes at most, until there is a value.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "other processes need the cores")]
-fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
     for _ in 0..2_400 {
         match poll() {
             Some(found) => return found,
@@ -77,7 +77,7 @@ impl Drop for Starting {
 
 /// Waits until `/readyz` fails with a line that begins so, and checks that the server is alive.
 #[track_caller]
-fn is_alive_but_not_ready(address: &str, line: &str) {
+pub(crate) fn is_alive_but_not_ready(address: &str, line: &str) {
     let has_line = |answer: &(u16, String)| answer.1.lines().any(|it| it.starts_with(line));
     let (status, _) = eventually(|| try_http(address, "GET /readyz", "").filter(has_line));
     assert_eq!((status, get(address, "/ready").0), (503, 503));

@@ -35,6 +35,7 @@ use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerCallError as Error,
     SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings, StoreStatus,
+    UpgradeAction, UpgradeStatus,
 };
 use crate::runtime::within;
 use crate::wire;
@@ -277,6 +278,16 @@ fn call_failed(status: Status) -> Error {
         | Code::PermissionDenied
         | Code::Unauthenticated => Error::Refused(describe(&status)),
         _ => Error::Unreachable(describe(&status)),
+    }
+}
+
+/// Classifies a failed call that schedulers from before cluster versions lack.
+fn upgrade_call_failed(status: Status) -> Error {
+    const TOO_OLD: &str = "its leader runs a binary without cluster versions: upgrade the members \
+                           of the scheduler first";
+    match status.code() {
+        Code::Unimplemented => Error::Refused(TOO_OLD.to_owned()),
+        _ => call_failed(status),
     }
 }
 
@@ -600,6 +611,39 @@ impl SchedulerPort for GrpcScheduler {
             let request = RemoveMemberRequest { header: header(leader.cluster), member_id: id };
             let answer = leader.cluster_client().remove_member(request).await;
             wire::header(answer.map_err(call_failed)?.into_inner().header)
+        })
+    }
+
+    fn upgrade_status(&self) -> SchedulerFuture<UpgradeStatus> {
+        self.call(move |leader| async move {
+            let request = kivapb::GetUpgradeRequest { header: header(leader.cluster) };
+            let answer = leader.cluster_client().get_upgrade(request).await;
+            let mut answer = answer.map_err(upgrade_call_failed)?.into_inner();
+            wire::header(answer.header.take())?;
+            Ok(UpgradeStatus::decode(answer)?)
+        })
+    }
+
+    fn change_upgrade(&self, action: UpgradeAction) -> SchedulerFuture<UpgradeStatus> {
+        self.call(move |leader| async move {
+            let (header, change) = (header(leader.cluster), action.encode());
+            let request = kivapb::ChangeUpgradeRequest { header, change };
+            let answer = leader.cluster_client().change_upgrade(request).await;
+            let mut answer = answer.map_err(upgrade_call_failed)?.into_inner();
+            wire::header(answer.header.take())?;
+            Ok(UpgradeStatus::decode(answer)?)
+        })
+    }
+
+    fn drain_store(&self, id: StoreId, time: Duration) -> SchedulerFuture<()> {
+        self.call(move |leader| async move {
+            let request = kivapb::DrainStoreRequest {
+                header: header(leader.cluster),
+                store_id: id.get(),
+                duration_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+            };
+            let answer = leader.cluster_client().drain_store(request).await;
+            wire::header(answer.map_err(upgrade_call_failed)?.into_inner().header)
         })
     }
 

@@ -73,6 +73,7 @@ impl InRegion<'_> {
             snapshot: &*self.data.engine.snapshot(),
             range: self.range,
             api: ApiVersion::V1,
+            cluster_version: kiva_base::ClusterVersion::CURRENT,
             now_s: 0,
             max_ts: self.data.max_ts.get(),
             gc_watermark: Timestamp::ZERO,

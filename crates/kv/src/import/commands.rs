@@ -1,7 +1,7 @@
 //! Commands of imports: implementations of the command traits for the requests of `kiva_txn`.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_base::{EncodedKey, Feature, Key, Timestamp};
 use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, Requirements, WriteVersions};
 
 use crate::command::{
@@ -23,6 +23,10 @@ impl Command for WriteVersions {
 
     fn start_ts(&self) -> Timestamp {
         self.start_ts
+    }
+
+    fn feature(&self) -> Option<Feature> {
+        Some(Feature::BulkImport)
     }
 }
 

@@ -17,6 +17,9 @@
 //! Values of earlier releases are read in their old place if they are [not
 //! transactional](kiva_txn::classify). The next write to the key deletes them. A value in the
 //! separate family hides an older one.
+//!
+//! At cluster version 1 values are written to the old place, where old binaries find them. A write
+//! that would damage transactional data there is refused.
 
 use std::cmp::Ordering;
 use std::mem;
@@ -24,7 +27,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{EncodedKey, KeyRange, codec};
+use kiva_base::{ClusterVersion, EncodedKey, Feature, FeatureDisabled, KeyRange, codec};
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, WriteBatch};
 use kiva_txn::classify::{PairClassifier, is_txn_record, may_be_txn_key};
 
@@ -91,6 +94,15 @@ impl RegionView<'_> {
             batch.put(cf, key, value);
             return Ok(());
         }
+        if let Some(disabled) = self.separate_family_disabled(cf, key)? {
+            let has_txn_pair =
+                self.snapshot.get(cf, key)?.is_some() && self.legacy_raw_bytes(cf, key)?.is_none();
+            if has_txn_pair || is_txn_record(cf, key, value) {
+                return Err(disabled.into());
+            }
+            batch.put(cf, key, value);
+            return Ok(());
+        }
         self.delete_legacy_raw(batch, cf, key)?;
         batch.put(raw_family(cf), key, value);
         Ok(())
@@ -108,8 +120,25 @@ impl RegionView<'_> {
             return Ok(());
         }
         self.delete_legacy_raw(batch, cf, key)?;
-        batch.delete(raw_family(cf), key);
+        if self.separate_family_disabled(cf, key)?.is_none() {
+            batch.delete(raw_family(cf), key);
+        }
         Ok(())
+    }
+
+    /// Returns the reason if this key must not be written to the separate family. A value there
+    /// proves that an earlier leader knew of a higher cluster version, and would hide any other.
+    fn separate_family_disabled(
+        &self,
+        cf: Cf,
+        key: &[u8],
+    ) -> Result<Option<FeatureDisabled>, Error> {
+        match self.cluster_version.check(Feature::SeparateFamilies) {
+            Err(disabled) if self.snapshot.get(raw_family(cf), key)?.is_none() => {
+                Ok(Some(disabled))
+            }
+            _ => Ok(None),
+        }
     }
 
     fn delete_legacy_raw(&self, batch: &mut WriteBatch, cf: Cf, key: &[u8]) -> Result<(), Error> {
@@ -224,11 +253,16 @@ impl<'a> LegacyRawRelocation<'a> {
     }
 
     /// Adds the moves of the raw data found to the batch of the transaction.
-    pub(crate) fn add_relocation(self, batch: &mut WriteBatch) {
+    pub(crate) fn add_relocation(
+        self,
+        batch: &mut WriteBatch,
+        version: ClusterVersion,
+    ) -> Result<(), FeatureDisabled> {
         let mut found = self.found.into_inner().unwrap_or_else(PoisonError::into_inner);
         if found.is_empty() || batch.is_empty() {
-            return;
+            return Ok(());
         }
+        version.check(Feature::SeparateFamilies)?;
         found.sort();
         found.dedup();
         let decided = mem::take(batch);
@@ -237,6 +271,7 @@ impl<'a> LegacyRawRelocation<'a> {
             batch.put(raw_family(cf), &key, &value);
         }
         batch.append(&decided);
+        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! GC safe points and barriers.
 
 use bytes::Bytes;
-use kiva_base::Timestamp;
+use kiva_base::{Feature, Timestamp};
 
 use super::{Scheduler, StateWriterGuard};
 use crate::config::{GcCollector, ScheduleConfig};
@@ -64,7 +64,9 @@ impl Scheduler {
 
     async fn let_client_collect(&self, writer: &mut StateWriterGuard<'_>) -> Result<(), Error> {
         let known = self.saved_config();
-        if known.gc_collector == GcCollector::Client {
+        // At cluster version 1 the scheduler goes on collecting, below the barrier of the client.
+        let can_hand_over = self.cluster_version().allows(Feature::SchedulerSettings);
+        if known.gc_collector == GcCollector::Client || !can_hand_over {
             return Ok(());
         }
         tracing::warn!(

@@ -87,7 +87,9 @@ pub(super) fn register_checks(host: &EtcdHandle) {
 async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     let Some(group) = host.group.get() else {
         // The member waits for others, which a restart would not change.
-        return if name == "serializable_read" { Ok(()) } else { Err(EtcdError::NO_LEADER) };
+        // Before the end of an upgrade the member serves without the group.
+        let is_ok = name == "serializable_read" || host.awaits_upgrade().is_some();
+        return if is_ok { Ok(()) } else { Err(EtcdError::NO_LEADER) };
     };
     let view = group.member.local_view()?;
     match name {

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::bootstrap::MemberConfig;
 use super::grpc::{EnrolError, enrol};
 use super::member_port::MemberPort;
+use super::upgrade::UpgradeTask;
 use super::{gc, migration};
 use crate::etcd::EtcdHandle;
 use crate::leader_proxy::LeaderRoute;
@@ -34,6 +35,7 @@ pub(super) struct MemberTask {
     pub(super) file_settings: FileSettings,
     pub(super) port: MemberPort,
     pub(super) etcd: EtcdHandle,
+    pub(super) upgrade: UpgradeTask,
     /// Keeps the port for other members open until the work ends.
     pub(super) peer_route: watch::Sender<LeaderRoute>,
 }
@@ -70,11 +72,12 @@ impl MemberTask {
                 false => gc::run(self.port.scheduler(), dialer, client_address).await,
             }
         };
-        let ends: [BoxFuture<'_, ()>; 6] = [
+        let ends: [BoxFuture<'_, ()>; 7] = [
             Box::pin(migration::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
             Box::pin(registering),
             Box::pin(collecting),
+            Box::pin(self.upgrade.run(&self.port)),
             Box::pin(self.port.warn_without_leader()),
             Box::pin(stopping),
         ];

@@ -1,10 +1,11 @@
 //! gRPC calls between members of the scheduler, before and after they form a cluster.
 
-use kiva_base::{ClusterId, StoreId};
+use kiva_api::placement::{ClusterNode, VersionReport};
+use kiva_base::{ClusterId, ClusterVersion, StoreId};
 use kiva_net::Dialer;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
-use kiva_proto::kivapb::{EnrolRequest, EnrolResponse, IntroduceRequest};
+use kiva_proto::kivapb::{EnrolRequest, EnrolResponse, IntroduceRequest, ReportVersionRequest};
 use kiva_proto::pdpb::RequestHeader;
 use kiva_scheduler::wire::{self, WireError};
 use kiva_scheduler::{ClusterSettings, Member};
@@ -72,6 +73,7 @@ pub(super) async fn enrol(
         name: member_config.name.clone(),
         peer_address: member_config.peer_address.clone(),
         client_address: member_config.client_address.clone(),
+        binary_version: ClusterVersion::CURRENT.0,
     };
     let mut client = ClusterClient::new(connect(&member_config.dialer, address).await?);
     let answer = client.enrol(request).await?.into_inner();
@@ -87,4 +89,38 @@ pub(super) async fn enrol(
         settings: wire::settings_from_wire(settings.ok_or(missing("settings"))?)?,
         members: members.into_iter().map(wire::member_from_wire).collect::<Result<_, _>>()?,
     })
+}
+
+/// Sender of a member's version reports. Keeps its connection while the leader stays the same.
+pub(super) struct VersionReporter {
+    dialer: Dialer,
+    cluster: ClusterId,
+    node: ClusterNode,
+    /// Address of the leader, and the connection to it.
+    leader: Option<(String, Channel)>,
+}
+
+impl VersionReporter {
+    pub(super) fn new(dialer: Dialer, cluster: ClusterId, node: ClusterNode) -> Self {
+        Self { dialer, cluster, node, leader: None }
+    }
+
+    /// Sends a report to the leader at this client address.
+    pub(super) async fn report(
+        &mut self,
+        address: &str,
+        report: VersionReport,
+    ) -> Result<(), Status> {
+        let channel = match self.leader.take() {
+            Some((known, channel)) if known == address => channel,
+            _ => connect(&self.dialer, address).await?,
+        };
+        self.leader = Some((address.to_owned(), channel.clone()));
+        let request = ReportVersionRequest {
+            header: Some(RequestHeader { cluster_id: self.cluster.get(), ..Default::default() }),
+            node: Some(self.node.encode()),
+            versions: Some(report.encode()),
+        };
+        ClusterClient::new(channel).report_version(request).await.map(drop)
+    }
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use futures_util::future::{Either, select};
@@ -14,7 +15,7 @@ use kiva_engine::tree::{self, TreeEngine};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
-use kiva_raftstore::meta::StoreIdent;
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version};
 use kiva_raftstore::open;
 
 use kiva_scheduler::LeadershipLost;
@@ -28,12 +29,14 @@ use super::background::{FileSettings, MemberTask};
 use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
+use super::upgrade::UpgradeTask;
 use crate::clock::SystemClock;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
     MEMBER_SEGMENT_BYTES, MEMBER_TICK, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
+    UPGRADE_DELAY_MS,
 };
 use crate::monitor::Monitor;
 use crate::replicas::{
@@ -95,6 +98,8 @@ impl<'a> MemberStart<'a> {
             bootstrap_mode: config.bootstrap_mode()?,
         };
         let engine = open_engine(config)?;
+        // Refuses the directory of a later version before its records are read.
+        load_cluster_version(&*engine.snapshot())?;
         let etcd = EtcdHost::new(config.etcd.clone(), stop.clone());
         let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
         Ok(Self { config, etcd, member_config, clock, engine, stop, monitor })
@@ -263,7 +268,14 @@ impl<'a> MemberStart<'a> {
     ) -> (ShutdownTrigger, Shutdown) {
         let (background_end, end) = shutdown();
         let (alive, ended) = shutdown();
+        let delay_ms = self.config.upgrade_delay_ms.unwrap_or(UPGRADE_DELAY_MS);
         let task = MemberTask {
+            upgrade: UpgradeTask {
+                ident,
+                engine: self.engine,
+                dialer: self.member_config.dialer.clone(),
+                delay: Duration::from_millis(delay_ms.into()),
+            },
             leader_loop: LeaderLoop::new(replica.router.clone(), self.clock),
             ident,
             member_config: self.member_config,

@@ -2,8 +2,8 @@
 //! before they join, and report their log and their lock waits; administrators inspect and change
 //! the cluster.
 
-use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
-use kiva_base::{Clock, StoreId};
+use kiva_api::placement::{ClusterNode, ConfigChange, MemberDetail, OperatorInfo};
+use kiva_base::{Clock, ClusterVersion, StoreId};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
 use kiva_proto::kivapb::{self, *};
@@ -36,13 +36,47 @@ impl Cluster for SchedulerService {
         &self,
         request: Request<ReportLogRequest>,
     ) -> Result<Response<ReportLogResponse>, Status> {
-        let ReportLogRequest { header, store_id, position, is_start } = request.into_inner();
-        self.check(&header)?;
-        let (header, log) =
-            self.respond(self.scheduler.on_log_report(store_id, position, is_start).await)?;
+        let request = request.into_inner();
+        self.check(&request.header)?;
+        let ReportLogRequest { store_id, position, is_start, .. } = request;
+        let reported = match self.admit_store(&request).await {
+            Ok(()) => self.scheduler.on_log_report(store_id, position, is_start).await,
+            Err(refusal) => Err(refusal),
+        };
+        let (header, log) = self.respond(reported)?;
         let log = log.unwrap_or_default();
         let (position, lost_below) = (log.position, log.lost_below);
-        Ok(Response::new(ReportLogResponse { header, position, lost_below }))
+        let cluster_version = self.scheduler.cluster_version().0;
+        Ok(Response::new(ReportLogResponse { header, position, lost_below, cluster_version }))
+    }
+
+    async fn report_version(
+        &self,
+        request: Request<ReportVersionRequest>,
+    ) -> Result<Response<ReportVersionResponse>, Status> {
+        self.on_version_report(request.into_inner()).map(Response::new)
+    }
+
+    async fn get_upgrade(
+        &self,
+        request: Request<GetUpgradeRequest>,
+    ) -> Result<Response<UpgradeResponse>, Status> {
+        self.check(&request.get_ref().header)?;
+        Ok(Response::new(self.upgrade_response()))
+    }
+
+    async fn change_upgrade(
+        &self,
+        request: Request<ChangeUpgradeRequest>,
+    ) -> Result<Response<UpgradeResponse>, Status> {
+        self.on_upgrade_change(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn drain_store(
+        &self,
+        request: Request<DrainStoreRequest>,
+    ) -> Result<Response<DescribeStoreResponse>, Status> {
+        self.on_drain(request.into_inner()).map(Response::new)
     }
 
     async fn report_activity(
@@ -80,7 +114,7 @@ impl Cluster for SchedulerService {
         &self,
         request: Request<EnrolRequest>,
     ) -> Result<Response<EnrolResponse>, Status> {
-        let EnrolRequest { header, member_id, name, peer_address, client_address } =
+        let EnrolRequest { header, member_id, name, peer_address, client_address, binary_version } =
             request.into_inner();
         // A caller without a header does not know the cluster's id yet.
         if header.is_some() {
@@ -88,7 +122,15 @@ impl Cluster for SchedulerService {
         }
         let id = StoreId::new(member_id);
         let newcomer = JoinRequest { id, name, peer_address, client_address };
-        let (header, member) = self.respond(self.scheduler.join_member(newcomer).await)?;
+        let joining = async {
+            // An announcement comes from an administrator, not from the binary of the member.
+            if !newcomer.client_address.is_empty() {
+                let binary = ClusterVersion::new(binary_version);
+                self.scheduler.admit_node(id.map(ClusterNode::Member), binary).await?;
+            }
+            self.scheduler.join_member(newcomer).await
+        };
+        let (header, member) = self.respond(joining.await)?;
         Ok(Response::new(EnrolResponse {
             header,
             member_id: member.map_or(0, |member| member.id.get()),

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use axum::routing::get;
-use futures_util::future::{join, join5};
-use kiva_base::{Clock, ClusterId};
+use futures_util::future::{join, join3, join5};
+use kiva_base::{Clock, ClusterId, ClusterVersion};
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
 use kiva_kv::import::Importer;
@@ -18,7 +18,7 @@ use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::{FileDisk, FileDiskOptions};
-use kiva_raftstore::meta::{StoreIdent, load_ident};
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, raise_cluster_version};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
@@ -41,7 +41,7 @@ use crate::runtime::{
 };
 use crate::scheduler_client::{
     self, ActivityTask, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection,
-    StoreRegistration,
+    StoreRegistration, VersionTask,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -144,6 +144,8 @@ impl<'a> StoreStart<'a> {
             ..Default::default()
         };
         let engine = Arc::new(TreeEngine::open(path, options)?);
+        // Refuses the directory of a later version before its records are read.
+        load_cluster_version(&*engine.snapshot())?;
         let saved_ident = load_ident(&*engine.snapshot())?;
         if let Some(ident) = saved_ident {
             self.check_ident(ident, cluster)?;
@@ -208,12 +210,13 @@ impl<'a> StoreStart<'a> {
         let (engine, clock): (Arc<dyn Engine>, _) = (engine, self.clock.clone());
         let StoreIdent { cluster, store: id, api } = store.ident;
         let log = self.open_log()?;
-        let lost_below = {
+        let (lost_below, version) = {
             let (mut scheduler, position) = (store.scheduler.clone(), log.position);
             let report =
                 async move { scheduler.report_log(id, position, saved_ident.is_some()).await };
             background.block_on(report)?
         };
+        let version = raise_cluster_version(&*engine, version.unwrap_or(ClusterVersion::OLDEST))?;
         let loops = kiva_raftstore::runtime::loops(self.config.cores());
         let options = Options {
             region_bounds: self.config.region_bounds(),
@@ -225,7 +228,7 @@ impl<'a> StoreStart<'a> {
         };
         let mut opened = open::open(id, &options, &engine, log, clock.clone(), loops, lost_below)?;
         gc_filter.set_gc_watermark(opened.router.gc_watermark());
-        let executor = self.executor(api, opened.router.clone())?;
+        let executor = self.executor(api, version, opened.router.clone())?;
         executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         opened.set_observer(&observer);
@@ -256,7 +259,12 @@ impl<'a> StoreStart<'a> {
         Ok(Log::open(Arc::new(disk), kiva_raftlog::Options::default())?)
     }
 
-    fn executor(&self, api: ApiVersion, router: Router) -> Result<Executor, StoreStartError> {
+    fn executor(
+        &self,
+        api: ApiVersion,
+        cluster_version: ClusterVersion,
+        router: Router,
+    ) -> Result<Executor, StoreStartError> {
         let pool = ReadPool::start(self.config.read_threads())
             .map_err(io_error("start", "the read threads"))?;
         let options = kiva_kv::Options {
@@ -266,6 +274,7 @@ impl<'a> StoreStart<'a> {
             response_size_max: as_usize(2 * self.memory.long_reads).min(RESPONSE_SIZE_MAX),
             recent_commits_size_max: as_usize(self.memory.recent_commits),
             replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
+            cluster_version,
             ..kiva_kv::Options::new(random_seed())
         };
         Ok(Executor::new(api, router, self.clock.clone(), Arc::new(pool), options))
@@ -392,6 +401,13 @@ impl<'a> StoreStart<'a> {
             executor: executor.clone(),
             log: running.log.clone(),
         };
+        let versions = VersionTask {
+            scheduler: scheduler.clone(),
+            store: ident.store,
+            executor: executor.clone(),
+            is_draining: Arc::default(),
+        };
+        versions.register(&self.monitor);
         let heartbeats = HeartbeatTask {
             scheduler,
             ident,
@@ -404,9 +420,10 @@ impl<'a> StoreStart<'a> {
             executor,
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
-        let reports = join(reports, activity.run(shutdown.clone()));
+        let reports =
+            join3(reports, activity.run(shutdown.clone()), versions.run(shutdown.clone()));
         background.spawn(async {
-            (((), ()), (), ((), ()), (), ()) =
+            (((), (), ()), (), ((), ()), (), ()) =
                 join5(reports, deadlocks, gc, orphans, reachability_check).await;
         });
         background.block_on(leaders);

@@ -25,6 +25,7 @@ use crate::limits::SHORT_VALUE_SIZE_MAX;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::reader::MvccReader;
+use crate::record::ValueFamily;
 use crate::write::Write;
 use crate::writer::MvccWriter;
 
@@ -73,8 +74,9 @@ impl<'a> AcceptedMutations<'a> {
         request: &Prewrite,
         reader: &MvccReader<'_>,
         max_ts: Timestamp,
+        value_family: ValueFamily,
     ) -> Result<(MvccWriter, PrewriteReply), TxnError> {
-        let mut writer = MvccWriter::new();
+        let mut writer = MvccWriter::with_value_family(value_family);
         let max_read_ts =
             if flaw::has(TxnFlaw::CommitTsIgnoresMaxTs) { Timestamp::ZERO } else { max_ts };
         let lower_bound = max_read_ts.max(request.start_ts).max(request.for_update_ts).next();

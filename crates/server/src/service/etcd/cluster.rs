@@ -191,8 +191,14 @@ impl EtcdService {
     async fn enrol(&self, member: kivapb::Member) -> Result<u64, Status> {
         let kivapb::Member { id: member_id, name, peer_address, client_address, .. } = member;
         let (channel, header) = self.scheduler().await?;
-        let request =
-            kivapb::EnrolRequest { header, member_id, name, peer_address, client_address };
+        let request = kivapb::EnrolRequest {
+            header,
+            member_id,
+            name,
+            peer_address,
+            client_address,
+            binary_version: kiva_base::ClusterVersion::CURRENT.0,
+        };
         let response = ClusterClient::new(channel).enrol(request).await?.into_inner();
         check(response.header).map(|()| response.member_id)
     }

@@ -74,6 +74,11 @@ impl ClientFront {
 
     /// Serves a gRPC call.
     pub(super) async fn call(&self, request: Request<Body>) -> Response<tonic::body::Body> {
+        if self.grpc.get().is_none()
+            && let Some(disabled) = self.host.awaits_upgrade()
+        {
+            return Status::failed_precondition(disabled.to_string()).into_http();
+        }
         let routes = match self.grpc.get() {
             Some(routes) => Some(routes),
             None => Box::pin(timeout(REQUEST_TIMEOUT, self.routes())).await.ok(),

@@ -48,6 +48,10 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::NoOperator(_) => ErrorType::EntryNotFound,
         // No error type is more specific than the text.
         RequestError::StoreNotFound(_)
+        | RequestError::Disabled(_)
+        | RequestError::BinaryTooOld { .. }
+        | RequestError::MixedTicks { .. }
+        | RequestError::NodesNotUpgraded { .. }
         | RequestError::Stale(_)
         | RequestError::TimestampsExhausted => ErrorType::Unknown,
     };

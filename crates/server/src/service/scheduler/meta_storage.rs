@@ -52,6 +52,10 @@ fn event(event: etcd::Event) -> Event {
 impl SchedulerService {
     /// Returns the member of etcd's group, once it has all pairs.
     pub(super) async fn pairs(&self) -> Result<&Arc<EtcdMember>, Status> {
+        // Clients know this code from schedulers without the service.
+        if let Some(disabled) = self.etcd.awaits_upgrade() {
+            return Err(Status::unimplemented(disabled.to_string()));
+        }
         let group = timeout(REQUEST_TIMEOUT, self.etcd.with_all_pairs()).await;
         Ok(&group.map_err(|_| status(EtcdError::NO_LEADER))?.member)
     }

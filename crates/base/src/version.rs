@@ -1,0 +1,131 @@
+//! Cluster versions and feature gates, for rolling upgrades.
+//!
+//! A binary reads everything up to its own version, but writes only what the *cluster version*
+//! allows. That version rises when all nodes run the new binary, and never falls. Until then any
+//! node can go back to the old binary.
+//!
+//! Anything that an older binary cannot read is a [`Feature`]. Code that writes it asks
+//! [`ClusterVersion::allows`] first; code that reads never asks.
+
+use std::fmt;
+
+/// Level of the formats on disk and between nodes. Independent of the number of a release.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// Oldest version that this binary can run in.
+    pub const OLDEST: Self = Self(1);
+    /// Last version whose binaries neither record nor report a version.
+    pub const UNRECORDED: Self = Self(2);
+    /// Version of this binary, and of a cluster that it creates.
+    pub const CURRENT: Self = Self(3);
+
+    /// Reads the number of a message, where zero means that the sender is too old to have one.
+    pub fn new(number: u32) -> Option<Self> {
+        (number != 0).then_some(Self(number))
+    }
+
+    /// Returns true if a cluster of this version may use the feature.
+    pub fn allows(self, feature: Feature) -> bool {
+        self >= feature.since()
+    }
+
+    /// Fails unless a cluster of this version may use the feature.
+    pub fn check(self, feature: Feature) -> Result<(), FeatureDisabled> {
+        if self.allows(feature) { Ok(()) } else { Err(FeatureDisabled { feature, version: self }) }
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Data or messages that binaries of an earlier version cannot read.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Column families `value`, `raw-default`, `raw-lock` and `raw-write`.
+    SeparateFamilies,
+    /// Lock records of version 2.
+    SharedLocks,
+    /// Log entries and region records of a flashback.
+    Flashback,
+    /// Ingestion of uploads, whose long values are in the family `value`.
+    BulkImport,
+    /// Second Raft group on the scheduler's members.
+    EtcdApi,
+    /// Settings `merges-max` and `gc-collector`, and `arriving-max` above 1,024.
+    SchedulerSettings,
+    /// Rule groups and region labels, which an earlier scheduler would ignore.
+    RuleGroups,
+    /// Format of a data directory that binaries without cluster versions refuse.
+    VersionedDirectories,
+}
+
+impl Feature {
+    /// All features, the oldest first.
+    pub const ALL: &[Self] = &[
+        Self::SeparateFamilies,
+        Self::SharedLocks,
+        Self::Flashback,
+        Self::BulkImport,
+        Self::EtcdApi,
+        Self::SchedulerSettings,
+        Self::RuleGroups,
+        Self::VersionedDirectories,
+    ];
+
+    /// Returns the first cluster version with the feature.
+    pub const fn since(self) -> ClusterVersion {
+        self.definition().0
+    }
+
+    /// Returns the name shown to administrators.
+    pub const fn name(self) -> &'static str {
+        self.definition().1
+    }
+
+    const fn definition(self) -> (ClusterVersion, &'static str) {
+        let (since, name) = match self {
+            Self::SeparateFamilies => (2, "separate-families"),
+            Self::SharedLocks => (2, "shared-locks"),
+            Self::Flashback => (2, "flashback"),
+            Self::BulkImport => (2, "bulk-import"),
+            Self::EtcdApi => (2, "etcd-api"),
+            Self::SchedulerSettings => (2, "scheduler-settings"),
+            Self::RuleGroups => (2, "rule-groups"),
+            Self::VersionedDirectories => (3, "versioned-directories"),
+        };
+        (ClusterVersion(since), name)
+    }
+}
+
+/// Refusal of a request that needs a later cluster version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "the feature {} needs cluster version {}, and the cluster is at version {version}: upgrade all \
+     nodes, then run `kiva ctl upgrade finish`", feature.name(), feature.since()
+)]
+pub struct FeatureDisabled {
+    /// Feature that the request needs.
+    pub feature: Feature,
+    /// Version of the cluster.
+    pub version: ClusterVersion,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_version_has_no_feature_and_the_current_one_has_all() {
+        for &feature in Feature::ALL {
+            let refusal = ClusterVersion::OLDEST.check(feature).unwrap_err().to_string();
+            assert!(refusal.contains(feature.name()), "{refusal}");
+            assert_eq!(ClusterVersion::CURRENT.check(feature), Ok(()));
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! `kiva ctl store drain`: moves the leaders away from a store before its restart.
+
+use std::time::Duration;
+
+use clap::Args;
+use kiva_base::StoreId;
+use kiva_client::SchedulerClient;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::region::parse_store;
+use super::upgrade::POLL_INTERVAL;
+use crate::connection::parse_seconds;
+use crate::exit::{CliError, ExitStatus};
+use crate::output::{Output, thousands};
+use crate::progress;
+
+/// Flags of `kiva ctl store drain`.
+#[derive(Debug, Args)]
+pub(crate) struct DrainArgs {
+    /// Store id
+    #[arg(value_parser = parse_store)]
+    store: StoreId,
+    /// Time after which the drain ends, unless the store has started again by then
+    #[arg(long = "for", value_name = "SECONDS", value_parser = parse_seconds)]
+    #[arg(default_value = "600")]
+    time: Duration,
+    /// End the drain now
+    #[arg(long)]
+    cancel: bool,
+}
+
+/// Runs the command. Gives up when no leader has left for `timeout`.
+pub(super) async fn run(
+    args: &DrainArgs,
+    scheduler: &SchedulerClient,
+    timeout: Duration,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let DrainArgs { store, time, cancel } = *args;
+    scheduler.drain_store(store, if cancel { Duration::ZERO } else { time }).await?;
+    if !cancel {
+        wait_for_no_leaders(store, scheduler, timeout).await?;
+    }
+    out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || match cancel {
+        true => format!("store {store} may lead regions again"),
+        false => format!("store {store} leads no region: restart it within {time:?}"),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+async fn wait_for_no_leaders(
+    store: StoreId,
+    scheduler: &SchedulerClient,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let leaders = async || {
+        Ok::<_, CliError>(scheduler.describe_store(store).await?.map_or(0, |it| it.leaders))
+    };
+    let all = leaders().await?;
+    let bar = progress::over_count(all, "moving leaders");
+    let (mut left, mut give_up) = (all, Instant::now() + timeout);
+    while left > 0 && Instant::now() < give_up {
+        sleep(POLL_INTERVAL).await;
+        let now_left = leaders().await?;
+        if now_left < left {
+            (left, give_up) = (now_left, Instant::now() + timeout);
+            bar.set_position(all - left);
+        }
+    }
+    bar.finish_and_clear();
+    if left > 0 {
+        let message = format!("store {store} is draining, but has {} leaders", thousands(left));
+        return Err(CliError::refused(message).with_hint(
+            "a leader needs another healthy voter to move to, and the task `leaders` must not be \
+             paused: see `kiva ctl region why`",
+        ));
+    }
+    Ok(())
+}

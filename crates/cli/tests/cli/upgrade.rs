@@ -1,0 +1,127 @@
+//! Cluster versions, drains and checks of the configuration. `compat/upgrade` runs two binaries.
+
+use std::fs;
+use std::path::Path;
+
+use kiva_engine::tree::{Options, TreeEngine};
+use kiva_engine::{Cf, Engine, WriteBatch};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::cluster::replicated;
+use crate::monitoring::{eventually, get, is_alive_but_not_ready};
+use crate::process::{Server, kiva};
+
+fn json(server: &Server, args: &[&str]) -> Value {
+    let lines = server.ctl(&[args, &["--json"]].concat()).done();
+    serde_json::from_str(lines.lines().next().expect("an object")).expect("an object a line")
+}
+
+fn wait_for_status(server: &Server, holds: impl Fn(&Value) -> bool) {
+    eventually(|| holds(&json(server, &["upgrade", "status"])).then_some(()));
+}
+
+fn wait_until_ready(address: &str) {
+    eventually(|| (get(address, "/readyz").0 == 200).then_some(()));
+}
+
+/// Starts the only member of a cluster.
+fn member(dir: &Path, settings: &str) -> Server {
+    let file = dir.join("scheduler.toml");
+    let fixed = format!(
+        "[scheduler]\nname = 'one'\naddr = '127.0.0.1:0'\npeer-addr = '127.0.0.1:0'\n\
+         data-dir = '{}'\n",
+        dir.display()
+    );
+    fs::write(&file, fixed + settings).expect("a temporary directory");
+    Server::start(&["scheduler", "--config", file.to_str().expect("UTF-8 paths")])
+}
+
+/// Creates the directory of a member as a binary of version 1 leaves it.
+fn member_of_version_1(dir: &Path) {
+    assert!(member(dir, "").signal(Signal::TERM).status.success());
+    let engine = TreeEngine::open(dir.join("data"), Options::default()).expect("a stopped member");
+    let mut batch = WriteBatch::new();
+    batch.delete(Cf::Default, b"s/version");
+    batch.delete(Cf::Write, b"etcd-founder");
+    batch.delete(Cf::Local, b"v");
+    engine.write(&batch).and_then(|()| engine.flush()).expect("a working disk");
+    // The group may not have been founded yet.
+    let _ = fs::remove_dir_all(dir.join("etcd"));
+}
+
+#[test]
+fn a_held_upgrade_keeps_new_features_disabled_until_it_is_resumed() {
+    let dir = tempfile::tempdir().unwrap();
+    member_of_version_1(dir.path());
+    let server = member(dir.path(), "");
+    wait_for_status(&server, |status| status["finishes_in_s"].as_u64() > Some(80_000));
+    let held = json(&server, &["upgrade", "hold"]);
+    assert_eq!((&held["cluster_version"], &held["finishes_in_s"]), (&1.into(), &Value::Null));
+    assert!(server.signal(Signal::TERM).status.success());
+
+    let server = member(dir.path(), "upgrade-delay-ms = 0");
+    wait_for_status(&server, |status| status["nodes"][0]["binary_version"] == 3);
+    let refused = server.ctl(&["config", "set", "merges-max", "1"]);
+    assert!(refused.stderr.contains("kiva ctl upgrade finish"), "{refused:?}");
+    wait_until_ready(&server.address);
+    assert!(!dir.path().join("etcd").exists());
+
+    server.ctl(&["upgrade", "resume"]).done();
+    wait_for_status(&server, |status| status["nodes"][0]["version_in_use"] == 3);
+    server.ctl(&["config", "set", "merges-max", "1"]).done();
+}
+
+#[test]
+fn a_drained_store_leads_nothing_until_the_drain_is_cancelled() {
+    let server = Server::playground(&[]);
+    replicated(&server, 3);
+    server.ctl(&["upgrade", "check"]).done();
+    let stores = server.ctl(&["store", "list", "--json"]).done();
+    let stores = stores.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let store = stores.max_by_key(|store| store["leaders"].as_u64()).unwrap();
+    let (id, status_address) = (store["id"].to_string(), store["status_address"].as_str().unwrap());
+    let draining = || {
+        let status = json(&server, &["upgrade", "status"]);
+        assert_eq!(status["cluster_version"], status["target_version"]);
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        let nodes = nodes.filter(|node| node["is_draining"] == true);
+        nodes.map(|node| node["id"].to_string()).collect::<Vec<_>>()
+    };
+
+    server.ctl(&["store", "drain", &id, "--timeout", "120"]).done();
+    assert_eq!(json(&server, &["store", "show", &id])["leaders"], 0);
+    assert_eq!(draining(), [id.as_str()]);
+    is_alive_but_not_ready(status_address, "[-]drain");
+    server.ctl(&["raw", "put", "k", "v"]).done();
+
+    server.ctl(&["store", "drain", &id, "--cancel"]).done();
+    assert_eq!(draining(), [""; 0]);
+    wait_until_ready(status_address);
+    assert_eq!(server.ctl(&["store", "drain", "999"]).code, Some(1));
+}
+
+#[test]
+fn check_config_names_the_wrong_setting_and_starts_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let (data, below_file) = (path("new/data"), path("file/data"));
+    fs::write(path("file"), "[store]\nmemory = 1\n").unwrap();
+    let store = ["store", "--check-config", "--schedulers", "127.0.0.1:1", "--data-dir"];
+    let scheduler = ["scheduler", "--check-config", "--name", "one", "--data-dir"];
+    for command in [store, scheduler] {
+        assert!(kiva(&[&command[..], &[&data]].concat()).done().contains("is valid"));
+    }
+    let cases: [(_, &[&str], _); 4] = [
+        (store, &[&below_file], "is not a directory"),
+        (store, &[&data, "--config", &path("file")], "unknown field `memory`"),
+        (store, &[&data, "--addr", "127.0.0.1:20180"], "has the port of `store.addr`"),
+        (scheduler, &[&below_file], "`scheduler.data-dir`"),
+    ];
+    for (command, more, words) in cases {
+        let result = kiva(&[&command[..], more].concat());
+        assert_eq!(result.code, Some(2), "{result:?}");
+        assert!(result.stderr.contains(words), "{result:?}");
+    }
+    assert!(!dir.path().join("new").exists());
+}

@@ -1,0 +1,83 @@
+//! Calls of `kivapb.Cluster` for rolling upgrades.
+
+use std::time::Duration;
+
+use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
+use kiva_base::codec::DecodeError;
+use kiva_base::{ClusterVersion, StoreId};
+use kiva_proto::kivapb::{
+    ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportLogRequest,
+    ReportVersionRequest, ReportVersionResponse, UpgradeResponse,
+};
+use kiva_scheduler::{Error, wire};
+use tonic::Status;
+
+use super::scheduler::SchedulerService;
+
+impl SchedulerService {
+    /// Refuses the sender of a log report if its binary does not fit the cluster. Every store sends
+    /// one before its replicas start.
+    pub(super) async fn admit_store(&self, report: &ReportLogRequest) -> Result<(), Error> {
+        let Some(store) = StoreId::new(report.store_id) else { return Ok(()) };
+        let binary = ClusterVersion::new(report.binary_version);
+        self.scheduler.admit_node(Some(ClusterNode::Store(store)), binary).await?;
+        // A store with a new directory does not call its first report a start.
+        let is_new =
+            || self.scheduler.describe_store(store.get()).is_ok_and(|it| it.log.position == 0);
+        if report.is_start || is_new() {
+            self.scheduler.on_store_start(store, binary)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_version_report(
+        &self,
+        request: ReportVersionRequest,
+    ) -> Result<ReportVersionResponse, Status> {
+        self.check(&request.header)?;
+        let node = ClusterNode::decode(request.node).map_err(malformed)?;
+        let report = VersionReport::decode(request.versions.unwrap_or_default());
+        let (header, _) =
+            self.respond(self.scheduler.on_version_report(node, report.map_err(malformed)?))?;
+        Ok(ReportVersionResponse {
+            header,
+            cluster_version: self.scheduler.cluster_version().0,
+            is_draining: matches!(node, ClusterNode::Store(id) if self.scheduler.is_draining(id)),
+        })
+    }
+
+    pub(super) fn upgrade_response(&self) -> UpgradeResponse {
+        UpgradeResponse { header: self.header(), ..self.scheduler.upgrade_status().encode() }
+    }
+
+    pub(super) async fn on_upgrade_change(
+        &self,
+        request: ChangeUpgradeRequest,
+    ) -> Result<UpgradeResponse, Status> {
+        self.check(&request.header)?;
+        let changed = match UpgradeAction::decode(request.change).map_err(malformed)? {
+            UpgradeAction::Finish => self.scheduler.finish_upgrade().await,
+            UpgradeAction::Hold => self.scheduler.hold_upgrade(true).await,
+            UpgradeAction::Resume => self.scheduler.hold_upgrade(false).await,
+        };
+        let (header, _) = self.respond(changed)?;
+        Ok(UpgradeResponse { header, ..self.upgrade_response() })
+    }
+
+    pub(super) fn on_drain(
+        &self,
+        request: DrainStoreRequest,
+    ) -> Result<DescribeStoreResponse, Status> {
+        let DrainStoreRequest { header, store_id, duration_ms } = request;
+        self.check(&header)?;
+        let drained = self.scheduler.drain_store(store_id, Duration::from_millis(duration_ms));
+        let (header, found) =
+            self.respond(drained.and_then(|()| self.scheduler.describe_store(store_id)))?;
+        let found = found.as_ref().map(wire::describe_store_to_wire).unwrap_or_default();
+        Ok(DescribeStoreResponse { header, ..found })
+    }
+}
+
+fn malformed(error: DecodeError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
