@@ -6,6 +6,7 @@
 //! | [`tidy`] | checks manifests, sources and documents against the house rules |
 //! | [`licenses`] | reads the license of every dependency |
 //! | [`compat`] | runs the official clients against the binary built here |
+//! | [`package`] | builds the Debian package and the archive |
 //! | [`figures`] | times Kiva beside a bare echo and etcd, and prints the table |
 //! | [`counts`] | counts the cost of a put and of a get, and compares it with its limits |
 //! | [`scale`] | measures the cost of many idle regions |
@@ -26,6 +27,7 @@ mod failover;
 mod figures;
 mod flood;
 mod licenses;
+mod package;
 mod scale;
 mod servers;
 mod tidy;
@@ -47,6 +49,9 @@ cargo xtask licenses
     the license of every dependency against the list of those we accept
 cargo xtask compat
     builds the binary and runs compat/run with KIVA_BIN pointing at it
+cargo xtask package [--binary FILE] [--out DIR] [--compression LEVEL]
+    the Debian package, the archive and their checksums, in target/packages unless
+    told otherwise; --binary: one built before, instead of one of the profile dist
 cargo xtask figures [--etcd BINARY] [--data-dir DIR] [--replicas N] [--seconds N] [--rounds N]
                     [--binary KIVA] [--baseline KIVA] [--table NAME]
     times three stores (or --replicas 1 or 5) beside a bare gRPC echo, and
@@ -125,6 +130,7 @@ fn parse(arguments: &[String]) -> Result<Chore> {
             no_flags(flags)?;
             Box::new(compat::run)
         }
+        "package" => chore!(package),
         "counts" => chore!(counts),
         "failover" => chore!(failover),
         "endure" => chore!(endure),

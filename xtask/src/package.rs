@@ -1,0 +1,202 @@
+//! Packages of the binary for Linux: a Debian package, an archive, and their checksums.
+//!
+//! The files besides the binary are in `packaging/`, whose script `check` installs and tries the
+//! result. Needs `strip`, `tar`, `gzip`, `sha256sum` and `dpkg-deb`.
+
+mod notices;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::{compat, dist, pairs};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Documents in both packages, which keep their paths so that their links work.
+const DOCUMENTS: [&str; 5] = ["README.md", "CHANGELOG.md", "LICENSE", "config", "docs"];
+
+/// Files of the Debian package besides binary and documents: source in `packaging/`, and place.
+const DEBIAN_FILES: [(&str, &str); 6] = [
+    ("debian", "DEBIAN"),
+    ("etc", "etc/kiva"),
+    ("systemd/kiva-scheduler.service", "usr/lib/systemd/system/kiva-scheduler.service"),
+    ("systemd/kiva-store.service", "usr/lib/systemd/system/kiva-store.service"),
+    ("systemd/sysusers.conf", "usr/lib/sysusers.d/kiva.conf"),
+    ("../LICENSE", "usr/share/doc/kiva/copyright"),
+];
+
+/// Options of `cargo xtask package`.
+pub(crate) struct Plan {
+    binary: Option<PathBuf>,
+    out: Option<PathBuf>,
+    /// Level of gzip.
+    compression: u8,
+}
+
+impl Plan {
+    /// Reads the flags.
+    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
+        let mut plan = Self { binary: None, out: None, compression: 9 };
+        for pair in pairs(flags) {
+            match pair? {
+                ("--binary", file) => plan.binary = Some(std::path::absolute(file)?),
+                ("--out", folder) => plan.out = Some(std::path::absolute(folder)?),
+                ("--compression", level) => plan.compression = level.parse()?,
+                (flag, _) => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// Machines that a binary runs on.
+#[derive(PartialEq, Debug)]
+struct Platform {
+    /// Processor, as Rust and as Debian name it.
+    processor: (&'static str, &'static str),
+    /// Minor version of the oldest glibc 2 with all symbols of the binary.
+    glibc: u32,
+}
+
+impl Platform {
+    fn of(binary: &[u8]) -> Result<Self> {
+        let processor = match binary.get(18..20).filter(|_| binary.starts_with(b"\x7fELF")) {
+            Some([0x3e, 0]) => ("x86_64", "amd64"),
+            Some([0xb7, 0]) => ("aarch64", "arm64"),
+            _ => bail!("the binary is not for Linux on x86-64 or AArch64"),
+        };
+        // Dynamic symbols and their versions come before the code.
+        let head = &binary[..binary.len().min(1 << 20)];
+        let minors = head.split(|byte| *byte == 0).filter_map(|name| {
+            let version = std::str::from_utf8(name.strip_prefix(b"GLIBC_2.")?).ok()?;
+            version.split('.').next()?.parse().ok()
+        });
+        Ok(Self { processor, glibc: minors.max().context("the binary does not use glibc")? })
+    }
+}
+
+/// Builds the packages, and prints their paths.
+pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
+    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
+    let out = match &plan.out {
+        Some(out) => out.clone(),
+        None => compat::target_dir(root)?.join("packages"),
+    };
+    let stage = out.join(".stage");
+    if stage.exists() {
+        fs::remove_dir_all(&stage)?;
+    }
+    fs::create_dir_all(&stage)?;
+    // Names of functions stay, for backtraces.
+    let stripped = stage.join("kiva");
+    execute(Command::new("strip").arg("--strip-debug").arg("-o").arg(&stripped).arg(&binary))?;
+    let platform = Platform::of(&fs::read(&stripped)?)?;
+    let notices = notices::of_binary(root, &format!("{}-unknown-linux-gnu", platform.processor.0))?;
+    let packer = Packer { root, out: &out, stage: &stage, platform, notices, plan };
+    let names = [packer.debian()?, packer.archive()?];
+    let sums = execute(Command::new("sha256sum").args(&names).current_dir(&out))?;
+    fs::write(out.join("SHA256SUMS"), sums)?;
+    fs::remove_dir_all(&stage)?;
+    for name in names.iter().map(String::as_str).chain(["SHA256SUMS"]) {
+        println!("{}", out.join(name).display());
+    }
+    Ok(true)
+}
+
+/// Input of both packages.
+struct Packer<'a> {
+    root: &'a Path,
+    out: &'a Path,
+    /// Temporary folder, with the stripped binary.
+    stage: &'a Path,
+    platform: Platform,
+    /// Licenses of the dependencies.
+    notices: String,
+    plan: &'a Plan,
+}
+
+impl Packer<'_> {
+    /// Builds the Debian package, and returns its name.
+    fn debian(&self) -> Result<String> {
+        let (tree, architecture) = (self.stage.join("debian"), self.platform.processor.1);
+        self.copy_documents(&tree.join("usr/share/doc/kiva"))?;
+        copy(&self.stage.join("kiva"), &tree.join("usr/bin/kiva"))?;
+        for (source, place) in DEBIAN_FILES {
+            copy(&self.root.join("packaging").join(source), &tree.join(place))?;
+        }
+        let size = execute(Command::new("du").args(["-sk", "--apparent-size"]).arg(&tree))?;
+        let control = tree.join("DEBIAN/control");
+        let fields = fs::read_to_string(&control)?
+            .replace("@VERSION@", VERSION)
+            .replace("@ARCHITECTURE@", architecture)
+            .replace("@KIBIBYTES@", size.split_whitespace().next().unwrap_or_default())
+            .replace("@GLIBC@", &format!("2.{}", self.platform.glibc));
+        fs::write(control, fields)?;
+        set_modes(&tree)?;
+        let name = format!("kiva_{VERSION}_{architecture}.deb");
+        let level = format!("-z{}", self.plan.compression);
+        let flags = ["--root-owner-group", "-Zgzip", &level, "--build"];
+        execute(Command::new("dpkg-deb").args(flags).arg(&tree).arg(self.out.join(&name)))?;
+        Ok(name)
+    }
+
+    /// Builds the archive, which is also the context of the container file, and returns its name.
+    fn archive(&self) -> Result<String> {
+        let folder = format!("kiva-{VERSION}-{}-linux", self.platform.processor.0);
+        let tree = self.stage.join(&folder);
+        self.copy_documents(&tree)?;
+        copy(&self.stage.join("kiva"), &tree.join("kiva"))?;
+        for name in ["Containerfile", "etc", "systemd"] {
+            copy(&self.root.join("packaging").join(name), &tree.join(name))?;
+        }
+        fs::create_dir(tree.join("data"))?;
+        set_modes(&tree)?;
+        let name = format!("{folder}.tar.gz");
+        let gzip = format!("--use-compress-program=gzip -n -{}", self.plan.compression);
+        let flags = ["--create", "--sort=name", "--owner=root:0", "--group=root:0", &gzip, "-f"];
+        let file = self.out.join(&name);
+        execute(Command::new("tar").args(flags).arg(file).arg(folder).current_dir(self.stage))?;
+        Ok(name)
+    }
+
+    fn copy_documents(&self, to: &Path) -> Result<()> {
+        DOCUMENTS.iter().try_for_each(|name| copy(&self.root.join(name), &to.join(name)))?;
+        Ok(fs::write(to.join("THIRD-PARTY-LICENSES"), &self.notices)?)
+    }
+}
+
+/// Copies a file or a folder, and creates the folders above its new place.
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    fs::create_dir_all(to.parent().context("a place in a package has a folder")?)?;
+    execute(Command::new("cp").arg("-RT").arg(from).arg(to)).map(drop)
+}
+
+/// Makes the modes independent of the umask of the build.
+fn set_modes(tree: &Path) -> Result<()> {
+    execute(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(tree)).map(drop)
+}
+
+/// Runs a program, and returns its output.
+fn execute(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("cannot start {program}"))?;
+    ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_platform_is_read_from_the_binary() {
+        let versions = b"\xb7\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GCC_4.2.0\0";
+        let binary = [&b"\x7fELF"[..], &[0; 14], versions].concat();
+        let expected = Platform { processor: ("aarch64", "arm64"), glibc: 34 };
+        assert_eq!(Platform::of(&binary).unwrap(), expected);
+        assert!(Platform::of(&binary[1..]).is_err());
+    }
+}
