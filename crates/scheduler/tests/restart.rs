@@ -310,6 +310,33 @@ fn stores_are_known_by_id_and_address() {
 }
 
 #[test]
+fn the_census_counts_missing_and_down_peers() {
+    let test = TestScheduler::new();
+    let (first, mut report) = test.bootstrap();
+    let count = || {
+        let census = test.scheduler.region_census();
+        [census.missing_peers, census.down_peers, census.without_majority]
+    };
+    assert_eq!(count(), [1, 0, 0]);
+    let mut stores = vec![first.id.get()];
+    for _ in 0..2 {
+        let id = done(test.scheduler.ids(2)).unwrap();
+        done(test.scheduler.put_store(store(id))).unwrap();
+        report.region.peers.extend(region(1, id, id - 1, "", "", 1).region.peers);
+        stores.push(id);
+    }
+    (report.region.epoch.conf_ver, report.term) = (3, RaftTerm(2));
+    test.scheduler.on_region_heartbeat(report).unwrap();
+    for (running, expected) in [(3, [0, 0, 0]), (2, [0, 1, 0]), (1, [0, 1, 1]), (3, [0, 0, 0])] {
+        test.clock.advance(kiva_scheduler::limits::STORE_DISCONNECTED);
+        for id in &stores[..running] {
+            test.scheduler.on_store_heartbeat(*id, StoreStats::default()).unwrap();
+        }
+        assert_eq!(count(), expected, "{running} stores run");
+    }
+}
+
+#[test]
 fn heartbeats_are_visible_at_once_and_saved_by_maintenance() {
     let mut test = TestScheduler::new();
     let (store, first) = test.bootstrap();
