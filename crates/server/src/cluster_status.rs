@@ -49,7 +49,9 @@ impl StatusSource {
             commands.record(store.get(), now_ms, activity);
             slow.into_iter().for_each(|command| commands.record_slow(command));
             if heat.is_due(now_ms) {
-                heat.record(now_ms, &this.regions());
+                let mut regions = this.regions();
+                commands.clear_outdated_load(now_ms, &mut regions);
+                heat.record(now_ms, &regions);
             }
         })
         .await;

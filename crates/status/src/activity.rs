@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use kiva_base::RegionLoad;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{LoadPoint, StageShare};
+use crate::facts::RegionFacts;
 use crate::limits::{
     COLUMNS_MAX, HISTORY_MS, REPORT_AGE_MAX_MS, REPORTS_MAX, ROWS_MAX, SAMPLE_MS, STAGES_MS,
 };
@@ -101,6 +103,17 @@ impl ActivityHistory {
     pub(crate) fn current(&self, store: u64, now_ms: u64) -> Option<&StoreActivity> {
         let (at, activity) = self.stores.get(&store)?.back()?;
         (now_ms.abs_diff(*at) <= REPORT_AGE_MAX_MS).then_some(activity)
+    }
+
+    /// Clears the load of regions whose store has since reported no command. A region reports a
+    /// second of its load, and may then be silent for a minute.
+    pub fn clear_outdated_load(&self, now_ms: u64, regions: &mut [RegionFacts]) {
+        for region in regions {
+            let activity = region.leader_store.and_then(|store| self.current(store, now_ms));
+            if activity.is_some_and(|activity| activity.commands == 0) {
+                region.load = RegionLoad::default();
+            }
+        }
     }
 
     pub(crate) fn slow_commands(&self, now_ms: u64) -> Vec<SlowCommand> {

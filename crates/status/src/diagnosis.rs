@@ -15,10 +15,11 @@ use crate::{bottleneck, messages, replication};
 
 /// Judges a cluster.
 pub fn diagnose(
-    facts: ClusterFacts,
+    mut facts: ClusterFacts,
     activity: &ActivityHistory,
     heat: &HeatHistory,
 ) -> StatusDocument {
+    activity.clear_outdated_load(facts.time_ms, &mut facts.regions);
     let (regions, tolerance) = replication::assess(&facts);
     let ClusterFacts { time_ms, mut stores, mut operators, mut finished_operators, .. } = facts;
     let mut load = LoadPoint { time_ms, ..LoadPoint::default() };

@@ -172,6 +172,15 @@ fn fast_commands_even_load_and_outdated_reports_limit_nothing() {
 }
 
 #[test]
+fn a_past_burst_is_no_hot_region_on_an_idle_store() {
+    let mut it = three();
+    it.facts.regions[1].load.keys_written = 900;
+    assert_eq!(it.limit(), "hot_region");
+    it.activity.record(2, NOW_MS, activity(0, 0, &[]));
+    assert_eq!((it.limit(), it.status().hot_regions), ("workload".into(), Vec::new()));
+}
+
+#[test]
 fn a_disk_is_low_by_its_share_unless_much_is_free() {
     let mut it = three();
     it.facts.stores[0].available_bytes = 9 << 30;
