@@ -106,7 +106,7 @@ wait_for() {
     shift
     until "$@" >"$dir/last-attempt" 2>&1; do
         ((SECONDS < end)) || fail "no $what after three minutes: $(cat "$dir/last-attempt")"
-        sleep 0.2
+        sleep 0.5
     done
 }
 
