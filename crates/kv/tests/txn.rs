@@ -1,5 +1,7 @@
 //! Transactions on one store: requirements of the transaction rules on the executor.
 
+#[path = "txn/changes.rs"]
+mod changes;
 #[path = "txn/flashback.rs"]
 mod flashback;
 #[path = "txn/import.rs"]

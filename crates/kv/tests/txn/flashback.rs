@@ -117,3 +117,15 @@ fn a_flashback_that_could_lose_data_is_not_prepared() {
     assert!(prepare(&mut store, &request()).unwrap_err().contains("garbage-collected"));
     assert_eq!(get(&store, "k", 60), Ok(Some("1".into())));
 }
+
+#[test]
+fn a_feed_waits_for_a_flashback_and_gets_its_versions() {
+    let mut store = Store::new();
+    set(&store, 10, &[("b", Some("1"))]);
+    set(&store, 30, &[("b", Some("2")), ("c", Some("3"))]);
+    prepare(&mut store, &request()).expect("no locks");
+    let interval = changes::request(40, 70);
+    assert!(is_in_progress(block_on(store.executor.scan_changes(&store.ctx, interval.clone()))));
+    finish(&mut store, &request()).expect("prepared");
+    assert_eq!(changes::pages(&store, 0, interval), ["b@60 2>1, c@60 3>-"]);
+}

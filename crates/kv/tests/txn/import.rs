@@ -160,3 +160,19 @@ fn duplicates_are_keys_that_the_import_put_over_a_value() {
     assert_eq!(found, ["over=3@30", "over=2@11", "twice=4@40", "twice=3@30"]);
     assert_eq!(pages, 2);
 }
+
+#[test]
+fn a_feed_gets_an_import_above_its_position_and_fails_after_one_below() {
+    use super::changes::{pages, request};
+    let store = Store::new();
+    assert_eq!(pages(&store, 0, request(0, 20)), [""]);
+    import(&store, 25, [put("a", "1")]);
+    assert_eq!(pages(&store, 0, request(20, 30)), ["a@25 ->1"]);
+
+    import(&store, 28, [put("m", "2")]);
+    assert!(pages(&store, 0, request(30, 40))[0].contains("import has added versions"));
+    let elsewhere = kiva_api::store::ScanChanges { end: "m".into(), ..request(30, 40) };
+    assert_eq!(pages(&store, 0, elsewhere), [""]);
+    assert_eq!(pages(&store, 0, request(27, 40)), ["m@28 ->2"], "a feed that is behind");
+    assert_eq!(pages(&store, 0, request(40, 50)), [""], "and has caught up");
+}
