@@ -6,14 +6,17 @@
 //! | [`mod@linearizable`] | checks that each key is a linearizable register |
 //! | [`snapshot_isolation`] | checks snapshot isolation by timestamps |
 //! | [`dependency_graph`] | checks snapshot isolation of lists by observed dependencies alone |
+//! | `feed` | checks order, uniqueness and atomicity of a change feed |
 //! | `etcd` | checks responses and watches of etcd's API against a model |
 //!
-//! Each checker is tested with histories that contain every known anomaly; that of etcd's API with
-//! seeded bugs.
+//! Each checker is tested with histories that contain every known anomaly; those of etcd's API
+//! and of the change feed with seeded bugs.
 
 pub mod dependency_graph;
 #[cfg(feature = "cluster")]
 pub mod etcd;
+#[cfg(feature = "rpc")]
+pub mod feed;
 pub mod history;
 pub mod linearizable;
 pub mod snapshot_isolation;

@@ -123,6 +123,18 @@ fn the_total_of_a_large_bank_is_constant() {
     );
 }
 
+/// A copy that is fed by the change feed equals the bank at each resolved timestamp.
+#[test]
+fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
+    let runs = pass(0..seeds().div_ceil(8), WorkloadKind::Feed);
+    if runs.len() >= 10 {
+        for name in ["fed", "parts", "compared"] {
+            assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
+        }
+        assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
+    }
+}
+
 /// Lists and inserted keys, checked by observed dependencies. Snapshot isolation allows write skew,
 /// so it must occur: a test that never sees it would not see worse anomalies.
 #[test]

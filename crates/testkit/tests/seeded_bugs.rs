@@ -81,7 +81,7 @@ fn every_seeded_bug_of_stores_is_found() {
     });
 }
 
-/// Seeded bugs of transactions, with the bank workload.
+/// Seeded bugs of transactions, with the bank workload and its change feed.
 #[test]
 fn every_seeded_bug_of_transactions_is_found() {
     use kiva_txn::flaw::{TxnFlaw, plant};
@@ -91,7 +91,11 @@ fn every_seeded_bug_of_transactions_is_found() {
         TxnFlaw::ALL.into_iter().filter(|flaw| *flaw != TxnFlaw::CheckedSecondaryNotRolledBack);
     find_bugs(&flaws.collect::<Vec<_>>(), |flaw, seed| {
         plant(Some(flaw));
-        let found = failure(seed, WorkloadKind::Bank, Duration::from_secs(12), |_| {});
+        let workload = match flaw {
+            TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
+            _ => WorkloadKind::Bank,
+        };
+        let found = failure(seed, workload, Duration::from_secs(12), |_| {});
         plant(None);
         found
     });

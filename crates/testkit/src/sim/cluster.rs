@@ -588,7 +588,8 @@ impl SimCluster {
         sim: &mut SimContext,
     ) {
         self.trace(sim, host, format_args!("receives a request of {client}: {:?}", request.body));
-        let is_command = matches!(request.body, RequestBody::ClientCommand(_));
+        let is_command =
+            matches!(request.body, RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_));
         let machine = &self.machines[Self::position(host).expect("requests go to stores")];
         if let RequestBody::IsRunning(command) = request.body {
             if machine.running().is_some() {

@@ -11,6 +11,7 @@
 //! Covers INV-bank: the total is constant at every timestamp. In addition, every single read is
 //! checked by [`crate::check::snapshot_isolation`].
 
+mod feed;
 mod large_txn;
 mod manual_large_txn;
 
@@ -27,6 +28,7 @@ use kiva_client::{ReadFrom, Transaction, TxnReadError};
 
 use super::{Workload, WorkloadClient};
 use crate::check::Value;
+use crate::check::feed::FeedCopy;
 use crate::check::snapshot_isolation::{self, Anomaly, ObservedOutcome, ObservedRead};
 use crate::script::format_bytes;
 use crate::sim::Probability;
@@ -36,6 +38,8 @@ use crate::sim::Probability;
 pub struct Options {
     /// Number of clients.
     pub clients: u64,
+    /// Number of further clients that consume the change feed.
+    pub consumers: u64,
     /// Number of accounts; few accounts cause many conflicts.
     pub accounts: u64,
     /// Pause between two transactions.
@@ -44,7 +48,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { clients: 8, accounts: 8, pause: Duration::ZERO..Duration::from_millis(60) }
+        let pause = Duration::ZERO..Duration::from_millis(60);
+        Self { clients: 8, consumers: 0, accounts: 8, pause }
     }
 }
 
@@ -70,6 +75,12 @@ struct State {
     history: Vec<snapshot_isolation::ObservedTxn>,
     /// Accounts as read by each audit, by timestamp.
     audits: BTreeMap<Timestamp, BTreeMap<Key, Value>>,
+    /// Finished copies of the feed's consumers.
+    copies: Vec<FeedCopy>,
+    /// Number of comparisons of a copy with the cluster.
+    feed_comparisons: u64,
+    /// Number of events that were not the last part of their transaction.
+    feed_parts: u64,
     failure: Option<Anomaly>,
 }
 
@@ -137,8 +148,7 @@ impl Shared {
         self.lock().history.push(txn);
     }
 
-    /// Checks that the total is correct, and that repeated audits at one timestamp agree.
-    fn check_total(&self, at: Timestamp, found: BTreeMap<Key, Value>) {
+    fn check_sum(&self, at: Timestamp, found: &BTreeMap<Key, Value>) {
         let sum: u64 = found
             .iter()
             .filter(|(key, _)| **key != init_key())
@@ -152,6 +162,11 @@ impl Shared {
                 "at {at} the total is {sum} instead of {expected}: {names:?}, {found:?}"
             ));
         }
+    }
+
+    /// Checks that the total is correct, and that repeated audits at one timestamp agree.
+    fn check_total(&self, at: Timestamp, found: BTreeMap<Key, Value>) {
+        self.check_sum(at, &found);
         let mut state = self.lock();
         match state.audits.get(&at).map(|earlier| *earlier == found) {
             Some(true) => {}
@@ -170,12 +185,15 @@ impl Workload for Bank {
     }
 
     fn clients(&self) -> u64 {
-        self.options.clients
+        self.options.clients + self.options.consumers
     }
 
     fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
         let (shared, pause) = (self.shared.clone(), self.options.pause.clone());
         let mut bank_client = BankClient { client, shared };
+        if bank_client.client.number >= self.options.clients {
+            return Box::pin(async move { bank_client.consume_feed().await });
+        }
         Box::pin(async move {
             while !bank_client.shared.is_stopped() {
                 match bank_client.client.rng.number(0..12) {
@@ -222,6 +240,14 @@ impl Workload for Bank {
             return Err(Box::new(failure.clone()));
         }
         snapshot_isolation::check(&state.history)?;
+        state.copies.iter().try_for_each(|copy| copy.check_history(&state.history))?;
+        let feed = match state.copies.iter().map(FeedCopy::txn_count).sum::<usize>() {
+            _ if self.options.consumers == 0 => String::new(),
+            fed => format!(
+                ", {fed} fed, {} parts, {} compared",
+                state.feed_parts, state.feed_comparisons
+            ),
+        };
         let count = |predicate: fn(ObservedOutcome) -> bool| {
             state
                 .history
@@ -230,7 +256,7 @@ impl Workload for Bank {
                 .count()
         };
         Ok(format!(
-            "isolated: {} committed, {} aborted, {} unknown, {} totals",
+            "isolated: {} committed, {} aborted, {} unknown, {} totals{feed}",
             count(|outcome| matches!(outcome, ObservedOutcome::Committed(..))),
             count(|outcome| outcome == ObservedOutcome::Aborted),
             count(|outcome| outcome == ObservedOutcome::Unknown),

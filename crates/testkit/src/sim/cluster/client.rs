@@ -327,7 +327,9 @@ pub(super) async fn serve(
         }
         RequestBody::Txn(request) => request.run(executor, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
-        RequestBody::ClientCommand(_) => unreachable!("handled above"),
+        RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_) => {
+            unreachable!("handled above")
+        }
         RequestBody::IsRunning(_) | RequestBody::Etcd(_) => unreachable!("handled by the cluster"),
         RequestBody::Scheduler(request) => return member.serve(request).await,
     };

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::{KvRequest, LargeTxnStatus};
+use kiva_api::store::{ChangePage, KeyResult, KvRequest, LargeTxnStatus, ScanChanges};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
@@ -78,6 +78,26 @@ impl SimPorts {
 }
 
 impl SimPorts {
+    /// Sends a request, and returns the reply unless the connection fails.
+    fn call_store(
+        &self,
+        store: &StoreInfo,
+        request: StoreRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<StoreReply, CallError>> {
+        let (ports, store) = (self.clone(), Host::Store(store.id));
+        let (call, answer) = self.calls.call_with_id(self.host, store, request);
+        Box::pin(async move {
+            match with_timeout(&ports.clock, timeout, ports.await_reply(store, call, answer)).await
+            {
+                Some(StoreReply::Refused) => Err(CallError::Unsent("connection refused".into())),
+                Some(StoreReply::Unknown) => Err(CallError::Lost("connection lost".into())),
+                Some(reply) => Ok(reply),
+                None => Err(CallError::Lost("request timed out".into())),
+            }
+        })
+    }
+
     /// Waits for the reply to a command; returns an unknown outcome when the connection breaks.
     async fn await_reply(
         &self,
@@ -122,17 +142,30 @@ impl StorePort for SimPorts {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<kiva_client::rpc::KvReply, CallError>> {
         let body = RequestBody::ClientCommand(Box::new((context.clone(), command.clone())));
-        let request = StoreRequest { target: target(context), body };
-        let (ports, store) = (self.clone(), Host::Store(store.id));
-        let (call, answer) = self.calls.call_with_id(self.host, store, request);
+        let reply = self.call_store(store, StoreRequest { target: target(context), body }, timeout);
         Box::pin(async move {
-            match with_timeout(&ports.clock, timeout, ports.await_reply(store, call, answer)).await
-            {
-                Some(StoreReply::ClientCommand(reply)) => *reply,
-                Some(StoreReply::Refused) => Err(CallError::Unsent("connection refused".into())),
-                Some(StoreReply::Unknown) => Err(CallError::Lost("connection lost".into())),
-                Some(reply) => panic!("unexpected reply to a command: {reply:?}"),
-                None => Err(CallError::Lost("request timed out".into())),
+            match reply.await? {
+                StoreReply::ClientCommand(reply) => *reply,
+                reply => panic!("unexpected reply to a command: {reply:?}"),
+            }
+        })
+    }
+
+    fn scan_changes(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ScanChanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
+        let mut target = target(context);
+        target.rules.resolved_locks.extend(&context.resolved_locks);
+        let body = RequestBody::ScanChanges(Box::new(request.clone()));
+        let reply = self.call_store(store, StoreRequest { target, body }, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::ScanChanges(reply) => *reply,
+                reply => panic!("unexpected reply to a scan of changes: {reply:?}"),
             }
         })
     }
@@ -164,16 +197,27 @@ pub(super) async fn execute_command(
     executor: &Executor,
     request: &StoreRequest,
 ) -> Option<StoreReply> {
+    if let RequestBody::ScanChanges(scan) = &request.body {
+        let mut target = request.target.clone();
+        let statuses = executor.concurrency_manager().txn_status_cache();
+        statuses.skip_locks(scan.until, &mut target.rules);
+        let reply = executor.scan_changes(&target, (**scan).clone()).await;
+        return Some(StoreReply::ScanChanges(Box::new(reply.map_err(call_error))));
+    }
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;
     let on = StoreExecutor { executor, target: &request.target };
     let reply = execute(&on, context, command.clone()).await;
-    Some(StoreReply::ClientCommand(Box::new(reply.map_err(|error| match error {
+    Some(StoreReply::ClientCommand(Box::new(reply.map_err(call_error))))
+}
+
+fn call_error(error: Error) -> CallError {
+    match error {
         Error::Region(refusal) => CallError::Region(refusal),
         Error::Refused(refusal) => CallError::TurnedAway(refusal.to_string()),
         Error::Unknown => CallError::Lost(error.to_string()),
         Error::Failed(failure) => CallError::Region(RegionError::Other(failure.to_string())),
-    }))))
+    }
 }
 
 impl SchedulerPort for SimPorts {
@@ -241,6 +285,10 @@ impl SchedulerPort for SimPorts {
 
     fn advance_safe_point(&self, to: Timestamp) -> SchedulerFuture<Timestamp> {
         self.call_scheduler(move |ports| ports.safe_point.move_to(to))
+    }
+
+    fn update_gc_barrier(&self, name: String, ts: Timestamp, _: i64) -> SchedulerFuture<Timestamp> {
+        self.call_scheduler(move |ports| ports.safe_point.set_barrier(name, ts))
     }
 }
 

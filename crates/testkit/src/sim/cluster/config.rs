@@ -41,6 +41,8 @@ pub struct SimConfig {
     pub splits: bool,
     /// Lifetime of old versions; `None` disables garbage collection.
     pub version_lifetime: Option<Duration>,
+    /// Memory of a store for the keys of recent commits, in bytes.
+    pub recent_commits_size_max: usize,
     /// Probability that a placement change that splits no region merges it with a neighbour.
     pub merge_probability: Probability,
     /// Placement changes include membership changes, not only leader transfers.
@@ -89,6 +91,7 @@ impl SimConfig {
             real_scheduler: None,
             splits: false,
             version_lifetime: None,
+            recent_commits_size_max: 1 << 20,
             merge_probability: Probability::NEVER,
             changes_members: false,
             request_delays: Probability::percent([0, 0, 1, 10][rng.index(4)]),

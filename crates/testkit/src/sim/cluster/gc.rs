@@ -2,9 +2,9 @@
 //! scheduler member, and stores remove old versions. Versions live only briefly, so that reads
 //! below the safe point occur. Besides, stores resolve the locks of clients that are gone.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::{Clock, Timestamp};
@@ -22,16 +22,38 @@ const CHECK_INTERVAL: Range<Duration> = Duration::from_millis(10)..Duration::fro
 
 /// GC safe point. Clones refer to the same one.
 #[derive(Clone, Default)]
-pub(super) struct SharedSafePoint(Arc<AtomicU64>);
+pub(super) struct SharedSafePoint(Arc<Mutex<SimSafePoint>>);
+
+#[derive(Default)]
+struct SimSafePoint {
+    ts: Timestamp,
+    /// Barriers by name, none of them below `ts`. They never expire.
+    barriers: BTreeMap<String, Timestamp>,
+}
 
 impl SharedSafePoint {
     pub(super) fn get(&self) -> Timestamp {
-        Timestamp(self.0.load(Ordering::SeqCst))
+        self.lock().ts
     }
 
-    /// Advances the safe point, never backwards, and returns it.
+    /// Advances the safe point, never backwards or past a barrier, and returns it.
     pub(super) fn move_to(&self, to: Timestamp) -> Timestamp {
-        to.max(Timestamp(self.0.fetch_max(to.0, Ordering::SeqCst)))
+        let mut state = self.lock();
+        state.ts = state.barriers.values().copied().fold(to, Timestamp::min).max(state.ts);
+        state.ts
+    }
+
+    /// Sets a barrier unless the safe point has passed it, and returns the safe point.
+    pub(super) fn set_barrier(&self, name: String, ts: Timestamp) -> Timestamp {
+        let mut state = self.lock();
+        if state.ts <= ts {
+            state.barriers.insert(name, ts);
+        }
+        state.ts
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SimSafePoint> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -202,6 +202,7 @@ impl Machine {
             clock: Arc::new(self.clock.clone()),
             lost_below: self.lost_below,
             etcd: config.etcd.clone(),
+            recent_commits_size_max: config.recent_commits_size_max,
             applies_separately: config.applies_separately,
             request_delays: config.request_delays,
             rng: SimRng::from_seed(self.rng.next_u64()),

@@ -1,6 +1,7 @@
 //! Messages between the simulated hosts.
 
 use bytes::Bytes;
+use kiva_api::store::{ChangePage, KeyResult, ScanChanges};
 use kiva_base::{EncodedKey, Key, KeyError, Moment, Peer, Region, Timestamp};
 use kiva_kv::CommandContext;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
@@ -78,6 +79,8 @@ pub(super) enum RequestBody {
     LargeTxn(EncodedKey, Box<manual_large_txn::LargeTxnRequest>),
     /// Command of the real client.
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
+    /// Request of a change feed of the real client.
+    ScanChanges(Box<ScanChanges>),
     /// Request to the scheduler.
     Scheduler(SchedulerCall),
     /// Request to a member of etcd's group.
@@ -95,7 +98,7 @@ impl RequestBody {
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
             Self::LargeTxn(key, _) => key.as_bytes(),
             Self::Txn(_) | Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
-            Self::Etcd(_) => &[],
+            Self::Etcd(_) | Self::ScanChanges(_) => &[],
         }
     }
 
@@ -132,6 +135,7 @@ pub(super) enum StoreReply {
     Txn(Result<TxnReply, KeyError>),
     LargeTxn(manual_large_txn::LargeTxnResult),
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
+    ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
     Etcd(Box<kiva_etcd::EtcdResult<EtcdReply>>),
     /// Rejected, with the presumed leader.

@@ -152,6 +152,7 @@ pub(super) struct ProcessOptions {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) lost_below: u64,
     pub(super) etcd: Option<kiva_etcd::Options>,
+    pub(super) recent_commits_size_max: usize,
     pub(super) applies_separately: bool,
     pub(super) request_delays: Probability,
     pub(super) rng: SimRng,
@@ -168,7 +169,8 @@ impl StoreProcess {
         let (seed, router) = (options.seed, assembly.router.clone());
         let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
         let etcd = process_options.etcd.map(open_member);
-        let options = kiva_kv::Options::new(seed);
+        let recent_commits_size_max = process_options.recent_commits_size_max;
+        let options = kiva_kv::Options { recent_commits_size_max, ..kiva_kv::Options::new(seed) };
         let executor = Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options);
         let observer: Arc<dyn RegionObserver> = match &etcd {
             Some(etcd) => etcd.member.observer(),

@@ -38,6 +38,8 @@ pub enum WorkloadKind {
     Bank,
     /// Bank transfers between a thousand accounts in twenty initial regions.
     LargeBank,
+    /// Bank transfers, and consumers of their change feed.
+    Feed,
     /// Transactions on lists by the real client, with splits and merges.
     Lists,
     /// Lists, with splits, placed by the real scheduler.
@@ -72,7 +74,7 @@ impl WorkloadKind {
         Self::ALL
             .into_iter()
             .chain([Self::Bank, Self::LargeBank, Self::Lists, Self::Placement, Self::Scheduler])
-            .chain([Self::Etcd])
+            .chain([Self::Feed, Self::Etcd])
             .find(|kind| kind.name() == name)
     }
 
@@ -88,6 +90,7 @@ impl WorkloadKind {
             Self::Merges => "merges",
             Self::Bank => "bank",
             Self::LargeBank => "large-bank",
+            Self::Feed => "feed",
             Self::Lists => "lists",
             Self::Placement => "place",
             Self::Scheduler => "schedule",
@@ -107,6 +110,11 @@ impl WorkloadKind {
             Self::Bank => Box::new(Bank::new(workload::bank::Options::default())),
             Self::LargeBank => {
                 let options = workload::bank::Options { accounts: 1_000, ..Default::default() };
+                Box::new(Bank::new(options))
+            }
+            Self::Feed => {
+                let options =
+                    workload::bank::Options { clients: 5, consumers: 3, ..Default::default() };
                 Box::new(Bank::new(options))
             }
             Self::Lists => Box::new(Lists::default()),
@@ -165,6 +173,7 @@ impl WorkloadKind {
             | Self::Merges
             | Self::Bank
             | Self::LargeBank
+            | Self::Feed
             | Self::Lists => {
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
                 if !profile.stop_modes.is_empty() {
@@ -203,8 +212,10 @@ pub fn simulate(
     catch_panics(|| {
         let mut sim = SimContext::new(seed, trace.clone());
         let mut config = SimConfig::random(&sim.rng);
-        let uses_transactions =
-            matches!(kind, WorkloadKind::Bank | WorkloadKind::LargeBank | WorkloadKind::Lists);
+        let uses_transactions = matches!(
+            kind,
+            WorkloadKind::Bank | WorkloadKind::LargeBank | WorkloadKind::Feed | WorkloadKind::Lists
+        );
         let changes_members =
             matches!(kind, WorkloadKind::Membership | WorkloadKind::Splits | WorkloadKind::Merges);
         config.changes_members = changes_members || uses_transactions;
@@ -226,6 +237,10 @@ pub fn simulate(
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
+        }
+        if kind == WorkloadKind::Feed {
+            config.merge_probability = Probability::percent(80);
+            config.recent_commits_size_max = [1_000, 1 << 20][sim.rng.stream("feed").index(2)];
         }
         if kind == WorkloadKind::Scheduler {
             config.host_scheduler();
