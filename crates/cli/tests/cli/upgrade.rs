@@ -39,15 +39,17 @@ fn member(dir: &Path, settings: &str) -> Server {
 
 /// Creates the directory of a member as a binary of version 1 leaves it.
 fn member_of_version_1(dir: &Path) {
-    assert!(member(dir, "").signal(Signal::TERM).status.success());
+    let server = member(dir, "");
+    // Afterwards the log has no entry left that would found etcd's group again.
+    wait_until_ready(&server.address);
+    assert!(server.signal(Signal::TERM).status.success());
     let engine = TreeEngine::open(dir.join("data"), Options::default()).expect("a stopped member");
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Default, b"s/version");
     batch.delete(Cf::Write, b"etcd-founder");
     batch.delete(Cf::Local, b"v");
     engine.write(&batch).and_then(|()| engine.flush()).expect("a working disk");
-    // The group may not have been founded yet.
-    let _ = fs::remove_dir_all(dir.join("etcd"));
+    fs::remove_dir_all(dir.join("etcd")).expect("the group was founded");
 }
 
 #[test]
