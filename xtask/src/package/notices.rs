@@ -26,7 +26,7 @@ pub(super) fn of_binary(root: &Path, target: &str) -> Result<String> {
         let name = format!("{} {}", field("name"), field("version"));
         notices += &format!("{name}: {}, {}\n", field("license"), field("repository"));
         let folder = Path::new(field("manifest_path")).parent().context("no manifest")?;
-        for text in texts_in(folder)? {
+        for text in texts_in(folder, &FILE_NAMES)? {
             users.entry(text).or_default().insert(name.clone());
         }
     }
@@ -60,15 +60,17 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-/// Reads the license files below a folder. Bundled C libraries have theirs in subfolders.
-fn texts_in(folder: &Path) -> Result<Vec<String>> {
+/// Reads the files below a folder that have one of these beginnings, or lie in a folder that has.
+/// Bundled C libraries have their licenses in subfolders.
+fn texts_in(folder: &Path, beginnings: &[&str]) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().to_lowercase();
+        let is_wanted = beginnings.iter().any(|it| name.trim_start_matches('.').starts_with(it));
         if entry.file_type()?.is_dir() {
-            texts.extend(texts_in(&entry.path())?);
-        } else if FILE_NAMES.iter().any(|start| name.starts_with(start)) && !name.ends_with(".rs") {
+            texts.extend(texts_in(&entry.path(), if is_wanted { &[""] } else { beginnings })?);
+        } else if is_wanted && !name.ends_with(".rs") {
             texts.push(String::from_utf8_lossy(&fs::read(entry.path())?).trim_end().to_owned());
         }
     }
