@@ -1,1 +1,55 @@
-//! Backup and restore.
+//! Backup and restore, through the client: this process reads the cluster and writes the files.
+//!
+//! ```text
+//!   full ─────────── incremental ─────────── incremental        backups, one folder each
+//!     └─ segment ─ segment ─ segment ─ segment ─ segment ─▶     log, for the moments between
+//! ```
+//!
+//! A *full backup* has the pairs as of one timestamp. An *incremental backup* has the last change
+//! of each key since the backup before it, and a *log segment* has every change of its interval.
+//! All three are data files and a manifest. The manifest is written last, so an interrupted backup
+//! does not exist. Raw keys have no versions: each backup has all of them, and the log none.
+//!
+//! A restore writes the full backup and then the changes, with ordinary transactions. It records
+//! its progress in the cluster, and ends with a comparison of checksums.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `create`, `log`, `restore`, `verify`, `retention` | the operations |
+//! | `job`, `read`, `copy` | access to the cluster: retries, rate limit, scans into files |
+//! | `catalog` | contents of a location, and the choice of backups for a moment |
+//! | `manifest`, `data_file`, `record`, `crypto` | formats |
+//! | `storage` | folders and S3 |
+
+mod catalog;
+mod copy;
+mod create;
+mod crypto;
+mod data_file;
+mod error;
+mod job;
+pub mod limits;
+mod log;
+mod manifest;
+mod read;
+mod record;
+mod restore;
+mod retention;
+mod runtime;
+mod scope;
+mod storage;
+pub mod time;
+mod verify;
+
+pub use catalog::{BackupCatalog, LogSpan};
+pub use create::{BackupBase, BackupRequest};
+pub use crypto::EncryptionKey;
+pub use error::BackupError;
+pub use job::{BackupJob, BackupProgress, TransferLimits};
+pub use log::LogBackup;
+pub use manifest::{BackupKind, BackupManifest, BackupSummary, DataFile, DataSetFiles};
+pub use restore::{PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore};
+pub use retention::{ExpiredBackups, Retention};
+pub use scope::{BackupScope, DataKind, DataSet, ScopeKinds};
+pub use storage::BackupLocation;
+pub use verify::VerifyReport;

@@ -1,0 +1,148 @@
+//! Copies of pairs and changes into the data files of a backup or a log segment.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use kiva_base::Timestamp;
+use kiva_client::feed::KeyVersion;
+
+use crate::data_file::DataFileWriter;
+use crate::error::BackupError;
+use crate::job::{Attempts, BackupJob};
+use crate::manifest::{BackupKind, BackupManifest, BackupSummary, DataSetFiles, FORMAT};
+use crate::read::{PairReader, ScanTask};
+use crate::record::{BackupRecord, CommitWindow, VersionInterval, pair_hash};
+use crate::scope::{BackupScope, DataKind, DataSet};
+
+/// Description of the files to write.
+pub(crate) struct CopyOrder<'a> {
+    pub(crate) kind: BackupKind,
+    pub(crate) scope: &'a BackupScope,
+    /// Interval that the manifest covers.
+    pub(crate) window: CommitWindow,
+    /// Timestamp in that interval up to which there is known to be no change.
+    pub(crate) unchanged_until: Timestamp,
+}
+
+impl BackupJob<'_> {
+    /// Writes the data files, and returns their manifest without writing it. The caller keeps the
+    /// versions from being collected.
+    pub(crate) async fn copy(&self, order: &CopyOrder<'_>) -> Result<BackupManifest, BackupError> {
+        // Asked after the timestamp, so that no keyspace with an older commit is missing.
+        let mut keyspaces = self.keyspaces().await?;
+        if let Some(only) = &order.scope.keyspace {
+            keyspaces.retain(|keyspace| keyspace == only);
+            if keyspaces.is_empty() {
+                return Err(BackupError::UnknownKeyspace(only.clone()));
+            }
+        }
+        let mut sets = order.scope.data_sets(self.api_version, &keyspaces);
+        sets.retain(|set| set.kind == DataKind::Txn || order.kind != BackupKind::Log);
+        let has_changes =
+            |set: &DataSet| set.kind == DataKind::Txn && order.kind != BackupKind::Full;
+        // Changes are few: a file for each region would be tiny.
+        let parts_max =
+            |set: &DataSet| if has_changes(set) { self.concurrency } else { usize::MAX };
+        let tasks = self.scan_tasks(&sets, parts_max).await?;
+        let mut summary = self.empty_summary(order);
+        let folder = summary.name();
+        self.progress.begin("copying", tasks.len() as u64);
+        let copies = stream::iter(&tasks).map(async |task| {
+            let (set, mut writer) = (&sets[task.set], DataFileWriter::new(self.location, &folder));
+            if has_changes(set) {
+                self.copy_changes(task, order, &mut writer).await?;
+            } else {
+                let mut reader = PairReader::new(self, task, &set.kind, order.window.until);
+                while let Some(page) = reader.next().await? {
+                    writer.add(&page).await?;
+                }
+            }
+            let files = writer.finish().await?;
+            self.progress.advance(1, 0);
+            Ok::<_, BackupError>((task.set, files))
+        });
+        let mut copied: Vec<_> = copies.buffer_unordered(self.concurrency).try_collect().await?;
+        copied.sort_by_key(|(_, files)| files.first().map(|file| file.range.start().clone()));
+        let mut data: Vec<_> =
+            sets.into_iter().map(|set| DataSetFiles { set, files: Vec::new() }).collect();
+        for (set, files) in copied {
+            summary.records += files.iter().map(|file| file.records).sum::<u64>();
+            summary.size += files.iter().map(|file| file.size).sum::<u64>();
+            data[set].files.extend(files);
+        }
+        data.retain(|data| !data.files.is_empty());
+        summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
+        Ok(BackupManifest { summary, scope: order.scope.clone(), keyspaces, data })
+    }
+
+    fn empty_summary(&self, order: &CopyOrder<'_>) -> BackupSummary {
+        BackupSummary {
+            format: FORMAT,
+            kind: order.kind,
+            series: self.series(order.scope),
+            cluster_id: self.cluster_id,
+            api_version: self.api_version,
+            kiva_version: env!("CARGO_PKG_VERSION").to_owned(),
+            after: order.window.after.0,
+            timestamp: order.window.until.0,
+            has_unversioned_keys: false,
+            records: 0,
+            size: 0,
+            key_id: self.location.key().map(|key| key.id()),
+        }
+    }
+
+    async fn copy_changes(
+        &self,
+        task: &ScanTask,
+        order: &CopyOrder<'_>,
+        writer: &mut DataFileWriter<'_>,
+    ) -> Result<(), BackupError> {
+        let (range, after, until) = (task.range.clone(), order.unchanged_until, order.window.until);
+        let mut scan = task.client.scan_changes(range, after, until).with_old_values();
+        let mut encoder = ChangeEncoder { kind: order.kind, newer: None };
+        let mut attempts = Attempts::default();
+        loop {
+            let page = match scan.next().await {
+                Ok(Some(page)) => page,
+                Ok(None) => return writer.add(encoder.newer.as_slice()).await,
+                Err(error) => {
+                    self.pause_or_fail(error.into(), &mut attempts).await?;
+                    continue;
+                }
+            };
+            attempts = Attempts::default();
+            let values = page
+                .iter()
+                .flat_map(|it| [Some(&it.key.0), it.value.as_ref(), it.old_value.as_ref()]);
+            self.throttle(values.flatten().map(|bytes| bytes.len()).sum()).await;
+            let records: Vec<_> = page.into_iter().filter_map(|it| encoder.push(it)).collect();
+            writer.add(&records).await?;
+        }
+    }
+}
+
+/// Converter of versions to records. Versions come by key, the newest first.
+struct ChangeEncoder {
+    kind: BackupKind,
+    /// Record of the previous version, which is not complete before the next one is known.
+    newer: Option<BackupRecord>,
+}
+
+impl ChangeEncoder {
+    /// Adds a version, and returns the record that is complete now.
+    fn push(&mut self, version: KeyVersion) -> Option<BackupRecord> {
+        let (key, commit_ts) = (version.key.0, version.commit_ts);
+        let replaced = version.old_value.map(|old| pair_hash(&key, &old));
+        let same_key = self.newer.as_mut().filter(|newer| newer.key == key);
+        let superseded_ts = match same_key.and_then(|newer| newer.change.as_mut()) {
+            None => Timestamp::MAX,
+            Some(newer) if self.kind == BackupKind::Log => newer.commit_ts,
+            // An incremental backup has one record that stands for all changes of the key.
+            Some(newer) => {
+                newer.replaced = replaced;
+                return None;
+            }
+        };
+        let change = Some(VersionInterval { commit_ts, superseded_ts, replaced });
+        self.newer.replace(BackupRecord { key, value: version.value, expires_at_s: None, change })
+    }
+}

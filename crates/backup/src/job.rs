@@ -1,0 +1,223 @@
+//! Access of a backup or a restore to its cluster: retries, rate limit, progress, GC barriers.
+
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use kiva_base::Timestamp;
+use kiva_client::limits::GC_BARRIER_TTL;
+use kiva_client::{ApiVersion, Client};
+
+use crate::crypto::short_hash;
+use crate::error::BackupError;
+use crate::limits::{RATE_BURST, RETRY_FOR, RETRY_PAUSE};
+use crate::manifest::to_json;
+use crate::runtime;
+use crate::scope::{BackupScope, DataSet};
+use crate::storage::BackupLocation;
+
+/// Receiver of progress reports.
+pub trait BackupProgress: Sync {
+    /// Begins a stage with this number of steps.
+    fn begin(&self, stage: &'static str, steps: u64);
+    /// Adds finished steps and transferred bytes to the stage.
+    fn advance(&self, steps: u64, bytes: u64);
+    /// Reports the first failure of a step that is repeated.
+    fn retry(&self, cause: &BackupError);
+}
+
+/// Limits on the load of a backup or a restore.
+#[derive(Debug, Clone, Copy)]
+pub struct TransferLimits {
+    /// Number of regions or files in progress. Memory is proportional to it.
+    pub concurrency: NonZeroUsize,
+    /// Most bytes of keys and values per second; `None` for no limit.
+    pub bytes_per_s: Option<NonZeroU64>,
+}
+
+/// A cluster and a location, between which backups and restores copy.
+pub struct BackupJob<'a> {
+    client: Client,
+    pub(crate) location: &'a BackupLocation,
+    pub(crate) progress: &'a dyn BackupProgress,
+    pub(crate) concurrency: usize,
+    pub(crate) cluster_id: u64,
+    pub(crate) api_version: ApiVersion,
+    started: Instant,
+    rate_limit: Option<Mutex<RateLimit>>,
+}
+
+impl<'a> BackupJob<'a> {
+    /// Asks the cluster for its id and API version. Those of `client` do not matter.
+    pub async fn new(
+        client: Client,
+        location: &'a BackupLocation,
+        limits: TransferLimits,
+        progress: &'a dyn BackupProgress,
+    ) -> Result<Self, BackupError> {
+        let scheduler = client.scheduler();
+        let limit = |bytes_per_s| Mutex::new(RateLimit { bytes_per_s, paid_until: Duration::ZERO });
+        Ok(Self {
+            cluster_id: scheduler.members().await?.cluster.get(),
+            api_version: scheduler.api_version().await?,
+            client,
+            location,
+            progress,
+            concurrency: limits.concurrency.get(),
+            started: runtime::now(),
+            rate_limit: limits.bytes_per_s.map(limit),
+        })
+    }
+
+    /// Returns a client for requests that name no keys.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns a client for the keys of a data set.
+    pub(crate) async fn client_for(&self, set: &DataSet) -> Result<Client, BackupError> {
+        let (api_version, keyspace) = match &set.keyspace {
+            Some(keyspace) => (ApiVersion::V2, keyspace.as_str()),
+            None => (ApiVersion::V1, ""),
+        };
+        self.retry(|| self.client.with_keyspace(api_version, keyspace)).await
+    }
+
+    /// Repeats a step while the cluster is unavailable, for up to [`RETRY_FOR`].
+    pub(crate) async fn retry<T, E: Into<BackupError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        mut step: impl FnMut() -> F,
+    ) -> Result<T, BackupError> {
+        let mut attempts = Attempts::default();
+        loop {
+            match step().await {
+                Ok(result) => return Ok(result),
+                Err(error) => self.pause_or_fail(error.into(), &mut attempts).await?,
+            }
+        }
+    }
+
+    /// Waits before the next attempt of a step, or returns the error if there is none.
+    pub(crate) async fn pause_or_fail(
+        &self,
+        error: BackupError,
+        attempts: &mut Attempts,
+    ) -> Result<(), BackupError> {
+        if !matches!(error, BackupError::Unavailable(_)) {
+            return Err(error);
+        }
+        let first_failure = *attempts.first_failure.get_or_insert_with(|| {
+            self.progress.retry(&error);
+            runtime::now()
+        });
+        if runtime::now() - first_failure > RETRY_FOR {
+            return Err(error);
+        }
+        runtime::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    /// Counts bytes that are transferred, and waits as long as the rate limit demands.
+    pub(crate) async fn throttle(&self, bytes: usize) {
+        self.progress.advance(0, bytes as u64);
+        if let Some(limit) = &self.rate_limit {
+            let now = runtime::now() - self.started;
+            let wait = limit.lock().unwrap_or_else(PoisonError::into_inner).take(bytes, now);
+            runtime::sleep(wait).await;
+        }
+    }
+
+    pub(crate) async fn timestamp(&self) -> Result<Timestamp, BackupError> {
+        self.retry(|| self.client.timestamp()).await
+    }
+
+    /// Returns the names of the cluster's keyspaces, in the order of their ids.
+    pub(crate) async fn keyspaces(&self) -> Result<Vec<String>, BackupError> {
+        if self.api_version != ApiVersion::V2 {
+            return Ok(Vec::new());
+        }
+        let scheduler = self.client.scheduler();
+        let keyspaces = self.retry(|| scheduler.keyspaces()).await?;
+        Ok(keyspaces.into_iter().map(|keyspace| keyspace.name).collect())
+    }
+
+    /// Runs `work` while the versions as of `ts` are kept. Fails if they were not kept to its end.
+    pub(crate) async fn with_versions<T>(
+        &self,
+        ts: Timestamp,
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        let name = format!("backup-{}", hex::encode(runtime::random::<8>()));
+        let checked = async {
+            let result = work.await?;
+            self.set_barrier(&name, ts, GC_BARRIER_TTL).await?;
+            Ok(result)
+        };
+        self.client.scheduler().with_gc_barrier(&name, ts, checked).await?
+    }
+
+    /// Sets a GC barrier, or removes it if `ttl` is zero.
+    pub(crate) async fn set_barrier(
+        &self,
+        name: &str,
+        ts: Timestamp,
+        ttl: Duration,
+    ) -> Result<(), BackupError> {
+        let scheduler = self.client.scheduler();
+        match ttl.is_zero() {
+            true => self.retry(|| scheduler.remove_gc_barrier(name)).await,
+            false => self.retry(|| scheduler.set_gc_barrier(name, ts, ttl)).await,
+        }
+    }
+
+    /// Returns the names of the barriers that stay for the next backup and for the log of a series.
+    pub(crate) fn barrier_names(&self, series: &str) -> [String; 2] {
+        let location = short_hash(self.location.to_string().as_bytes());
+        ["hold", "log"].map(|purpose| format!("backup-{purpose}-{location}-{series}"))
+    }
+
+    /// Returns the series of this cluster's backups with a scope.
+    pub(crate) fn series(&self, scope: &BackupScope) -> String {
+        let identity = to_json(&(self.cluster_id, scope));
+        match self.location.key() {
+            Some(key) => key.fingerprint(&identity),
+            None => short_hash(&identity),
+        }
+    }
+}
+
+/// Failures of one step.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    first_failure: Option<Instant>,
+}
+
+/// Rate limit that all workers share.
+struct RateLimit {
+    bytes_per_s: NonZeroU64,
+    /// Time since the start at which all bytes so far are within the limit.
+    paid_until: Duration,
+}
+
+impl RateLimit {
+    /// Adds bytes at `now`, and returns the time to wait.
+    fn take(&mut self, bytes: usize, now: Duration) -> Duration {
+        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s.get() as f64);
+        self.paid_until = self.paid_until.max(now.saturating_sub(RATE_BURST)) + cost;
+        self.paid_until.saturating_sub(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_share_the_rate_and_a_pause_earns_no_burst() {
+        let bytes_per_s = NonZeroU64::new(100).unwrap();
+        let mut limit = RateLimit { bytes_per_s, paid_until: Duration::ZERO };
+        let mut wait = |bytes, now_s| limit.take(bytes, Duration::from_secs(now_s));
+        assert_eq!([wait(100, 0), wait(200, 0)], [1, 3].map(Duration::from_secs));
+        assert_eq!(wait(100, 60), Duration::from_secs(1) - RATE_BURST);
+    }
+}

@@ -1,0 +1,67 @@
+//! Limits of backup and restore, with the reason for each.
+
+use std::time::Duration;
+
+const MIB: usize = 1024 * 1024;
+
+/// Size of the records at which a data file ends. A file is one request to S3, and each worker
+/// holds one in memory, in plain and in compressed form.
+pub const FILE_BYTES_TARGET: usize = 16 * MIB;
+/// Largest data file that is read, before and after decompression. Its last record may exceed the
+/// target by a value of the maximum size.
+pub const FILE_BYTES_MAX: usize = 32 * MIB;
+/// Largest manifest that is read: about a million files, or 16 TiB.
+pub const MANIFEST_BYTES_MAX: usize = 512 * MIB;
+/// Number of manifests that are read or removed in parallel.
+pub const MANIFESTS_AT_ONCE: usize = 16;
+/// Number of attempts to read the log while a running log backup replaces its last segment.
+pub const LOG_READ_ATTEMPTS: usize = 3;
+
+/// Target size of a scan page. It keeps a thread of a store busy for milliseconds only.
+pub const PAGE_BYTES: usize = MIB;
+/// Number of pairs in the first page, before their size is known.
+pub const PAGE_PAIRS_FIRST: usize = 16;
+/// Number of parallel requests of one worker for single keys, such as their TTLs.
+pub const KEY_REQUESTS_AT_ONCE: usize = 64;
+
+/// Size at which a write of a restore ends. It fits into one request, which commits in one phase.
+pub const WRITE_BYTES: usize = 56 * 1024;
+/// Number of keys at which such a write ends as well.
+pub const WRITE_KEYS: usize = 1_000;
+/// Number of parallel writes for one file, so that they share the syncs of the Raft log.
+pub const WRITES_AT_ONCE: usize = 8;
+/// Largest region that a restore prepares. It leaves room to grow before the next split.
+pub const REGION_BYTES_MAX: u64 = 96 * MIB as u64;
+/// Smallest such region. Less data is written faster than a region is moved.
+pub const REGION_BYTES_MIN: u64 = 4 * MIB as u64;
+/// Number of regions per store that a small restore aims at.
+pub const REGIONS_PER_STORE: u64 = 4;
+/// Number of keys in one split request, which the scheduler answers within two seconds.
+pub const SPLITS_AT_ONCE: usize = 64;
+/// Longest wait for the new regions to reach their stores. Writes also work while they move.
+pub const SCATTER_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Number of distant parts of the key space among which a restore alternates, to load all stores.
+pub const RESTORE_LANES: usize = 16;
+/// Least interval between two saves of the progress of a restore, each a write of the scheduler.
+pub const STATE_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which a step is repeated while the cluster is unavailable. It covers the restart of a
+/// machine, and is shorter than the TTL of a GC barrier.
+pub const RETRY_FOR: Duration = Duration::from_secs(5 * 60);
+/// Pause between two such attempts, and between two polls.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Unused time that the rate limit credits, so that the duration of requests does not lower the
+/// rate.
+pub const RATE_BURST: Duration = Duration::from_millis(100);
+
+/// Timeout of a connection to S3.
+pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request to S3: a data file at a megabit per second.
+pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(150);
+/// Time without a new file after which a backup without a manifest counts as abandoned.
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
+
+const _: () = assert!(FILE_BYTES_TARGET + 8 * MIB < FILE_BYTES_MAX);
+const _: () = assert!(WRITE_BYTES < kiva_client::limits::BATCH_SIZE_MAX);
+const _: () = assert!(WRITE_KEYS <= kiva_client::limits::BATCH_KEYS_MAX);
+const _: () = assert!(RETRY_FOR.as_secs() < kiva_client::limits::GC_BARRIER_TTL.as_secs());

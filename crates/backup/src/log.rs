@@ -1,0 +1,83 @@
+//! Log backup: a segment with all changes for each interval, so that any moment can be restored.
+//!
+//! The location is the only state. After a crash the log continues at the end of its last segment,
+//! where a GC barrier has kept the versions. An interval without changes extends the empty segment
+//! before it, so a quiet cluster does not fill the location.
+
+use std::time::Duration;
+
+use kiva_base::Timestamp;
+
+use crate::copy::CopyOrder;
+use crate::error::BackupError;
+use crate::job::BackupJob;
+use crate::manifest::{BackupKind, BackupManifest, BackupSummary, segment_name};
+use crate::record::CommitWindow;
+use crate::scope::BackupScope;
+
+/// Running log backup.
+pub struct LogBackup<'a> {
+    job: &'a BackupJob<'a>,
+    scope: BackupScope,
+    series: String,
+    hold: Duration,
+    checkpoint: Timestamp,
+    /// Last segment, if it has no changes.
+    empty: Option<CommitWindow>,
+}
+
+impl BackupJob<'_> {
+    /// Continues the log of the latest backup's keys, or begins it at that backup. `hold` is the
+    /// time for which versions are kept after the last segment, while the log does not run.
+    pub async fn start_log(&self, hold: Duration) -> Result<LogBackup<'_>, BackupError> {
+        let catalog = self.location.catalog().await?;
+        let latest = self.latest_base(&catalog).await?;
+        let BackupManifest { summary, scope, .. } = latest;
+        let checkpoint = catalog.log_end(&summary.series).unwrap_or(Timestamp(summary.timestamp));
+        Ok(LogBackup { job: self, scope, series: summary.series, hold, checkpoint, empty: None })
+    }
+}
+
+impl LogBackup<'_> {
+    /// Returns the timestamp up to which all changes are in the location.
+    pub fn checkpoint(&self) -> Timestamp {
+        self.checkpoint
+    }
+
+    /// Leaves a gap up to the latest backup, for changes that the cluster no longer has. Returns
+    /// false if no backup is later than the checkpoint.
+    pub async fn skip_to_backup(&mut self) -> Result<bool, BackupError> {
+        let catalog = self.job.location.catalog().await?;
+        let latest = catalog.backups.iter().rfind(|backup| backup.series == self.series);
+        match latest.map(|backup| Timestamp(backup.timestamp)) {
+            Some(ts) if ts > self.checkpoint => (self.checkpoint, self.empty) = (ts, None),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Writes a segment with the changes up to now. May be called again after an error.
+    pub async fn advance(&mut self) -> Result<BackupSummary, BackupError> {
+        let job = self.job;
+        let [_, barrier] = job.barrier_names(&self.series);
+        // Renews the barrier also while the location is unavailable.
+        job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
+        let after = self.empty.map_or(self.checkpoint, |empty| empty.after);
+        let window = CommitWindow { after, until: job.timestamp().await? };
+        if window.until <= self.checkpoint {
+            return Err(BackupError::Future(self.checkpoint));
+        }
+        let (kind, scope) = (BackupKind::Log, &self.scope);
+        let order = CopyOrder { kind, scope, window, unchanged_until: self.checkpoint };
+        let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
+        job.location.commit(&manifest).await?;
+        self.checkpoint = window.until;
+        let replaced =
+            std::mem::replace(&mut self.empty, manifest.data.is_empty().then_some(window));
+        job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
+        if let Some(replaced) = replaced {
+            job.location.delete(&segment_name(&self.series, replaced)).await?;
+        }
+        Ok(manifest.summary)
+    }
+}

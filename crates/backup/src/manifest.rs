@@ -1,0 +1,319 @@
+//! Manifests, which describe a backup or a log segment and name its files.
+//!
+//! A manifest has three lines of JSON: the summary, the contents, and the SHA-256 of both. The
+//! summary has no keys of the user and is never encrypted, so backups can be listed and expired
+//! without the encryption key. Encrypted contents authenticate the summary, and by their checksums
+//! the data files.
+
+use kiva_base::Timestamp;
+use kiva_client::{ApiVersion, KeyRange};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::crypto::{EncryptionKey, sha256};
+use crate::error::BackupError;
+use crate::record::CommitWindow;
+use crate::scope::{BackupScope, DataSet, hex_range};
+use crate::time::backup_name;
+
+/// Format of manifests and data files.
+pub(crate) const FORMAT: u64 = 1;
+
+/// Kind of a manifest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupKind {
+    /// All pairs.
+    Full,
+    /// The last change of each transactional key since another backup, and all raw pairs.
+    Incremental,
+    /// All changes of transactional keys in an interval.
+    Log,
+}
+
+/// Public part of a manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSummary {
+    /// Number of the format.
+    pub format: u64,
+    /// Kind of the contents.
+    pub kind: BackupKind,
+    /// Hash of cluster, scope and key. Only backups and segments of one series build on each other.
+    pub series: String,
+    /// Id of the cluster.
+    pub cluster_id: u64,
+    /// API version of the cluster.
+    #[serde(with = "api_version_name")]
+    pub api_version: ApiVersion,
+    /// Version of the program that wrote it.
+    pub kiva_version: String,
+    /// Timestamp above which it has the changes; zero for a full backup.
+    pub after: u64,
+    /// Timestamp as of which it has the transactional keys.
+    pub timestamp: u64,
+    /// True if it has raw keys. Those are not as of one moment: each page is as of its scan.
+    pub has_unversioned_keys: bool,
+    /// Number of pairs and changes.
+    pub records: u64,
+    /// Size of the data files in bytes.
+    pub size: u64,
+    /// Public name of the encryption key; `None` if it is not encrypted.
+    pub key_id: Option<String>,
+}
+
+/// Description of a backup or a log segment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupManifest {
+    /// Public part.
+    pub summary: BackupSummary,
+    /// Selected keys.
+    pub scope: BackupScope,
+    /// Keyspaces in the scope, in the order of their ids.
+    pub keyspaces: Vec<String>,
+    /// Data sets that have records.
+    pub data: Vec<DataSetFiles>,
+}
+
+/// Second line of a manifest.
+#[derive(Serialize, Deserialize)]
+struct ManifestContents {
+    scope: BackupScope,
+    keyspaces: Vec<String>,
+    data: Vec<DataSetFiles>,
+}
+
+/// A data set and its files, in key order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataSetFiles {
+    /// Keys that were scanned.
+    pub set: DataSet,
+    /// Files with the records.
+    pub files: Vec<DataFile>,
+}
+
+/// Entry of a data file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFile {
+    /// Name within the folder of the backup.
+    pub name: String,
+    /// Size of the file in bytes.
+    pub size: u64,
+    /// Checksum of the file.
+    pub sha256: String,
+    /// Number of records.
+    pub records: u64,
+    /// Size of the records before compression, in bytes.
+    pub plain_size: u64,
+    /// Range that contains its keys.
+    #[serde(with = "hex_range")]
+    pub range: KeyRange,
+}
+
+impl BackupSummary {
+    /// Returns the name of a backup, or of a segment with its series. The data files are in the
+    /// folder of this name.
+    pub fn name(&self) -> String {
+        match self.kind {
+            BackupKind::Log => segment_name(&self.series, self.window()),
+            _ => backup_name(Timestamp(self.timestamp)),
+        }
+    }
+
+    /// Returns the name of the backup that an incremental one builds on.
+    pub fn base(&self) -> Option<String> {
+        (self.kind == BackupKind::Incremental).then(|| backup_name(Timestamp(self.after)))
+    }
+
+    pub(crate) fn window(&self) -> CommitWindow {
+        CommitWindow { after: Timestamp(self.after), until: Timestamp(self.timestamp) }
+    }
+}
+
+/// Prefix of the folder with the segments of a series.
+pub(crate) const LOG_PREFIX: &str = "log-";
+/// Ending of manifests.
+pub(crate) const MANIFEST_ENDING: &str = ".jsonl";
+
+/// Returns the name of a segment. Names sort by time.
+pub(crate) fn segment_name(series: &str, window: CommitWindow) -> String {
+    format!("{LOG_PREFIX}{series}/{:020}-{:020}", window.after.0, window.until.0)
+}
+
+/// Returns the path of the manifest of a backup or a segment. That of a segment is beside its
+/// folder, so that one listing shows all complete segments.
+pub(crate) fn manifest_path(name: &str) -> String {
+    match name.starts_with(LOG_PREFIX) {
+        true => format!("{name}{MANIFEST_ENDING}"),
+        false => format!("{name}/manifest{MANIFEST_ENDING}"),
+    }
+}
+
+impl BackupManifest {
+    /// Encodes the manifest, with the key that its summary names.
+    pub(crate) fn encode(&self, key: Option<&EncryptionKey>) -> Vec<u8> {
+        let Self { summary, scope, keyspaces, data } = self.clone();
+        let summary = to_json(&summary);
+        let mut contents = to_json(&ManifestContents { scope, keyspaces, data });
+        if let Some(key) = key {
+            contents = to_json(&hex::encode(key.seal(&summary, &contents)));
+        }
+        let mut file = [&summary[..], b"\n", &contents, b"\n"].concat();
+        file.extend(checksum_line(&file));
+        file
+    }
+
+    /// Decodes the manifest of the backup or segment `name`.
+    pub(crate) fn decode(
+        name: &str,
+        file: &[u8],
+        key: Option<&EncryptionKey>,
+    ) -> Result<Self, BackupError> {
+        let (summary, [head, body]) = decode_summary(name, file)?;
+        let opened = match (&summary.key_id, key) {
+            (None, None) => None,
+            (None, Some(_)) => return Err(BackupError::NotEncrypted(name.to_owned())),
+            (Some(_), None) => return Err(BackupError::KeyRequired(name.to_owned())),
+            (Some(id), Some(key)) if *id != key.id() => {
+                return Err(BackupError::WrongKey(name.to_owned()));
+            }
+            (Some(_), Some(key)) => {
+                let sealed = serde_json::from_slice::<&str>(body).ok();
+                let opened = sealed.and_then(|sealed| key.open(head, &hex::decode(sealed).ok()?));
+                Some(opened.ok_or_else(|| damaged(name, "it cannot be decrypted"))?)
+            }
+        };
+        let ManifestContents { scope, keyspaces, data } =
+            serde_json::from_slice(opened.as_deref().unwrap_or(body))
+                .map_err(|_| damaged(name, "its contents are malformed"))?;
+        Ok(Self { summary, scope, keyspaces, data })
+    }
+}
+
+/// Checks a manifest, and returns its summary and its first two lines.
+pub(crate) fn decode_summary<'a>(
+    name: &str,
+    file: &'a [u8],
+) -> Result<(BackupSummary, [&'a [u8]; 2]), BackupError> {
+    let size = file.len().saturating_sub(checksum_line(&[]).len());
+    let (covered, checksum) = file.split_at(size);
+    if checksum != checksum_line(covered) {
+        return Err(damaged(name, "its checksum differs"));
+    }
+    let mut lines = covered.split(|&byte| byte == b'\n');
+    let lines = [lines.next(), lines.next()].map(Option::unwrap_or_default);
+    let malformed = |_| damaged(name, "its summary is malformed");
+    let head: Value = serde_json::from_slice(lines[0]).map_err(malformed)?;
+    if let Some(format) = head["format"].as_u64().filter(|&format| format > FORMAT) {
+        return Err(BackupError::NewerFormat { file: manifest_path(name), format });
+    }
+    let summary: BackupSummary = serde_json::from_value(head).map_err(malformed)?;
+    match summary.name() == name {
+        true => Ok((summary, lines)),
+        false => Err(damaged(name, "it was written under another name")),
+    }
+}
+
+fn checksum_line(covered: &[u8]) -> Vec<u8> {
+    format!("{}\n", json!({ "sha256": sha256(covered) })).into_bytes()
+}
+
+fn damaged(name: &str, reason: &'static str) -> BackupError {
+    BackupError::Damaged { file: manifest_path(name), reason }
+}
+
+/// Encodes one of this crate's types.
+pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all maps have strings as keys")
+}
+
+/// API versions in JSON: as on the command line.
+mod api_version_name {
+    use kiva_client::ApiVersion;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(api: &ApiVersion, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(api)
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(input: D) -> Result<ApiVersion, D::Error> {
+        String::deserialize(input)?.parse().map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::crypto::tests::key;
+
+    /// Returns the summary of a backup at second `at`, incremental unless `after` is zero.
+    pub(crate) fn summary(after: u64, at: u64) -> BackupSummary {
+        BackupSummary {
+            format: FORMAT,
+            kind: if after == 0 { BackupKind::Full } else { BackupKind::Incremental },
+            series: "s".into(),
+            cluster_id: 1,
+            api_version: ApiVersion::V1Ttl,
+            kiva_version: "0".into(),
+            after: second(after).0,
+            timestamp: second(at).0,
+            has_unversioned_keys: false,
+            records: 0,
+            size: 0,
+            key_id: None,
+        }
+    }
+
+    pub(crate) fn second(second: u64) -> Timestamp {
+        Timestamp::new(second * 1_000, 0)
+    }
+
+    fn manifest(key: Option<&EncryptionKey>) -> BackupManifest {
+        BackupManifest {
+            summary: BackupSummary { key_id: key.map(EncryptionKey::id), ..summary(0, 5) },
+            scope: BackupScope { range: KeyRange::prefix("k"), ..BackupScope::default() },
+            keyspaces: vec!["secret".into()],
+            data: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn any_flipped_byte_and_any_other_name_are_damage() {
+        for key in [None, Some(&key(1))] {
+            let (manifest, name) = (manifest(key), summary(0, 5).name());
+            let file = manifest.encode(key);
+            assert_eq!(BackupManifest::decode(&name, &file, key), Ok(manifest));
+            let is_damaged = |name: &str, file: &[u8]| {
+                matches!(BackupManifest::decode(name, file, key), Err(BackupError::Damaged { .. }))
+            };
+            assert!(is_damaged(&summary(0, 6).name(), &file));
+            for position in 0..file.len() {
+                let mut flipped = file.clone();
+                flipped[position] ^= 1;
+                assert!(is_damaged(&name, &flipped) && is_damaged(&name, &file[..position]));
+            }
+        }
+    }
+
+    #[test]
+    fn the_key_hides_the_contents_and_authenticates_the_summary() {
+        let (key, name) = (key(1), summary(0, 5).name());
+        let file = String::from_utf8(manifest(Some(&key)).encode(Some(&key))).unwrap();
+        assert!(!file.contains("secret"));
+        let covered = &file[..file.rfind('{').unwrap()];
+        let mut forged = covered.replace("\"cluster_id\":1", "\"cluster_id\":2").into_bytes();
+        forged.extend(checksum_line(&forged));
+        let decode = |file: &[u8]| BackupManifest::decode(&name, file, Some(&key));
+        assert_eq!(decode(&forged), Err(damaged(&name, "it cannot be decrypted")));
+        let plain = manifest(None).encode(None);
+        assert_eq!(decode(&plain), Err(BackupError::NotEncrypted(name.clone())));
+    }
+
+    #[test]
+    fn a_later_format_is_named() {
+        let mut file = b"{\"format\":2}\n\n".to_vec();
+        file.extend(checksum_line(&file));
+        let error = decode_summary("x", &file).unwrap_err().to_string();
+        assert_eq!(error, "x/manifest.jsonl has format 2, which needs a later version of Kiva");
+    }
+}

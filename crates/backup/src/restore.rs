@@ -1,0 +1,256 @@
+//! Restore into empty ranges.
+//!
+//! ```text
+//!   plan ─▶ ranges empty? ─▶ save state ─▶ split, scatter ─▶ write ─▶ compare ─▶ remove state
+//! ```
+//!
+//! The state is in the cluster from before the first write until after the comparison. It marks the
+//! restore as unfinished, and lets the same request continue it. Files may be written again from
+//! any position on: each key ends with the last version that any of them has.
+
+mod plan;
+mod state;
+mod write;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use kiva_base::Timestamp;
+use kiva_client::Key;
+
+use crate::error::BackupError;
+use crate::job::BackupJob;
+use crate::limits::{RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL};
+use crate::read::PairReader;
+use crate::record::PairSum;
+use crate::runtime;
+use crate::scope::DataSet;
+use plan::RestorePlan;
+pub use plan::{PrefixRewrite, RestoreRequest};
+pub use state::{RestoreState, unfinished_restore};
+
+/// Result of a restore or of a dry run.
+#[derive(Debug)]
+pub struct RestoreReport {
+    /// Name of the last backup that is used.
+    pub backup: String,
+    /// Moment of the transactional keys.
+    pub timestamp: Timestamp,
+    /// Data sets that are written.
+    pub targets: Vec<DataSet>,
+    /// Number of data files.
+    pub files: u64,
+    /// Size of these files in bytes.
+    pub size: u64,
+    /// True if an unfinished restore is continued.
+    pub is_resumed: bool,
+    /// Number of keys that the final comparison has found; zero in a dry run.
+    pub keys: u64,
+}
+
+impl BackupJob<'_> {
+    /// Checks that a restore can begin, and returns its extent. Writes nothing.
+    pub async fn plan_restore(
+        &self,
+        request: &RestoreRequest,
+    ) -> Result<RestoreReport, BackupError> {
+        let (plan, earlier) = self.prepare(request).await?;
+        Ok(plan.report(earlier.is_some(), 0))
+    }
+
+    /// Restores, or continues the unfinished restore of the same request. Errors after the first
+    /// write are [`BackupError::Interrupted`].
+    pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreReport, BackupError> {
+        let (plan, earlier) = self.prepare(request).await?;
+        let is_resumed = earlier.is_some();
+        // A database on top stores timestamps in its values, and expects later ones to be larger.
+        if self.timestamp().await? <= plan.timestamp {
+            let scheduler = self.client().scheduler();
+            self.retry(|| scheduler.advance_timestamp(plan.timestamp)).await?;
+        }
+        let fresh = RestoreState::new(request, &plan, self.location);
+        let mut state = earlier.filter(|earlier| earlier.plan == fresh.plan).unwrap_or(fresh);
+        self.save_state(Some(&state)).await?;
+        match self.execute(&plan, &mut state).await {
+            Ok(keys) => Ok(plan.report(is_resumed, keys)),
+            Err(error) => Err(BackupError::Interrupted(Box::new(error))),
+        }
+    }
+
+    /// Returns the plan, and the state if it continues an unfinished restore.
+    async fn prepare(
+        &self,
+        request: &RestoreRequest,
+    ) -> Result<(RestorePlan, Option<RestoreState>), BackupError> {
+        let earlier = self.retry(|| unfinished_restore(self.client())).await?;
+        let (name, at) = match &earlier {
+            None => (request.backup.as_deref(), request.at),
+            // The latest moment of the location may be another one by now.
+            Some(state) if state.request == request.fingerprint() => {
+                (Some(state.backup.as_str()), Some(Timestamp(state.timestamp)))
+            }
+            Some(state) => return Err(BackupError::Unfinished(state.to_string())),
+        };
+        let (point, manifests) = self.location.load_steps(name, at).await?;
+        let manifests = manifests.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut versions = manifests.iter().map(|manifest| manifest.summary.api_version);
+        if let Some(backup) = versions.find(|&version| version != self.api_version) {
+            return Err(BackupError::OtherApiVersion { backup, cluster: self.api_version });
+        }
+        let plan = RestorePlan::new(request, point, manifests)?;
+        if earlier.is_none() {
+            self.check_empty(&plan).await?;
+        }
+        Ok((plan, earlier))
+    }
+
+    async fn check_empty(&self, plan: &RestorePlan) -> Result<(), BackupError> {
+        let (mut sets, keyspaces) = (plan.target_sets(), self.keyspaces().await?);
+        sets.retain(|set| set.keyspace.as_ref().is_none_or(|name| keyspaces.contains(name)));
+        let (tasks, now) = (self.scan_tasks(&sets, |_| usize::MAX).await?, self.timestamp().await?);
+        self.progress.begin("checking", tasks.len() as u64);
+        let checks = stream::iter(&tasks).map(async |task| {
+            let set = &sets[task.set];
+            let mut reader = PairReader::new(self, task, &set.kind, now);
+            while let Some(page) = reader.next().await? {
+                if let Some(first) = page.into_iter().next() {
+                    return Err(BackupError::NotEmpty {
+                        data: set.to_string(),
+                        key: Key(first.key),
+                    });
+                }
+            }
+            self.progress.advance(1, 0);
+            Ok(())
+        });
+        checks.buffered(self.concurrency).try_collect().await
+    }
+
+    /// Writes and compares. Returns the number of keys.
+    async fn execute(
+        &self,
+        plan: &RestorePlan,
+        state: &mut RestoreState,
+    ) -> Result<u64, BackupError> {
+        self.create_keyspaces(&plan.keyspaces).await?;
+        if state.files_done == 0 {
+            self.prepare_regions(plan).await?;
+        }
+        self.write_files(plan, state).await?;
+        let now = self.timestamp().await?;
+        let (found, keys) = self.with_versions(now, self.sum_targets(plan, now)).await?;
+        let differs = |&target: &usize| state.sums.get(target) != found.get(target);
+        if let Some(target) = (0..found.len()).find(differs) {
+            state.restart();
+            self.save_state(Some(state)).await?;
+            return Err(BackupError::Mismatch(plan.targets[target].target.to_string()));
+        }
+        self.save_state(None).await?;
+        Ok(keys)
+    }
+
+    async fn create_keyspaces(&self, names: &[String]) -> Result<(), BackupError> {
+        let scheduler = self.client().scheduler();
+        let existing = self.keyspaces().await?;
+        for name in names.iter().filter(|name| !existing.contains(name)) {
+            let added = self.retry(|| scheduler.add_keyspace(name)).await;
+            // A repetition after a lost answer is refused.
+            if added.is_err() && !self.keyspaces().await?.contains(name) {
+                return added.map(drop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Splits and scatters the empty regions, so that all stores take writes from the start.
+    async fn prepare_regions(&self, plan: &RestorePlan) -> Result<(), BackupError> {
+        let scheduler = self.client().scheduler();
+        let stores = self.retry(|| scheduler.stores()).await?.len();
+        let split_keys = plan.split_keys(stores as u64);
+        self.progress.begin("splitting", split_keys.iter().map(|keys| keys.len() as u64).sum());
+        let mut moving = Vec::new();
+        for (target, keys) in plan.targets.iter().zip(&split_keys) {
+            let scheduler = self.client_for(&target.target).await?.scheduler();
+            for keys in keys.chunks(SPLITS_AT_ONCE) {
+                let regions =
+                    self.retry(|| scheduler.split(keys, target.target.kind.mode())).await?;
+                if !regions.is_empty() {
+                    self.retry(|| scheduler.scatter(&regions)).await?;
+                }
+                moving.extend(regions);
+                self.progress.advance(keys.len() as u64, 0);
+            }
+        }
+        moving.sort();
+        let deadline = runtime::now() + SCATTER_WAIT_MAX;
+        while runtime::now() < deadline {
+            let operators = self.retry(|| scheduler.operators(false)).await?;
+            if operators.iter().all(|operator| moving.binary_search(&operator.region).is_err()) {
+                break;
+            }
+            runtime::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Writes the files after those that `state` has as done: layer by layer, in parallel within.
+    async fn write_files(
+        &self,
+        plan: &RestorePlan,
+        state: &mut RestoreState,
+    ) -> Result<(), BackupError> {
+        let mut clients = Vec::new();
+        for target in &plan.targets {
+            clients.push(self.client_for(&target.target).await?);
+        }
+        let rest = plan.files.get(state.files_done..).unwrap_or_default();
+        self.progress.begin("restoring", rest.iter().map(|file| file.entry.size).sum());
+        let mut saved = runtime::now();
+        for layer in rest.chunk_by(|one, other| one.layer == other.layer) {
+            let writes = stream::iter(layer).map(async |file| {
+                let (target, client) = (&plan.targets[file.target], &clients[file.target]);
+                let sum = self.write_file(file, target, client).await?;
+                self.progress.advance(file.entry.size, 0);
+                Ok::<_, BackupError>((file.target, sum))
+            });
+            let mut writes = writes.buffered(self.concurrency);
+            while let Some((target, sum)) = writes.try_next().await? {
+                state.add_file(target, sum);
+                if runtime::now() - saved >= STATE_SAVE_INTERVAL {
+                    self.save_state(Some(state)).await?;
+                    saved = runtime::now();
+                }
+            }
+        }
+        self.save_state(Some(state)).await
+    }
+
+    /// Reads the targets back. Returns their checksums, and the number of all keys.
+    async fn sum_targets(
+        &self,
+        plan: &RestorePlan,
+        ts: Timestamp,
+    ) -> Result<(Vec<PairSum>, u64), BackupError> {
+        let tasks = self.scan_tasks(&plan.target_sets(), |_| usize::MAX).await?;
+        self.progress.begin("verifying", tasks.len() as u64);
+        let scans = stream::iter(&tasks).map(async |task| {
+            let target = &plan.targets[task.set];
+            let mut reader = PairReader::new(self, task, &target.target.kind, ts);
+            let (mut sum, mut keys) = (PairSum::default(), 0);
+            while let Some(page) = reader.next().await? {
+                keys += page.len() as u64;
+                for mut record in page {
+                    record.key = target.source_key(record.key);
+                    sum.add_record(&record);
+                }
+            }
+            self.progress.advance(1, 0);
+            Ok::<_, BackupError>((task.set, sum, keys))
+        });
+        let mut scans = scans.buffer_unordered(self.concurrency);
+        let (mut sums, mut all_keys) = (vec![PairSum::default(); plan.targets.len()], 0);
+        while let Some((target, sum, keys)) = scans.try_next().await? {
+            sums[target] += sum;
+            all_keys += keys;
+        }
+        Ok((sums, all_keys))
+    }
+}

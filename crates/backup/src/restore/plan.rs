@@ -1,0 +1,245 @@
+//! Plan of a restore: the files in their order, and the place of their keys in the cluster.
+
+use bytes::Bytes;
+use kiva_base::Timestamp;
+use kiva_base::key::prefix_end;
+use kiva_client::{Key, KeyRange};
+
+use super::RestoreReport;
+use crate::catalog::RestorePoint;
+use crate::crypto::short_hash;
+use crate::error::BackupError;
+use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
+use crate::manifest::{BackupManifest, DataFile, to_json};
+use crate::record::CommitWindow;
+use crate::scope::{BackupScope, DataKind, DataSet};
+
+/// Request for a restore. The default is everything, as of the latest possible moment.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreRequest {
+    /// Name of the backup to start from.
+    pub backup: Option<String>,
+    /// Moment of the transactional keys. Raw keys are those of the last backup before it.
+    pub at: Option<Timestamp>,
+    /// Keys of the backup to restore.
+    pub scope: BackupScope,
+    /// Other prefix for the keys.
+    pub rewrite: Option<PrefixRewrite>,
+    /// Other keyspace for the keyspace of the scope.
+    pub to_keyspace: Option<String>,
+}
+
+/// Replacement of a prefix. Keys without it are not restored.
+#[derive(Debug, Clone, Default)]
+pub struct PrefixRewrite {
+    /// Prefix in the backup.
+    pub from: Bytes,
+    /// Prefix in the cluster.
+    pub to: Bytes,
+}
+
+impl RestoreRequest {
+    /// Returns a hash that is equal for equal requests, and does not show their keys.
+    pub(super) fn fingerprint(&self) -> String {
+        let Self { backup, at, scope, rewrite, to_keyspace } = self;
+        let rewrite = rewrite.as_ref().map(|it| [&it.from, &it.to].map(hex::encode));
+        short_hash(&to_json(&(backup, at.map(|at| at.0), scope, rewrite, to_keyspace)))
+    }
+}
+
+/// Files to write, and their targets. Equal inputs give equal plans.
+pub(super) struct RestorePlan {
+    pub(super) backup: String,
+    pub(super) timestamp: Timestamp,
+    /// Keyspaces that the cluster must have.
+    pub(super) keyspaces: Vec<String>,
+    pub(super) targets: Vec<RestoreTarget>,
+    /// Files by layer.
+    pub(super) files: Vec<PlannedFile>,
+}
+
+/// Selected part of a data set of the backup, and its place in the cluster.
+pub(super) struct RestoreTarget {
+    pub(super) source: DataSet,
+    pub(super) target: DataSet,
+    rewrite: PrefixRewrite,
+}
+
+/// Data file of a plan.
+pub(super) struct PlannedFile {
+    /// Position of its changes in time. Files of one layer have no key to write in common.
+    pub(super) layer: usize,
+    /// Position of its target.
+    pub(super) target: usize,
+    pub(super) folder: String,
+    pub(super) entry: DataFile,
+    pub(super) window: CommitWindow,
+}
+
+impl RestorePlan {
+    /// Creates the plan from the manifests of the steps of `point`.
+    pub(super) fn new(
+        request: &RestoreRequest,
+        point: RestorePoint,
+        manifests: Vec<BackupManifest>,
+    ) -> Result<Self, BackupError> {
+        let rewrite = request.rewrite.clone().unwrap_or_default();
+        let range = request.scope.range.intersect(&KeyRange::prefix(rewrite.from.clone()));
+        let scope = BackupScope { range, ..request.scope.clone() };
+        let mut keyspaces = manifests.last().map(|last| last.keyspaces.clone()).unwrap_or_default();
+        let mut to_keyspace = None;
+        if let Some(only) = &scope.keyspace {
+            if !keyspaces.contains(only) {
+                return Err(BackupError::UnknownKeyspace(only.clone()));
+            }
+            to_keyspace = request.to_keyspace.clone();
+            keyspaces = vec![to_keyspace.clone().unwrap_or_else(|| only.clone())];
+        }
+        let (mut targets, mut files) = (Vec::<RestoreTarget>::new(), Vec::new());
+        for (step, ((folder, window), manifest)) in
+            point.steps.into_iter().zip(manifests).enumerate()
+        {
+            for data in manifest.data {
+                // Each backup has all raw keys, so only the last one counts.
+                let layer = match data.set.kind {
+                    DataKind::Txn => step,
+                    DataKind::Raw(_) if folder == point.backup => 0,
+                    DataKind::Raw(_) => continue,
+                };
+                let Some(source) = scope.clip(&data.set) else { continue };
+                for entry in data.files.into_iter().filter(|it| it.range.overlaps(&source.range)) {
+                    let known = targets.iter().position(|target| target.source == source);
+                    let target = known.unwrap_or_else(|| {
+                        targets.push(RestoreTarget::new(&source, &rewrite, to_keyspace.as_ref()));
+                        targets.len() - 1
+                    });
+                    files.push(PlannedFile {
+                        layer,
+                        target,
+                        folder: folder.clone(),
+                        entry,
+                        window,
+                    });
+                }
+            }
+        }
+        let (backup, timestamp) = (point.backup, point.timestamp);
+        Ok(Self { backup, timestamp, keyspaces, targets, files: interleave(files) })
+    }
+
+    /// Returns the data sets that are written.
+    pub(super) fn target_sets(&self) -> Vec<DataSet> {
+        self.targets.iter().map(|target| target.target.clone()).collect()
+    }
+
+    /// Returns a hash of the files and their order.
+    pub(super) fn fingerprint(&self) -> String {
+        let checksums: Vec<_> = self.files.iter().map(|file| &file.entry.sha256).collect();
+        short_hash(&to_json(&checksums))
+    }
+
+    /// Returns for each target the keys at which its regions should begin.
+    pub(super) fn split_keys(&self, stores: u64) -> Vec<Vec<Key>> {
+        let mut files: Vec<_> = self.files.iter().filter(|file| file.layer == 0).collect();
+        files.sort_by_key(|file| file.entry.range.start());
+        let total: u64 = files.iter().map(|file| file.entry.plain_size).sum();
+        let share = total / (stores.max(1) * REGIONS_PER_STORE);
+        let region_size = share.clamp(REGION_BYTES_MIN, REGION_BYTES_MAX);
+        let mut keys = vec![Vec::new(); self.targets.len()];
+        let mut sizes = vec![0; self.targets.len()];
+        for PlannedFile { target, entry, .. } in files {
+            // A later file than the first of its target begins within the selected range.
+            if sizes[*target] >= region_size {
+                keys[*target]
+                    .push(Key(self.targets[*target].target_key(entry.range.start().clone())));
+                sizes[*target] = 0;
+            }
+            sizes[*target] += entry.plain_size;
+        }
+        keys
+    }
+
+    pub(super) fn report(&self, is_resumed: bool, keys: u64) -> RestoreReport {
+        RestoreReport {
+            backup: self.backup.clone(),
+            timestamp: self.timestamp,
+            targets: self.target_sets(),
+            files: self.files.len() as u64,
+            size: self.files.iter().map(|file| file.entry.size).sum(),
+            is_resumed,
+            keys,
+        }
+    }
+}
+
+/// Sorts files by layer, and within it so that consecutive ones belong to different regions.
+fn interleave(mut files: Vec<PlannedFile>) -> Vec<PlannedFile> {
+    files.sort_by_key(|file| file.layer);
+    let layers = files.chunk_by(|one, other| one.layer == other.layer);
+    let turns = layers.flat_map(|layer| {
+        let lane_length = layer.len().div_ceil(RESTORE_LANES);
+        (0..layer.len()).map(move |position| position % lane_length)
+    });
+    let turns: Vec<usize> = turns.collect();
+    let mut files: Vec<_> = files.into_iter().zip(turns).collect();
+    files.sort_by_key(|(file, turn)| (file.layer, *turn));
+    files.into_iter().map(|(file, _)| file).collect()
+}
+
+impl RestoreTarget {
+    /// Creates the target of a data set within the prefix `rewrite.from`.
+    fn new(source: &DataSet, rewrite: &PrefixRewrite, keyspace: Option<&String>) -> Self {
+        let PrefixRewrite { from, to } = rewrite;
+        let (start, end) = (source.range.start(), source.range.end());
+        let end = match !end.is_empty() && end.starts_with(from) {
+            true => replace_prefix(end.clone(), from, to),
+            false => prefix_end(to),
+        };
+        let range = KeyRange::new(replace_prefix(start.clone(), from, to), end);
+        let target = DataSet {
+            keyspace: keyspace.or(source.keyspace.as_ref()).cloned(),
+            kind: source.kind.clone(),
+            range: range.expect("another prefix keeps the order of keys"),
+        };
+        Self { source: source.clone(), target, rewrite: rewrite.clone() }
+    }
+
+    /// Converts a key of the source range to its key in the cluster.
+    pub(super) fn target_key(&self, key: Bytes) -> Bytes {
+        replace_prefix(key, &self.rewrite.from, &self.rewrite.to)
+    }
+
+    /// Converts a key of the target range back.
+    pub(super) fn source_key(&self, key: Bytes) -> Bytes {
+        replace_prefix(key, &self.rewrite.to, &self.rewrite.from)
+    }
+}
+
+fn replace_prefix(key: Bytes, from: &[u8], to: &[u8]) -> Bytes {
+    match key.strip_prefix(from) {
+        Some(rest) if from != to => [to, rest].concat().into(),
+        _ => key,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_moves_with_its_prefix() {
+        let moved =
+            |(start, end): (&'static str, &'static str), from: &'static str, to: &'static str| {
+                let range = KeyRange::new(start, end).unwrap();
+                let source = DataSet { keyspace: None, kind: DataKind::Txn, range };
+                let rewrite = PrefixRewrite { from: from.into(), to: to.into() };
+                let range = RestoreTarget::new(&source, &rewrite, None).target.range;
+                [range.start(), range.end()].map(|bound| bound.escape_ascii().to_string())
+            };
+        assert_eq!(moved(("", ""), "", ""), ["", ""]);
+        assert_eq!(moved(("b", "d"), "", ""), ["b", "d"]);
+        assert_eq!(moved(("", ""), "", "old/"), ["old/", "old0"]);
+        assert_eq!(moved(("a/", "a0"), "a/", "b/"), ["b/", "b0"]);
+        assert_eq!(moved(("a/3", "a/7"), "a/", "b/"), ["b/3", "b/7"]);
+    }
+}

@@ -1,0 +1,70 @@
+//! Verification of backups without a cluster: every file that a restore needs is read and decoded.
+
+use std::num::NonZeroUsize;
+
+use futures_util::{StreamExt, stream};
+use kiva_base::Timestamp;
+
+use crate::error::BackupError;
+use crate::job::BackupProgress;
+use crate::storage::BackupLocation;
+
+/// Result of a verification.
+#[derive(Debug)]
+pub struct VerifyReport {
+    /// Moment that the files restore.
+    pub timestamp: Timestamp,
+    /// Number of intact files, manifests included.
+    pub files: u64,
+    /// Number of their records.
+    pub records: u64,
+    /// Missing and damaged files.
+    pub problems: Vec<BackupError>,
+}
+
+impl BackupLocation {
+    /// Verifies a backup with its bases. Without a name it is the latest backup, and the log after
+    /// it is verified too.
+    pub async fn verify(
+        &self,
+        name: Option<&str>,
+        concurrency: NonZeroUsize,
+        progress: &dyn BackupProgress,
+    ) -> Result<VerifyReport, BackupError> {
+        let (point, manifests) = self.load_steps(name, None).await?;
+        let timestamp = point.timestamp;
+        let mut report = VerifyReport { timestamp, files: 0, records: 0, problems: Vec::new() };
+        let mut files = Vec::new();
+        for manifest in &manifests {
+            report.add(manifest.as_ref().map(|_| 0).map_err(Clone::clone))?;
+            let Ok(manifest) = manifest else { continue };
+            let entries = manifest.data.iter().flat_map(|data| &data.files);
+            files.extend(entries.map(|entry| (manifest.summary.name(), entry)));
+        }
+        progress.begin("verifying", files.iter().map(|(_, entry)| entry.size).sum());
+        let checks = stream::iter(&files).map(async |(folder, entry)| {
+            let read = self.read_records(folder, entry).await;
+            progress.advance(entry.size, entry.size);
+            read.map(|_| entry.records)
+        });
+        let mut checks = checks.buffered(concurrency.get());
+        while let Some(checked) = checks.next().await {
+            report.add(checked)?;
+        }
+        Ok(report)
+    }
+}
+
+impl VerifyReport {
+    /// Adds a file with its number of records. Returns errors that say nothing about the file.
+    fn add(&mut self, checked: Result<u64, BackupError>) -> Result<(), BackupError> {
+        match checked {
+            Ok(records) => (self.files, self.records) = (self.files + 1, self.records + records),
+            Err(error @ (BackupError::Missing { .. } | BackupError::Damaged { .. })) => {
+                self.problems.push(error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
