@@ -3,6 +3,7 @@
 //! Each file implements the subcommands of one resource: they send a request with the client
 //! library and print the result. `log` and `data` read the directory of a stopped store instead.
 
+mod backup;
 mod cluster;
 mod config;
 mod data;
@@ -19,6 +20,7 @@ mod raw;
 mod region;
 mod region_check;
 mod region_tree;
+mod restore;
 mod rows;
 mod rule;
 mod scan;
@@ -93,6 +95,10 @@ enum CtlCommand {
     Import(import::ImportArgs),
     /// Export keys and values to such a file
     Export(export::ExportArgs),
+    /// Back up to a folder or to S3; show, verify and remove backups
+    Backup(backup::BackupArgs),
+    /// Restore a backup, or any moment of its log
+    Restore(restore::RestoreArgs),
     /// Catches `ctl get` and similar commands, to suggest `ctl raw get` and `ctl txn get`
     #[command(hide = true, name = "get")]
     #[command(aliases = ["put", "set", "delete", "del", "rm", "scan", "delete-range"])]
@@ -131,6 +137,8 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Tso(args) => tso::run(&args, connection, &mut out).await,
             CtlCommand::Import(args) => import::run(&args, connection, &mut out).await,
             CtlCommand::Export(args) => export::run(&args, connection, &mut out).await,
+            CtlCommand::Backup(args) => backup::run(args, connection, &mut out).await,
+            CtlCommand::Restore(args) => restore::run(&args, connection, &mut out).await,
             CtlCommand::Keys { .. } => Err(CliError::usage(
                 "use `kiva ctl raw get`, `put`, … for raw keys, and `kiva ctl txn get`, `put`, … \
                  for transactions",

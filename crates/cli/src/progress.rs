@@ -22,6 +22,11 @@ pub(crate) fn over_count(total: u64, what: &'static str) -> ProgressBar {
     bar
 }
 
+/// Returns a bar for work in stages, whose name is the prefix.
+pub(crate) fn over_stages() -> ProgressBar {
+    bar(1, "{prefix:9} {bar:30} {percent:>3}%  {msg}  {elapsed}, {eta} left")
+}
+
 /// Returns a spinner for work of unknown length.
 pub(crate) fn counting() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
@@ -38,7 +43,7 @@ fn bar(total: u64, template: &str) -> ProgressBar {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("the template is one of the three above")
+    ProgressStyle::with_template(template).expect("the template is one of those above")
 }
 
 #[cfg(test)]
@@ -49,6 +54,7 @@ mod tests {
     fn every_template_is_valid() {
         over_bytes(Some(1)).finish_and_clear();
         over_bytes(None).finish_and_clear();
+        over_stages().finish_and_clear();
         over_count(1, "loading").finish_and_clear();
     }
 }

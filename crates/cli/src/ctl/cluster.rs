@@ -1,18 +1,29 @@
 //! `kiva ctl cluster`: overview of a cluster.
 
+use std::time::Duration;
+
+use kiva_backup::unfinished_restore;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::{operator, store};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, ExitStatus};
 use crate::output::{Output, thousands};
 
+/// Longest wait for the state of a restore. It is kept by etcd's group, which may be unavailable
+/// while the rest of the overview is not.
+const RESTORE_STATE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let scheduler = connection.connect(connection.options()).await?.scheduler();
+    let client = connection.connect(connection.options()).await?;
+    let scheduler = client.scheduler();
+    let restore = timeout(RESTORE_STATE_TIMEOUT, unfinished_restore(&client)).await;
+    let restore = restore.ok().and_then(Result::ok).flatten();
     let members = scheduler.members().await?;
     let leader = members.members.iter().find(|member| members.leader == Some(member.id));
     let leader = leader.map(|member| member.name.as_str());
@@ -28,6 +39,13 @@ pub(crate) async fn run(
             "members": members.members.len(),
             "regions_led": led,
             "approximate_size": bytes,
+            "unfinished_restore": restore.map(|restore| json!({
+                "location": restore.location,
+                "backup": restore.backup,
+                "timestamp": restore.timestamp,
+                "files": restore.files,
+                "files_done": restore.files_done,
+            })),
             "stores": stores.iter().map(store::object).collect::<Vec<Value>>(),
             "operators": operators.iter().map(operator::object).collect::<Vec<Value>>(),
         }))?;
@@ -41,6 +59,9 @@ pub(crate) async fn run(
         ("data", format!("about {} bytes in all replicas", thousands(bytes))),
     ] {
         out.line(&format!("{name:9}  {value}"))?;
+    }
+    if let Some(restore) = restore {
+        out.line(&format!("restore    UNFINISHED: {restore}"))?;
     }
     out.line("")?;
     store::show(&stores, out)?;

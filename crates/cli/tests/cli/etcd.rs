@@ -14,6 +14,8 @@ mod maintenance;
 mod members;
 mod watch;
 
+pub(crate) use client::eventually;
+
 /// Returns the size of a large case.
 fn scaled(full: usize) -> usize {
     if std::env::var_os("KIVA_FULL_SIZE").is_some() { full } else { full / 20 }

@@ -10,6 +10,7 @@
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
 //! | `watch` | change feed |
+//! | `backup` | backup and restore |
 //! | `inspect` | consistency check, inspection of stopped stores |
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
@@ -18,6 +19,7 @@
 //! | `crash` | durability after `kill -9` under write load |
 
 mod accounts;
+mod backup;
 mod bench;
 mod cluster;
 mod connecting;

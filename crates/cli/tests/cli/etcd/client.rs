@@ -32,7 +32,7 @@ pub(super) struct Watches {
 }
 
 /// Repeats an attempt until it has a result.
-pub(super) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
     let attempts = async {
         loop {
             match attempt().await {

@@ -1,0 +1,221 @@
+//! `kiva ctl backup`: creates, inspects and removes backups.
+
+pub(super) mod flags;
+pub(super) mod inspect;
+mod log;
+pub(super) mod report;
+
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+use humantime::parse_duration;
+use indicatif::HumanBytes;
+use kiva_backup::time::{format_time, parse_time};
+use kiva_backup::{BackupBase, BackupError, BackupLocation, BackupRequest, Retention};
+use kiva_base::Timestamp;
+use serde_json::json;
+
+use crate::connection::ConnectionArgs;
+use crate::exit::{CliError, ExitStatus};
+use crate::output::{Output, note, thousands};
+use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, parse_rate, start_job};
+use report::StageBar;
+
+/// Flags of `kiva ctl backup`.
+#[derive(Debug, Args)]
+#[command(after_help = "A location is a folder on this machine, or s3://BUCKET/PATH with the \
+optional parameters endpoint=URL and region=NAME. Credentials for S3 come from AWS_ACCESS_KEY_ID \
+and AWS_SECRET_ACCESS_KEY; with the parameter credentials=role, from the role of this machine.
+
+Examples:
+  kiva ctl backup create /backups/shop --hold 25h
+  kiva ctl backup create /backups/shop --incremental --hold 25h
+  kiva ctl backup create 's3://backups/shop?region=eu-west-1' --key-file backup.key
+  kiva ctl backup log /backups/shop
+  kiva ctl backup list /backups/shop
+  kiva ctl backup expire /backups/shop --keep 7d")]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Create a full or an incremental backup while clients continue
+    Create(BackupCreateArgs),
+    /// Copy changes continuously, so that any moment since a backup can be restored
+    Log(log::BackupLogArgs),
+    /// Show the backups of a location, and the moments that its log covers
+    List {
+        /// Folder, or s3://BUCKET/PATH
+        location: String,
+    },
+    /// Show the contents of a backup
+    Show {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// Name of the backup [default: the latest]
+        name: Option<String>,
+    },
+    /// Read and check all files that a restore needs
+    Verify {
+        #[command(flatten)]
+        location: LocationArgs,
+        /// Name of the backup [default: the latest, with the log after it]
+        name: Option<String>,
+        #[command(flatten)]
+        concurrency: ConcurrencyArg,
+    },
+    /// Remove one backup
+    Remove {
+        /// Folder, or s3://BUCKET/PATH
+        location: String,
+        /// Name of the backup
+        name: String,
+    },
+    /// Remove old backups, their log, and the files of interrupted backups
+    Expire(BackupExpireArgs),
+    /// Stop keeping old versions for the next incremental backup and for the log
+    Release {
+        /// Folder, or s3://BUCKET/PATH
+        location: String,
+    },
+}
+
+#[derive(Debug, Args)]
+struct BackupCreateArgs {
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Copy only the changes since the latest backup, for the same keys
+    #[arg(long, conflicts_with_all = ["raw", "txn", "only_keyspace", "prefix", "start", "end"])]
+    incremental: bool,
+    /// Moment of the transactional keys, such as 2026-08-22T14:02:11Z [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<Timestamp>,
+    /// Keep old versions this long afterwards, for an incremental backup or the start of the log
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
+    hold: Duration,
+    /// Most bytes of keys and values per second; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate, default_value = "64MiB")]
+    rate_limit: u64,
+    #[command(flatten)]
+    concurrency: ConcurrencyArg,
+    #[command(flatten)]
+    selection: SelectionArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("retention").required(true))]
+struct BackupExpireArgs {
+    /// Folder, or s3://BUCKET/PATH
+    location: String,
+    /// Keep all that is needed to restore any moment of this period, such as 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "retention")]
+    keep: Option<Duration>,
+    /// Keep this number of full backups, and all that follows them
+    #[arg(long, value_name = "N", group = "retention")]
+    keep_last: Option<NonZeroUsize>,
+    /// Show the backups without removing them
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Runs the command.
+pub(crate) async fn run(
+    args: BackupArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    match args.command {
+        BackupCommand::Create(args) => create(&args, connection, out).await?,
+        BackupCommand::Log(args) => log::run(&args, connection, out).await?,
+        BackupCommand::List { location } => {
+            inspect::list(&BackupLocation::open(&location)?, out).await?;
+        }
+        BackupCommand::Show { location, name } => {
+            inspect::show(&location.open()?, flags::named(name.as_deref()), out).await?;
+        }
+        BackupCommand::Verify { location, name, concurrency } => {
+            let name = flags::named(name.as_deref());
+            inspect::verify(&location.open()?, name, concurrency.get(), out).await?;
+        }
+        BackupCommand::Remove { location, name } => {
+            BackupLocation::open(&location)?.remove(&name).await?;
+            out.answer(&json!({ "removed": name }), || format!("removed {name}"))?;
+        }
+        BackupCommand::Expire(args) => expire(&args, out).await?,
+        BackupCommand::Release { location } => {
+            let (location, bar) = (BackupLocation::open(&location)?, StageBar::hidden());
+            let limits = ConcurrencyArg::ONE.with_rate(None);
+            start_job(connection, &location, limits, &bar).await?.release().await?;
+            let done = || format!("no versions are kept for {location} any more");
+            out.answer(&json!({ "released": location.to_string() }), done)?;
+        }
+    }
+    Ok(ExitStatus::Done)
+}
+
+async fn create(
+    args: &BackupCreateArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let base = match args.incremental {
+        true => BackupBase::Latest,
+        false => BackupBase::None(args.selection.scope()?),
+    };
+    let (location, bar) = (args.location.open()?, StageBar::new());
+    let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
+    let job = start_job(connection, &location, limits, &bar).await?;
+    let created = job.create(&BackupRequest { base, at: args.at, hold: args.hold }).await;
+    bar.finish();
+    let backup = created.map_err(|error| match error {
+        BackupError::Collected(_) if args.incremental => CliError::from(error).with_hint(
+            "create a full backup, with a --hold that lasts until the next incremental one",
+        ),
+        BackupError::Collected(_) => CliError::from(error)
+            .with_hint("the scheduler's setting gc-life-ms limits how far back --at reaches"),
+        error => error.into(),
+    })?;
+    out.answer(&inspect::object(&backup), || {
+        format!(
+            "created {}: {} records, {}, as of {}",
+            backup.name(),
+            thousands(backup.records),
+            HumanBytes(backup.size),
+            format_time(Timestamp(backup.timestamp)),
+        )
+    })?;
+    if backup.has_unversioned_keys {
+        note("raw keys have no versions: a write during the backup may be included or not");
+    }
+    Ok(())
+}
+
+async fn expire(args: &BackupExpireArgs, out: &mut Output) -> Result<(), CliError> {
+    let retention = match (args.keep, args.keep_last) {
+        (Some(period), _) => Retention::Period(period),
+        (None, Some(count)) => Retention::FullBackups(count),
+        (None, None) => return Err(CliError::usage("use --keep or --keep-last")),
+    };
+    let location = BackupLocation::open(&args.location)?;
+    let expired = location.expired(retention).await?;
+    if !args.dry_run {
+        location.remove_expired(&expired).await?;
+    }
+    if out.is_json() {
+        return Ok(out.object(&json!({
+            "backups": expired.backups,
+            "log_segments": expired.segments.len(),
+            "abandoned": expired.abandoned,
+            "removed": !args.dry_run,
+        }))?);
+    }
+    let verb = if args.dry_run { "would remove" } else { "removed" };
+    for name in expired.backups.iter().chain(&expired.abandoned) {
+        out.line(&format!("{verb} {name}"))?;
+    }
+    let (backups, segments) = (expired.backups.len(), thousands(expired.segments.len() as u64));
+    Ok(out.line(&format!("{verb} {backups} backups and {segments} log segments"))?)
+}

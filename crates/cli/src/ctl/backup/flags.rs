@@ -1,0 +1,189 @@
+//! Flags that backup and restore share.
+
+use std::fs::File;
+use std::io::Read;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use kiva_backup::{
+    BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds, TransferLimits,
+};
+use kiva_base::KeyRange;
+use kiva_client::{ApiVersion, Client, Options};
+
+use super::report::StageBar;
+use crate::connection::ConnectionArgs;
+use crate::ctl::DEFAULT_KEYSPACE;
+use crate::ctl::scan::{bounds, range};
+use crate::encoding::EncodingArgs;
+use crate::exit::CliError;
+
+/// Most bytes that are read of a key file, which has 64 digits.
+const KEY_FILE_MAX: u64 = 4_096;
+
+/// Flags for a location and its key.
+#[derive(Debug, Args)]
+pub(crate) struct LocationArgs {
+    /// Folder, or s3://BUCKET/PATH
+    location: String,
+    /// File with the encryption key: 64 hexadecimal digits, as from `openssl rand -hex 32`
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl LocationArgs {
+    pub(crate) fn open(&self) -> Result<BackupLocation, CliError> {
+        open_location(&self.location, self.key_file.as_deref())
+    }
+}
+
+/// Opens a location, with the key of a file.
+pub(crate) fn open_location(
+    url: &str,
+    key_file: Option<&Path>,
+) -> Result<BackupLocation, CliError> {
+    let location = BackupLocation::open(url)?;
+    let Some(path) = key_file else { return Ok(location) };
+    let mut contents = Vec::new();
+    // Without the path, in case it is the key itself.
+    File::open(path)
+        .and_then(|file| file.take(KEY_FILE_MAX).read_to_end(&mut contents))
+        .map_err(|error| CliError::usage(format!("cannot read the --key-file: {error}")))?;
+    let key = EncryptionKey::parse(&contents).ok_or_else(|| {
+        CliError::usage(format!("{} does not hold 64 hexadecimal digits in UTF-8", path.display()))
+            .with_hint("`openssl rand -hex 32 > backup.key` creates a key; a password is none")
+    })?;
+    Ok(location.with_key(key))
+}
+
+/// Returns the name of a backup; `None` for the latest.
+pub(crate) fn named(name: Option<&str>) -> Option<&str> {
+    name.filter(|&name| name != "latest")
+}
+
+/// Flags that select keys.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Keys [default: all]")]
+pub(crate) struct SelectionArgs {
+    /// Only raw keys
+    #[arg(long, conflicts_with = "txn")]
+    raw: bool,
+    /// Only transactional keys
+    #[arg(long)]
+    txn: bool,
+    /// Only this keyspace, for API version 2
+    #[arg(long, value_name = "NAME")]
+    only_keyspace: Option<String>,
+    /// Only keys with this prefix
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end"])]
+    prefix: Option<String>,
+    /// First key
+    #[arg(long, value_name = "KEY")]
+    start: Option<String>,
+    /// End of the range, excluded
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+impl SelectionArgs {
+    pub(crate) fn scope(&self) -> Result<BackupScope, CliError> {
+        let kinds = match (self.raw, self.txn) {
+            (true, _) => ScopeKinds::Raw,
+            (_, true) => ScopeKinds::Txn,
+            _ => ScopeKinds::All,
+        };
+        let range = match &self.prefix {
+            Some(prefix) => KeyRange::prefix(self.parse_key(prefix)?),
+            None => {
+                let (start, end) = bounds(&self.start, &self.end, self.encoding.get())?;
+                range(start, end)?
+            }
+        };
+        Ok(BackupScope { kinds, keyspace: self.only_keyspace.clone(), range })
+    }
+
+    /// Parses a key in the chosen encoding.
+    pub(crate) fn parse_key(&self, argument: &str) -> Result<Bytes, CliError> {
+        self.encoding.get().parse(argument).map_err(CliError::usage)
+    }
+}
+
+/// Flag for the number of workers.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct ConcurrencyArg {
+    /// Number of regions or files in progress; each takes about 64 MiB of memory
+    #[arg(long, value_name = "N", default_value = "4")]
+    concurrency: NonZeroUsize,
+}
+
+impl ConcurrencyArg {
+    pub(crate) const ONE: Self = Self { concurrency: NonZeroUsize::MIN };
+
+    pub(crate) fn get(self) -> NonZeroUsize {
+        self.concurrency
+    }
+
+    pub(crate) fn with_rate(self, bytes_per_s: Option<NonZeroU64>) -> TransferLimits {
+        TransferLimits { concurrency: self.concurrency, bytes_per_s }
+    }
+}
+
+/// Parses bytes per second, such as `100MiB` or `1.5GB/s`.
+pub(crate) fn parse_rate(argument: &str) -> Result<u64, String> {
+    let size = argument.strip_suffix("/s").unwrap_or(argument);
+    let (number, unit) = size.split_at(size.find(char::is_alphabetic).unwrap_or(size.len()));
+    let factor: Option<u64> = match unit.to_ascii_lowercase().as_str() {
+        "b" => Some(1),
+        "kb" => Some(1_000),
+        "mb" => Some(1_000_000),
+        "gb" => Some(1_000_000_000),
+        "kib" => Some(1 << 10),
+        "mib" => Some(1 << 20),
+        "gib" => Some(1 << 30),
+        _ => None,
+    };
+    match (number.trim().parse::<f64>(), factor) {
+        (Ok(0.0), _) => Ok(0),
+        (Ok(number), Some(factor)) if number * factor as f64 >= 1.0 => {
+            Ok((number * factor as f64) as u64)
+        }
+        _ => Err("expected a size with its unit, such as 100MiB, or 0".to_owned()),
+    }
+}
+
+/// Connects to the cluster, whatever its API version.
+pub(crate) async fn connect(connection: &ConnectionArgs) -> Result<Client, CliError> {
+    if connection.keyspace != DEFAULT_KEYSPACE {
+        return Err(CliError::usage("backup and restore cover all keyspaces, despite --keyspace")
+            .with_hint("use --only-keyspace to select one"));
+    }
+    connection.connect(Options { api_version: ApiVersion::V1, ..connection.options() }).await
+}
+
+/// Connects, and returns the job for that cluster.
+pub(crate) async fn start_job<'a>(
+    connection: &ConnectionArgs,
+    location: &'a BackupLocation,
+    limits: TransferLimits,
+    bar: &'a StageBar,
+) -> Result<BackupJob<'a>, CliError> {
+    Ok(BackupJob::new(connect(connection).await?, location, limits, bar).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_needs_its_unit() {
+        let rates = ["0", "100MiB", "1.5 GB/s", "2kib"].map(parse_rate);
+        assert_eq!(rates, [0, 100 << 20, 1_500_000_000, 2_048].map(Ok));
+        for wrong in ["100", "", "MiB", "-1MiB", "0.1B", "NaN", "1Mbit", "1é"] {
+            assert!(parse_rate(wrong).is_err(), "{wrong}");
+        }
+    }
+}

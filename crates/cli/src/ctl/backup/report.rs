@@ -1,0 +1,112 @@
+//! Progress and errors of backup and restore.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use indicatif::{HumanBytes, ProgressBar};
+use kiva_backup::{BackupError, BackupProgress};
+
+use crate::exit::{CliError, ExitStatus};
+use crate::output::note;
+use crate::progress;
+
+/// Most causes of retries that one stage reports. All its workers meet the same outage.
+const RETRY_NOTES_MAX: usize = 5;
+
+/// Progress bar of the current stage, with its bytes and their rate.
+pub(crate) struct StageBar {
+    bar: ProgressBar,
+    bytes: AtomicU64,
+    causes: Mutex<BTreeSet<String>>,
+}
+
+impl StageBar {
+    pub(crate) fn new() -> Self {
+        Self::with_bar(progress::over_stages())
+    }
+
+    /// Returns one that reports retries only.
+    pub(crate) fn hidden() -> Self {
+        Self::with_bar(ProgressBar::hidden())
+    }
+
+    fn with_bar(bar: ProgressBar) -> Self {
+        Self { bar, bytes: AtomicU64::new(0), causes: Mutex::default() }
+    }
+
+    /// Removes the bar from the terminal.
+    pub(crate) fn finish(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl BackupProgress for StageBar {
+    fn begin(&self, stage: &'static str, steps: u64) {
+        self.bytes.store(0, Ordering::Relaxed);
+        self.causes.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.bar.reset();
+        self.bar.set_length(steps);
+        self.bar.set_prefix(stage);
+        self.bar.set_message("");
+    }
+
+    fn advance(&self, steps: u64, bytes: u64) {
+        let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let rate = bytes as f64 / self.bar.elapsed().as_secs_f64().max(1.0);
+        self.bar.set_message(format!("{}, {}/s", HumanBytes(bytes), HumanBytes(rate as u64)));
+        self.bar.inc(steps);
+    }
+
+    fn retry(&self, cause: &BackupError) {
+        let mut causes = self.causes.lock().unwrap_or_else(PoisonError::into_inner);
+        if causes.len() < RETRY_NOTES_MAX && causes.insert(cause.to_string()) {
+            self.bar.suspend(|| note(&format!("waiting for the cluster: {cause}")));
+        }
+    }
+}
+
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> Self {
+        let status = match &error {
+            BackupError::InvalidLocation(_) => ExitStatus::Usage,
+            BackupError::Unavailable(_) => ExitStatus::Unreachable,
+            BackupError::Interrupted(_) => ExitStatus::Unknown,
+            _ => ExitStatus::Refused,
+        };
+        Self { hint: hint(&error), ..Self::new(status, &error) }
+    }
+}
+
+fn hint(error: &BackupError) -> Option<String> {
+    let text = match error {
+        BackupError::KeyRequired(_) => "give its key with --key-file",
+        BackupError::NotEncrypted(_) => "leave out --key-file to use it anyway",
+        BackupError::UnknownBackup(_)
+        | BackupError::TooEarly { .. }
+        | BackupError::NotCovered { .. }
+        | BackupError::MissingBase { .. } => {
+            "`kiva ctl backup list` shows the backups, and the moments that the log covers"
+        }
+        BackupError::NoBackup(_) => "check the location, or run `kiva ctl backup create` first",
+        BackupError::OtherApiVersion { backup, .. } => {
+            return Some(format!("create a cluster with --api-version {backup}"));
+        }
+        BackupError::NotEmpty { .. } => {
+            "nothing was written; restore into an empty cluster, select an empty range with \
+             --prefix, or add --to-prefix or --to-keyspace"
+        }
+        BackupError::Unfinished(_) => {
+            "run that restore again to complete it, or give it up with `kiva ctl restore --abandon`"
+        }
+        BackupError::Interrupted(cause) if matches!(**cause, BackupError::Mismatch(_)) => {
+            "did a client write to them? Stop it, run `kiva ctl restore --abandon`, and restore \
+             into an empty range"
+        }
+        BackupError::Interrupted(_) => {
+            "do not use its keys yet: remove the cause, and run the same command to complete it"
+        }
+        _ => return None,
+    };
+    Some(text.to_owned())
+}

@@ -1,0 +1,141 @@
+//! `kiva ctl restore`: writes a backup into a cluster.
+
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use clap::Args;
+use indicatif::HumanBytes;
+use kiva_backup::time::{format_time, parse_time};
+use kiva_backup::{
+    BackupError, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore,
+};
+use kiva_base::Timestamp;
+use serde_json::json;
+
+use super::backup::flags::{
+    ConcurrencyArg, SelectionArgs, connect, named, open_location, parse_rate, start_job,
+};
+use super::backup::inspect::describe;
+use super::backup::report::StageBar;
+use crate::connection::ConnectionArgs;
+use crate::exit::{CliError, ExitStatus};
+use crate::output::{Output, note, thousands};
+
+/// Flags of `kiva ctl restore`.
+#[derive(Debug, Args)]
+#[command(after_help = "The ranges to restore must be empty, and clients must leave them alone \
+until the command has ended. An interrupted restore is shown by `kiva ctl cluster`, and the same \
+command completes it.
+
+Examples:
+  kiva ctl restore /backups/shop --dry-run
+  kiva ctl restore /backups/shop 2026-08-22T02-00-00.120Z
+  kiva ctl restore /backups/shop --at 2026-08-22T14:02:11Z --prefix orders/ --to-prefix old/")]
+pub(crate) struct RestoreArgs {
+    /// Folder, or s3://BUCKET/PATH
+    #[arg(required_unless_present = "abandon")]
+    location: Option<String>,
+    /// Name of the backup [default: the latest, with the log after it]
+    name: Option<String>,
+    /// Moment to restore, such as 2026-08-22T14:02:11Z; between backups it needs the log
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<Timestamp>,
+    /// File with the key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Replace the --prefix of the keys with this one
+    #[arg(long, value_name = "KEY", requires = "prefix")]
+    to_prefix: Option<String>,
+    /// Write the keys of --only-keyspace into this keyspace, which is created if necessary
+    #[arg(long, value_name = "NAME", requires = "only_keyspace")]
+    to_keyspace: Option<String>,
+    /// Check the cluster and show the extent, without writing
+    #[arg(long)]
+    dry_run: bool,
+    /// Give up the unfinished restore of the cluster; the keys that it has written stay
+    #[arg(long, conflicts_with_all = ["location", "dry_run"])]
+    abandon: bool,
+    /// Most bytes of keys and values per second; 0 for no limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate, default_value = "0")]
+    rate_limit: u64,
+    #[command(flatten)]
+    concurrency: ConcurrencyArg,
+    #[command(flatten)]
+    selection: SelectionArgs,
+}
+
+/// Runs the command.
+pub(crate) async fn run(
+    args: &RestoreArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    let Some(location) = &args.location else { return abandon(connection, out).await };
+    let request = request(args)?;
+    let (location, bar) = (open_location(location, args.key_file.as_deref())?, StageBar::new());
+    let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
+    let job = start_job(connection, &location, limits, &bar).await?;
+    let report = match args.dry_run {
+        true => job.plan_restore(&request).await,
+        false => job.restore(&request).await,
+    };
+    bar.finish();
+    show(&report?, args, out)?;
+    Ok(ExitStatus::Done)
+}
+
+fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
+    let scope = args.selection.scope()?;
+    let to = args.to_prefix.as_deref().map(|to| args.selection.parse_key(to)).transpose()?;
+    // Also protects against an unset shell variable.
+    if to.as_ref().is_some_and(|to| to.is_empty()) {
+        return Err(CliError::usage("--to-prefix must not be empty"));
+    }
+    Ok(RestoreRequest {
+        backup: named(args.name.as_deref()).map(str::to_owned),
+        at: args.at,
+        rewrite: to.map(|to| PrefixRewrite { from: scope.range.start().clone(), to }),
+        to_keyspace: args.to_keyspace.clone(),
+        scope,
+    })
+}
+
+fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<(), CliError> {
+    let (time, backup) = (format_time(report.timestamp), &report.backup);
+    if out.is_json() {
+        out.object(&json!({
+            "backup": backup,
+            "timestamp": report.timestamp.0,
+            "time": time,
+            "files": report.files,
+            "size": report.size,
+            "resumed": report.is_resumed,
+            "keys": (!args.dry_run).then_some(report.keys),
+        }))?;
+    } else if args.dry_run {
+        let verb = if report.is_resumed { "continue to restore" } else { "restore" };
+        let (files, size) = (thousands(report.files), HumanBytes(report.size));
+        out.line(&format!("would {verb} {backup} as of {time}: {files} files, {size}"))?;
+        report.targets.iter().try_for_each(|set| out.line(&format!("  {}", describe(set))))?;
+    } else {
+        let keys = thousands(report.keys);
+        out.line(&format!("restored and verified {keys} keys as of {time}, from {backup}"))?;
+    }
+    if report.files == 0 || (!args.dry_run && report.keys == 0) {
+        out.flush()?;
+        note("the backup has none of the selected keys at that moment");
+    }
+    Ok(())
+}
+
+async fn abandon(connection: &ConnectionArgs, out: &mut Output) -> Result<ExitStatus, CliError> {
+    let client = connect(connection).await?;
+    match unfinished_restore(&client).await {
+        Ok(None) => return Err(CliError::refused("the cluster has no unfinished restore")),
+        Ok(Some(_)) | Err(BackupError::Unfinished(_)) => RestoreState::abandon(&client).await?,
+        Err(error) => return Err(error.into()),
+    }
+    let done = || "abandoned the restore; the keys that it has written are incomplete".to_owned();
+    out.answer(&json!({ "abandoned": true }), done)?;
+    Ok(ExitStatus::Done)
+}
