@@ -29,7 +29,7 @@ pub const CHECKSUM_SIZE: u64 = 32;
 
 /// Failure to write or read a backup.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub enum EtcdBackupError {
     /// Failure of the file.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -50,7 +50,7 @@ pub enum BackupError {
     TooLarge(i64),
 }
 
-type BackupResult<T> = Result<T, BackupError>;
+type BackupResult<T> = Result<T, EtcdBackupError>;
 
 /// Writes a backup to an empty file.
 pub fn save(view: &MvccView, file: &mut (impl Read + Write + Seek)) -> BackupResult<()> {
@@ -124,7 +124,7 @@ pub fn restore(
         let (computed, mut stored) = (checksum(&mut file, size - CHECKSUM_SIZE)?, [0; 32]);
         file.read_exact(&mut stored)?;
         if computed != stored {
-            return Err(BackupError::Malformed("wrong checksum"));
+            return Err(EtcdBackupError::Malformed("wrong checksum"));
         }
     }
     let mut bolt = BoltReader::open(file, size)?;
@@ -166,10 +166,10 @@ fn restore_versions(
     bolt.bucket("key", |key, value| {
         let version = KeyValue { mod_revision: number(&key)?, ..KeyValue::decode(value)? };
         if version.key.len() > KEY_SIZE_MAX || version.value.len() > VALUE_SIZE_MAX {
-            return Err(BackupError::TooLarge(version.mod_revision));
+            return Err(EtcdBackupError::TooLarge(version.mod_revision));
         }
         if version.mod_revision < draft.state.revision {
-            return Err(BackupError::Malformed("revisions out of order"));
+            return Err(EtcdBackupError::Malformed("revisions out of order"));
         }
         if draft.size() > BATCH_SIZE && version.mod_revision > draft.state.revision {
             write(std::mem::replace(&mut draft, new_draft()?))?;
@@ -212,7 +212,7 @@ fn number(bytes: &[u8]) -> BackupResult<i64> {
     let number = bytes.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
     number
         .filter(|it| (0..i64::MAX / 2).contains(it))
-        .ok_or(BackupError::Malformed("invalid revision"))
+        .ok_or(EtcdBackupError::Malformed("invalid revision"))
 }
 
 /// Hashes the first bytes of a file, and leaves its position after them.

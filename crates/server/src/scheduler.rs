@@ -83,7 +83,7 @@ pub enum SchedulerStartError {
     Etcd(#[from] kiva_etcd::EtcdError),
     /// Failure to load a backup of etcd.
     #[error("cannot restore: {0}")]
-    Restore(#[from] kiva_etcd::backup::BackupError),
+    Restore(#[from] kiva_etcd::backup::EtcdBackupError),
     /// The existing members refuse this one.
     #[error("cannot join the scheduler: {reason}")]
     JoinRefused {

@@ -15,7 +15,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::{BufMut, Bytes};
 
-use super::{BackupError, BackupResult};
+use super::{BackupResult, EtcdBackupError};
 
 const PAGE_SIZE: usize = 4096;
 /// Size of a page header, of an element, and of a bucket.
@@ -156,7 +156,7 @@ pub(super) struct BoltReader<R> {
     root: u64,
 }
 
-const DAMAGED: BackupError = BackupError::Malformed("damaged or missing page");
+const DAMAGED: EtcdBackupError = EtcdBackupError::Malformed("damaged or missing page");
 
 impl<R: Read + Seek> BoltReader<R> {
     pub(super) fn open(file: R, size: u64) -> BackupResult<Self> {
@@ -174,7 +174,7 @@ impl<R: Read + Seek> BoltReader<R> {
                 newest = newest.max(Some((number(&meta, 48, 8)?, number(&meta, 16, 8)?)));
             }
         }
-        (_, reader.root) = newest.ok_or(BackupError::Malformed("no bbolt header"))?;
+        (_, reader.root) = newest.ok_or(EtcdBackupError::Malformed("no bbolt header"))?;
         Ok(reader)
     }
 

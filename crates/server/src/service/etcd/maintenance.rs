@@ -5,7 +5,7 @@ use std::io::{Read, Seek};
 
 use futures_util::{TryStreamExt, stream};
 use kiva_base::PeerRole;
-use kiva_etcd::backup::{self, BackupError, CHECKSUM_SIZE, STORAGE_VERSION};
+use kiva_etcd::backup::{self, CHECKSUM_SIZE, EtcdBackupError, STORAGE_VERSION};
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use kiva_etcd::pb::*;
 use kiva_etcd::{EtcdError, REGION};
@@ -96,7 +96,7 @@ impl maintenance_server::Maintenance for EtcdService {
         let view = self.as_root(request.metadata()).await?;
         let (header, path) = (self.header(&view), self.group.place.path.clone());
         // A file, because the first pages of a backup are known last.
-        let saved = blocking(move || -> Result<_, BackupError> {
+        let saved = blocking(move || -> Result<_, EtcdBackupError> {
             let mut file = tempfile::tempfile_in(path)?;
             backup::save(&view, &mut file)?;
             let size = file.stream_position()?;
