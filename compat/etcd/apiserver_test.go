@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/tests/v3/framework/e2e"
 )
 
 const objects = 2000
@@ -70,6 +71,22 @@ func TestAPIServer(t *testing.T) {
 	t.Logf("%d leaders killed, %d resources consistent", <-kills, len(successes))
 }
 
+// TestAPIServerWithTLS has certificates on all ports, as kubeadm sets them up.
+func TestAPIServerWithTLS(t *testing.T) {
+	if _, err := exec.LookPath("kube-apiserver"); err != nil {
+		t.Skip("requires kube-apiserver and kubectl 1.34 in PATH")
+	}
+	cluster := startCluster(t, 3, e2e.WithIsPeerTLS(true),
+		e2e.WithClientConnType(e2e.ClientTLS), e2e.WithClientCertAuthority(true))
+	api := startAPIServer(t, cluster.EndpointsGRPC(), "--etcd-cafile="+e2e.CaPath,
+		"--etcd-certfile="+e2e.CertPath, "--etcd-keyfile="+e2e.PrivateKeyPath)
+	api.retry("", "create", "namespace", "load")
+	api.retry("", "create", "configmap", "before", "--from-literal=value=1")
+	killLeader(t, cluster)
+	api.retry("", "create", "configmap", "after", "--from-literal=value=2")
+	require.Equal(t, "2\n1\n", api.retry("", "get", "configmaps", "--output="+format))
+}
+
 const format = `jsonpath={range .items[*]}{.data.value}{"\n"}{end}`
 
 func configMaps(value string) string {
@@ -101,7 +118,7 @@ type apiServer struct {
 	port      int
 }
 
-func startAPIServer(t *testing.T, endpoints []string) apiServer {
+func startAPIServer(t *testing.T, endpoints []string, flags ...string) apiServer {
 	api := apiServer{t, t.TempDir(), freePort()}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -122,6 +139,7 @@ func startAPIServer(t *testing.T, endpoints []string) apiServer {
 		"--service-account-issuer=https://127.0.0.1",
 		"--service-account-key-file="+keyFile,
 		"--service-account-signing-key-file="+keyFile)
+	server.Args = append(server.Args, flags...)
 	var log strings.Builder
 	server.Stderr = &log
 	require.NoError(t, server.Start())

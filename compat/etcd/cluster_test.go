@@ -17,12 +17,12 @@ func TestMain(m *testing.M) {
 }
 
 // startCluster starts members from the binary `etcd` in --bin-dir.
-func startCluster(t *testing.T, size int) *e2e.EtcdProcessCluster {
-	cluster, err := e2e.NewEtcdProcessCluster(t.Context(), t,
+func startCluster(t *testing.T, size int, options ...e2e.EPClusterOption) *e2e.EtcdProcessCluster {
+	cluster, err := e2e.NewEtcdProcessCluster(t.Context(), t, append(options,
 		e2e.WithClusterSize(size),
 		e2e.WithBasePort(21000),
 		e2e.WithWatchProcessNotifyInterval(100*time.Millisecond),
-		e2e.WithKeepDataDir(true))
+		e2e.WithKeepDataDir(true))...)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close()) })
 	return cluster

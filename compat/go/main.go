@@ -1,7 +1,8 @@
 // Tests of the official Go client: raw keys and transactions in one cluster.
 //
-// `PD_ADDRS` names a scheduler. With `--gzip` the client compresses its requests. The last line
-// has the totals: `go: N passed, N failed`.
+// `PD_ADDRS` names a scheduler. With `--gzip` the client compresses its requests; with
+// `KIVA_CA_PATH`, `KIVA_CERT_PATH` and `KIVA_KEY_PATH` it uses TLS. The last line has the
+// totals: `go: N passed, N failed`.
 package main
 
 import (
@@ -28,6 +29,9 @@ import (
 
 var ctx = context.Background()
 
+var security = config.NewSecurity(
+	os.Getenv("KIVA_CA_PATH"), os.Getenv("KIVA_CERT_PATH"), os.Getenv("KIVA_KEY_PATH"), nil)
+
 func keys(names string) (keys [][]byte) {
 	for name := range strings.FieldsSeq(names) {
 		keys = append(keys, []byte(name))
@@ -36,7 +40,7 @@ func keys(names string) (keys [][]byte) {
 }
 
 func raw(address string) {
-	client := OK(rawkv.NewClient(ctx, []string{address}, config.Security{}))
+	client := OK(rawkv.NewClient(ctx, []string{address}, security))
 	defer client.Close()
 	key := []byte("raw/key")
 
@@ -64,7 +68,7 @@ func raw(address string) {
 		Equal(found, keys("raw/d"))
 	})
 	Check("raw: compare and swap", func() {
-		client := OK(rawkv.NewClient(ctx, []string{address}, config.Security{}))
+		client := OK(rawkv.NewClient(ctx, []string{address}, security))
 		defer client.Close()
 		client.SetAtomicForCAS(true)
 		Must(client.Delete(ctx, key))
@@ -188,7 +192,7 @@ func transactions(address string) {
 // Raw and transactional keys are separate in one cluster.
 func separation(address string) {
 	Check("raw and transactional keys are separate", func() {
-		raw := OK(rawkv.NewClient(ctx, []string{address}, config.Security{}))
+		raw := OK(rawkv.NewClient(ctx, []string{address}, security))
 		defer raw.Close()
 		txns := OK(txnkv.NewClient([]string{address}))
 		defer txns.Close()
@@ -205,7 +209,8 @@ func separation(address string) {
 }
 
 func main() {
-	address := os.Getenv("PD_ADDRS")
+	address, _, _ := strings.Cut(os.Getenv("PD_ADDRS"), ",")
+	config.UpdateGlobal(func(conf *config.Config) { conf.Security = security })
 	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{})
 	if slices.Contains(os.Args, "--gzip") {
 		config.UpdateGlobal(func(conf *config.Config) { conf.TiKVClient.GrpcCompressionType = "gzip" })

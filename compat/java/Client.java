@@ -193,6 +193,14 @@ final class Client {
         rawKeys.setRawKVWriteTimeoutInMS(20_000);
         rawKeys.setRawKVReadTimeoutInMS(20_000);
         TiConfiguration transactions = TiConfiguration.createDefault(address);
+        if (System.getenv("KIVA_CA_PATH") != null) {
+            for (TiConfiguration configuration : List.of(rawKeys, transactions)) {
+                configuration.setTlsEnable(true);
+                configuration.setTrustCertCollectionFile(System.getenv("KIVA_CA_PATH"));
+                configuration.setKeyCertChainFile(System.getenv("KIVA_CERT_PATH"));
+                configuration.setKeyFile(System.getenv("KIVA_KEY_PATH"));
+            }
+        }
         try (TiSession rawSession = TiSession.create(rawKeys);
                 TiSession session = TiSession.create(transactions);
                 KVClient client = session.createKVClient()) {

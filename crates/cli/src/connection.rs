@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use kiva_client::{Client, Options};
+use kiva_net::Dialer;
 
 use crate::exit::CliError;
+use crate::security::TlsPathArgs;
 
 /// Flags for the connection to a cluster.
 #[derive(Debug, Clone, Args)]
@@ -35,6 +37,8 @@ pub(crate) struct ConnectionArgs {
         global = true
     )]
     pub(crate) timeout: Duration,
+    #[command(flatten)]
+    tls: TlsPathArgs,
 }
 
 impl ConnectionArgs {
@@ -49,9 +53,14 @@ impl ConnectionArgs {
         }
     }
 
+    /// Returns the opener of all connections.
+    pub(crate) fn dialer(&self) -> Result<Dialer, CliError> {
+        self.tls.dialer()
+    }
+
     /// Connects to the cluster.
     pub(crate) async fn connect(&self, options: Options) -> Result<Client, CliError> {
-        Ok(Client::connect(self.schedulers.iter().map(String::as_str), options).await?)
+        Ok(Client::connect_over(self.dialer()?, &self.schedulers, options).await?)
     }
 }
 

@@ -1,9 +1,10 @@
 //! `kiva etcd`: a member that serves etcd's API alone, started like etcd.
 
 mod flags;
+mod tls;
 
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -17,7 +18,8 @@ use kiva_server::scheduler::{self, RunningScheduler};
 use crate::exit::{CliError, ExitStatus};
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
-use flags::{EtcdFlags, address, duration_ms, invalid};
+use flags::{EtcdFlags, address, duration_ms, invalid, is_https};
+use tls::BoundUrl;
 
 /// Command line of `kiva etcd`.
 #[derive(Debug, Args)]
@@ -65,36 +67,43 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
         tracing::info!(flags = ignored.join(", "), "ignoring flags without a meaning in Kiva");
     }
     let mut clients = bind(&flags, "listen-client-urls")?;
-    let bound = clients.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
-    clients.extend(bind(&flags, "listen-client-http-urls")?);
-    let health = bind(&flags, "listen-metrics-urls")?;
-    let Ok([peers]) = <[_; 1]>::try_from(bind(&flags, "listen-peer-urls")?) else {
-        return Err(invalid("listen-peer-urls", flags.text("listen-peer-urls"), "one URL"));
+    let url = |(socket, is_https): &BoundUrl| {
+        socket.local_addr().map(|at| format!("{}://{at}", if *is_https { "https" } else { "http" }))
     };
+    let bound = clients.iter().map(url).collect::<Result<Vec<_>, _>>()?;
+    clients.extend(bind(&flags, "listen-client-http-urls")?);
+    let client_count = clients.len();
+    clients.extend(bind(&flags, "listen-metrics-urls")?);
+    let peers = bind(&flags, "listen-peer-urls")?;
+    if peers.len() != 1 {
+        return Err(invalid("listen-peer-urls", flags.text("listen-peer-urls"), "one URL"));
+    }
     let config = settings(&flags, &bound)?;
+    let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);
+    let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
+    let health = clients.split_off(client_count);
     serve::until_signal(move |shutdown| {
         let member = scheduler::run(&config, clients.remove(0), peers, shutdown)?;
-        let clients = clients.into_iter().map(|it| member.etcd().serve_clients(it.into()));
-        let health = health.into_iter().map(|it| member.etcd().serve_health(it.into()));
+        let clients = clients.into_iter().map(|it| member.etcd().serve_clients(it));
+        let health = health.into_iter().map(|it| member.etcd().serve_health(it));
         Ok(EtcdServers { others: clients.chain(health).collect::<Result<_, _>>()?, member })
     })
 }
 
-fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<TcpListener>, CliError> {
+fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<BoundUrl>, CliError> {
     // Go prefers IPv4 for this name, and etcd's clients dial 127.0.0.1 by default.
     let as_in_go = |address: &str| {
         address
             .strip_prefix("localhost:")
             .map_or(address.to_owned(), |port| format!("127.0.0.1:{port}"))
     };
-    flags
-        .addresses(name)?
-        .into_iter()
-        .map(|it| serve::bind(&as_in_go(it), &format!("--{name}")))
-        .collect()
+    let bind = |url| {
+        Ok((serve::bind(&as_in_go(address(name, url)?), &format!("--{name}"))?, is_https(url)))
+    };
+    flags.list(name).map(bind).collect()
 }
 
-fn settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<SchedulerConfig, CliError> {
+fn settings(flags: &EtcdFlags, bound: &[String]) -> Result<SchedulerConfig, CliError> {
     let name = flags.text("name").to_owned();
     let data_dir = PathBuf::from(match flags.text("data-dir") {
         "" => format!("{name}.etcd"),
@@ -108,6 +117,12 @@ fn settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<SchedulerConfig, 
             data_dir.display()
         ))
         .with_hint("run `etcdctl snapshot save FILE` on etcd, and add --restore-from FILE"));
+    }
+    // Members dial as they listen, so this URL would be dialled without TLS.
+    for name in ["initial-advertise-peer-urls", "initial-cluster"] {
+        if flags.text(name).contains("https://") && !flags.list("listen-peer-urls").all(is_https) {
+            return Err(CliError::usage(format!("--{name} has https, --listen-peer-urls has not")));
+        }
     }
     let peer_addr = flags.addresses("listen-peer-urls")?.concat();
     let advertised =
@@ -155,7 +170,7 @@ fn settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<SchedulerConfig, 
     Ok(config)
 }
 
-fn api_settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<EtcdConfig, CliError> {
+fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliError> {
     const RETENTION: &str = "auto-compaction-retention";
     const PROGRESS: &str = "watch-progress-notify-interval";
     if bound.is_empty() {
@@ -197,9 +212,13 @@ fn api_settings(flags: &EtcdFlags, bound: &[SocketAddr]) -> Result<EtcdConfig, C
             .number("snapshot-catchup-entries")?
             .unwrap_or(default.log_entries_max),
         standalone_urls: match &flags.addresses("advertise-client-urls")?[..] {
-            [] => bound.iter().map(|address| format!("http://{address}")).collect(),
-            advertised => advertised.iter().map(|address| format!("http://{address}")).collect(),
+            [] => bound.to_vec(),
+            _ => {
+                let advertised = flags.list("advertise-client-urls");
+                advertised.map(|url| url.trim_end_matches('/').to_owned()).collect()
+            }
         },
+        has_certificate_users: flags.is_set("client-cert-auth")?,
         restore_from: Some(flags.text("restore-from"))
             .filter(|it| !it.is_empty())
             .map(PathBuf::from),
@@ -218,6 +237,10 @@ impl ServerHandle for EtcdServers {
             // Tools wait for these words.
             tracing::info!("ready to serve client requests");
         })
+    }
+
+    fn reload(&self) {
+        self.member.monitor().reload_certificates();
     }
 
     fn failed(&self) -> BoxFuture<'static, ()> {

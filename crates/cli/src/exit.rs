@@ -51,7 +51,10 @@ pub(crate) struct CliError {
 
 /// Hint for an unreachable scheduler.
 pub(crate) const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; \
-                     --schedulers sets the client addresses of another one, by default with port 2379";
+    --schedulers sets the client addresses of another one, by default with port 2379";
+/// Hint for a connection that fails because of TLS.
+const TLS_HINT: &str = "a cluster with TLS needs --ca-path, --cert-path and --key-path, or \
+                        KIVA_CA_PATH, …; one without needs none of them";
 /// Hint for a timeout.
 const TIMEOUT_HINT: &str = "check `kiva ctl store list` and `kiva ctl region list`, or set a \
                     longer --timeout";
@@ -135,7 +138,9 @@ impl From<SchedulerError> for CliError {
     fn from(error: SchedulerError) -> Self {
         match &error {
             SchedulerError::GaveUp(GaveUp { last: RetryCause::Scheduler(why), .. }) => {
-                Self::new(ExitStatus::Unreachable, why).with_hint(CONNECT_HINT)
+                let failure = Self::new(ExitStatus::Unreachable, why);
+                let hint = if failure.message.contains("TLS") { TLS_HINT } else { CONNECT_HINT };
+                failure.with_hint(hint)
             }
             SchedulerError::GaveUp(_) => {
                 Self::new(ExitStatus::Unreachable, error).with_hint(CONNECT_HINT)

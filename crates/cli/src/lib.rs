@@ -5,6 +5,7 @@
 //!  scheduler    a member of the scheduler
 //!  store        a store
 //!  etcd         a member that serves etcd's API alone
+//!  cert         certificates for TLS
 //!  ctl          administration, import and export
 //!  bench        benchmarks with verification of the data
 //! ```
@@ -14,6 +15,7 @@
 
 mod allocator;
 mod bench;
+mod cert;
 mod check_config;
 mod connection;
 mod ctl;
@@ -28,6 +30,7 @@ mod playground;
 mod progress;
 mod runtime;
 mod scheduler;
+mod security;
 mod serve;
 mod signals;
 mod store;
@@ -74,6 +77,8 @@ enum CliCommand {
     Store(store::StoreArgs),
     /// Start a replacement for etcd, with its flags
     Etcd(etcd::EtcdArgs),
+    /// Create a CA, and certificates for nodes and clients
+    Cert(cert::CertArgs),
     /// Administer a cluster: data, regions, stores, members, configuration, import and export
     Ctl(ctl::CtlArgs),
     /// Run a benchmark and verify the data afterwards
@@ -118,6 +123,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Scheduler(args) => scheduler::run(args),
         CliCommand::Store(args) => store::run(args),
         CliCommand::Etcd(args) => etcd::run(args, kiva.log),
+        CliCommand::Cert(args) => cert::run(args),
         CliCommand::Ctl(args) => ctl::run(args),
         CliCommand::Bench(args) => bench::run(args),
         CliCommand::Echo(args) => bench::echo::run(&args),

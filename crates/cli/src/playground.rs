@@ -1,17 +1,20 @@
 //! `kiva playground`: a cluster in one process, with real ports on the loopback interface.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::future::BoxFuture;
 use kiva_base::api_version::ApiVersion;
 use kiva_net::Listener;
 use kiva_node::{ClusterListeners, ClusterOpenError, ClusterOptions, OwnedSetting, Servers};
+use kiva_server::config::SecurityConfig;
 use tempfile::TempDir;
 
+use crate::cert::{CaDirectory, LONG_LIFETIME_S, pair_paths};
 use crate::connection::ApiVersionArg;
 use crate::exit::{CliError, ExitStatus};
+use crate::security::TlsPathArgs;
 use crate::serve::{self, ServerHandle};
 
 /// Maximum number of stores. Each has its own threads, so a larger number is a mistake.
@@ -31,6 +34,7 @@ it down.
 Examples:
   kiva playground
   kiva playground --stores 1 --data-dir data
+  kiva playground --tls
   kiva playground --port 0 --store-port 0 --status-port 0")]
 pub(crate) struct PlaygroundArgs {
     /// Number of stores
@@ -57,10 +61,15 @@ pub(crate) struct PlaygroundArgs {
     /// API version of a new cluster [default: 1]
     #[arg(long, value_enum, value_name = "VERSION")]
     api_version: Option<ApiVersionArg>,
-    /// Configuration file in TOML with the sections [scheduler] and [store], without addresses and
-    /// directories
+    /// Configuration file in TOML with the sections [scheduler], [store] and [security], without
+    /// addresses and directories
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Require TLS, with a CA and certificates that are created in DIR/certs
+    #[arg(long, conflicts_with_all = ["ca_path", "cert_path", "key_path"])]
+    tls: bool,
+    #[command(flatten)]
+    tls_paths: TlsPathArgs,
 }
 
 /// Consecutive ports of one flag.
@@ -138,10 +147,12 @@ impl PlaygroundArgs {
 /// Runs the cluster until a signal arrives.
 pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
     let [port, store_ports, status_ports] = args.check()?;
+    let mut config = serve::settings(args.config.as_deref())?;
+    let security = args.tls_paths.merge(std::mem::take(&mut config.security));
     let options = ClusterOptions {
         stores: Some(args.stores),
         api_version: args.api_version.map(Into::into),
-        config: serve::settings(args.config.as_deref())?,
+        config,
     };
     options.validate()?;
     let members = PortRange { flag: "--host", first: 0, count: args.schedulers };
@@ -152,7 +163,7 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
         stores: store_ports.bind(args.host)?,
         statuses: status_ports.bind(args.host)?,
     };
-    serve::until_signal(move |_| Playground::start(args.data_dir, &options, listeners))
+    serve::until_signal(move |_| Playground::start(args, security, &options, listeners))
 }
 
 /// Running cluster.
@@ -160,15 +171,18 @@ struct Playground {
     servers: Servers,
     /// Temporary directory, removed at the end; `None` with `--data-dir`.
     directory: Option<TempDir>,
+    /// Directory of the certificates that `--tls` has created.
+    certificates: Option<PathBuf>,
 }
 
 impl Playground {
     fn start(
-        data_dir: Option<PathBuf>,
+        args: PlaygroundArgs,
+        mut security: SecurityConfig,
         options: &ClusterOptions,
         listeners: ClusterListeners,
     ) -> Result<Self, CliError> {
-        let (directory, path) = match data_dir {
+        let (directory, path) = match args.data_dir {
             Some(path) => (None, path),
             None => {
                 let directory = tempfile::Builder::new().prefix("kiva-").tempdir()?;
@@ -176,8 +190,56 @@ impl Playground {
                 (Some(directory), path)
             }
         };
-        Ok(Self { servers: Servers::start(&path, options, listeners)?, directory })
+        let certificates = args.tls.then(|| path.join("certs"));
+        if let Some(folder) = &certificates {
+            create_certificates(folder, args.host)?;
+            let [cert_path, key_path] = pair_paths(folder, "node");
+            security =
+                SecurityConfig { ca_path: folder.join("ca.pem"), cert_path, key_path, ..security };
+        }
+        let security = security.open(&[&SocketAddr::new(args.host, 0).to_string()])?;
+        let for_clients =
+            |all: Vec<_>| all.into_iter().map(|it| security.client_port(it)).collect();
+        let listeners = ClusterListeners {
+            schedulers: for_clients(listeners.schedulers),
+            members: listeners.members.into_iter().map(|it| security.member_port(it)).collect(),
+            stores: for_clients(listeners.stores),
+            statuses: for_clients(listeners.statuses),
+        };
+        Ok(Self { servers: Servers::start(&path, options, listeners)?, directory, certificates })
     }
+}
+
+/// Creates a CA and the certificates of a node and a client, unless an earlier start has.
+fn create_certificates(folder: &Path, host: IpAddr) -> Result<(), CliError> {
+    let (ca, is_missing) = (CaDirectory(folder.to_owned()), |file| !folder.join(file).exists());
+    if is_missing("ca.pem") {
+        ca.create(LONG_LIFETIME_S)?;
+    }
+    if is_missing("node.pem") {
+        let mut hosts = Vec::from(["localhost", "::1", "127.0.0.1"].map(str::to_owned));
+        hosts.extend(Some(host.to_string()).filter(|host| !hosts.contains(host)));
+        ca.issue_node(&hosts, LONG_LIFETIME_S)?.save(folder, "node")?;
+    }
+    if is_missing("client.pem") {
+        ca.issue_client("client", LONG_LIFETIME_S)?.save(folder, "client")?;
+    }
+    Ok(())
+}
+
+/// Returns commands for a shell that connect with the certificates in `folder`.
+fn tls_hint(folder: &Path, address: &str) -> String {
+    let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
+    let quoted = folder.display().to_string().replace('\'', r"'\''");
+    format!(
+        "TLS is required; to connect, run in another terminal:\n  \
+         certs='{quoted}'\n  \
+         export KIVA_CA_PATH=\"$certs/ca.pem\" KIVA_CERT_PATH=\"$certs/client.pem\" \
+         KIVA_KEY_PATH=\"$certs/client-key.pem\"\n  \
+         kiva ctl --schedulers {address} cluster\n  \
+         curl --cacert \"$KIVA_CA_PATH\" --cert \"$KIVA_CERT_PATH\" --key \"$KIVA_KEY_PATH\" \
+         https://{address}/pd/api/v1/stores"
+    )
 }
 
 impl From<OwnedSetting> for CliError {
@@ -204,6 +266,9 @@ impl ServerHandle for Playground {
 
     fn hint(&self) -> Option<String> {
         let addresses: Vec<_> = self.addresses().iter().map(SocketAddr::to_string).collect();
+        if let (Some(folder), Some(address)) = (&self.certificates, addresses.first()) {
+            return Some(tls_hint(folder, address));
+        }
         let mut hint = format!("the status page is at http://{}/", addresses.first()?);
         if self.servers.api_version() == ApiVersion::V1 {
             hint += &format!(
@@ -219,6 +284,10 @@ impl ServerHandle for Playground {
     /// After a restart the regions have to elect leaders first.
     fn ready(&self) -> BoxFuture<'static, ()> {
         self.servers.ready()
+    }
+
+    fn reload(&self) {
+        self.servers.stores().for_each(|store| store.monitor().reload_certificates());
     }
 
     /// Stops the whole cluster if any server fails.

@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use kiva_server::config::SchedulerConfig;
+use kiva_server::config::{Config, NodeSecurity, SchedulerConfig};
 use kiva_server::scheduler::{self, RunningScheduler};
 
 use crate::connection::ApiVersionArg;
 use crate::exit::{CliError, ExitStatus};
+use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 
 /// Flags of `kiva scheduler`.
@@ -50,19 +51,21 @@ pub(crate) struct SchedulerArgs {
     /// Client addresses of an existing cluster to join with an empty data directory
     #[arg(long, value_name = "ADDR,…")]
     join: Option<String>,
-    /// Configuration file in TOML, section [scheduler]
+    /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Check the settings, the data directory and the addresses, and start nothing
     #[arg(long)]
     check_config: bool,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 impl SchedulerArgs {
-    /// Merges the flags into the configuration file.
-    fn settings(self) -> Result<SchedulerConfig, CliError> {
-        let file = serve::settings(self.config.as_deref())?.scheduler;
-        let config = SchedulerConfig {
+    /// Merges the flags into the configuration file, and loads the certificates.
+    fn settings(self) -> Result<(SchedulerConfig, NodeSecurity), CliError> {
+        let Config { scheduler: file, security, .. } = serve::settings(self.config.as_deref())?;
+        let mut config = SchedulerConfig {
             name: self.name.unwrap_or(file.name),
             data_dir: self.data_dir.unwrap_or(file.data_dir),
             addr: self.addr.unwrap_or(file.addr),
@@ -79,27 +82,41 @@ impl SchedulerArgs {
             upgrade_delay_ms: file.upgrade_delay_ms,
             etcd: file.etcd,
         };
+        let security = self.security.merge(security)?;
+        if security.mode()?.is_some() {
+            let SchedulerConfig {
+                advertise_addr, advertise_peer_addr, initial_cluster, join, ..
+            } = &mut config;
+            let lists = [advertise_addr, advertise_peer_addr, initial_cluster, join];
+            lists.into_iter().flatten().for_each(strip_https);
+        }
         config.validate()?;
-        Ok(config)
+        let advertised = config.advertise_addr.as_ref().unwrap_or(&config.addr);
+        let security = security.open(&[advertised, config.advertised_peer_addr()])?;
+        Ok((config, security))
     }
 }
 
 /// Runs the member until a signal arrives.
 pub(crate) fn run(args: SchedulerArgs) -> Result<ExitStatus, CliError> {
     let is_check = args.check_config;
-    let config = args.settings()?;
+    let (config, security) = args.settings()?;
     if is_check {
         let addresses = [("addr", &config.addr), ("peer-addr", &config.peer_addr)];
         return crate::check_config::run("scheduler", &config.data_dir, &addresses);
     }
-    let listener = serve::bind(&config.addr, "--addr")?;
-    let peers = serve::bind(&config.peer_addr, "--peer-addr")?;
+    let listener = security.client_port(serve::bind(&config.addr, "--addr")?);
+    let peers = security.member_port(serve::bind(&config.peer_addr, "--peer-addr")?);
     serve::until_signal(move |shutdown| Ok(scheduler::run(&config, listener, peers, shutdown)?))
 }
 
 impl ServerHandle for RunningScheduler {
     fn addresses(&self) -> Vec<SocketAddr> {
         vec![self.address()]
+    }
+
+    fn reload(&self) {
+        self.monitor().reload_certificates();
     }
 
     fn failed(&self) -> BoxFuture<'static, ()> {

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use kiva_server::config::StoreConfig;
+use kiva_server::config::{Config, NodeSecurity, StoreConfig};
 use kiva_server::store::{self, RunningStore};
 
 use crate::exit::{CliError, ExitStatus};
+use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 
 /// Flags of `kiva store`.
@@ -42,12 +43,14 @@ pub(crate) struct StoreArgs {
     /// Location labels for the placement of replicas
     #[arg(long, value_name = "k=v,…", value_delimiter = ',', value_parser = parse_label)]
     labels: Option<Vec<(String, String)>>,
-    /// Configuration file in TOML, section [store]
+    /// Configuration file in TOML, sections [store] and [security]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Check the settings, the data directory and the addresses, and start nothing
     #[arg(long)]
     check_config: bool,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 fn parse_label(argument: &str) -> Result<(String, String), String> {
@@ -58,11 +61,11 @@ fn parse_label(argument: &str) -> Result<(String, String), String> {
 }
 
 impl StoreArgs {
-    /// Merges the flags into the configuration file.
-    fn settings(self) -> Result<StoreConfig, CliError> {
-        let file = serve::settings(self.config.as_deref())?.store;
+    /// Merges the flags into the configuration file, and loads the certificates.
+    fn settings(self) -> Result<(StoreConfig, NodeSecurity), CliError> {
+        let Config { store: file, security, .. } = serve::settings(self.config.as_deref())?;
         let labels = self.labels.map(|labels| labels.into_iter().collect());
-        let config = StoreConfig {
+        let mut config = StoreConfig {
             data_dir: self.data_dir.unwrap_or(file.data_dir),
             schedulers: self.schedulers.unwrap_or(file.schedulers),
             addr: self.addr.unwrap_or(file.addr),
@@ -72,29 +75,38 @@ impl StoreArgs {
             labels: labels.unwrap_or(file.labels),
             ..file
         };
+        let security = self.security.merge(security)?;
+        if security.mode()?.is_some() {
+            let advertised =
+                config.advertise_addr.iter_mut().chain(&mut config.advertise_status_addr);
+            advertised.chain(&mut config.schedulers).for_each(strip_https);
+        }
         config.validate()?;
-        Ok(config)
+        let security = security.open(&[config.advertise_addr.as_ref().unwrap_or(&config.addr)])?;
+        Ok((config, security))
     }
 }
 
 /// Runs the store until a signal arrives.
 pub(crate) fn run(args: StoreArgs) -> Result<ExitStatus, CliError> {
     let is_check = args.check_config;
-    let config = args.settings()?;
+    let (config, security) = args.settings()?;
     if is_check {
         let addresses = [("addr", &config.addr), ("status-addr", &config.status_addr)];
         return crate::check_config::run("store", &config.data_dir, &addresses);
     }
-    let listener = serve::bind(&config.addr, "--addr")?;
-    let status = serve::bind(&config.status_addr, "--status-addr")?;
-    serve::until_signal(move |shutdown| {
-        Ok(store::run(&config, listener, Some(status.into()), shutdown)?)
-    })
+    let listener = security.client_port(serve::bind(&config.addr, "--addr")?);
+    let status = security.client_port(serve::bind(&config.status_addr, "--status-addr")?);
+    serve::until_signal(move |shutdown| Ok(store::run(&config, listener, Some(status), shutdown)?))
 }
 
 impl ServerHandle for RunningStore {
     fn addresses(&self) -> Vec<SocketAddr> {
         vec![self.address()]
+    }
+
+    fn reload(&self) {
+        self.monitor().reload_certificates();
     }
 
     fn failed(&self) -> BoxFuture<'static, ()> {

@@ -33,9 +33,10 @@ const HTTP2_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 const HTTP2_FRAME_SIZE: u32 = 256 * 1024;
 
 /// Returns the endpoint for `host:port` or a URL.
-pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ConnectError> {
+pub(crate) fn endpoint(dialer: &Dialer, address: &str) -> Result<Endpoint, ConnectError> {
     let wrong = |reason| ConnectError::Address { address: address.to_owned(), reason };
-    let bare = kiva_base::address::parse(address).map_err(|error| wrong(error.to_string()))?;
+    let bare = kiva_base::address::parse(dialer.strip_https(address));
+    let bare = bare.map_err(|error| wrong(error.to_string()))?;
     let endpoint = Endpoint::from_shared(format!("http://{bare}"));
     let endpoint = endpoint.map_err(|error| wrong(format!("is not an address: {error}")))?;
     Ok(endpoint
@@ -50,7 +51,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ConnectError> {
 
 /// Returns a connection that opens with the first call and reopens after an error.
 pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel, ConnectError> {
-    Ok(dialer.connect_lazy(&endpoint(address)?))
+    Ok(dialer.connect_lazy(&endpoint(dialer, address)?))
 }
 
 /// Classifies a failed call by whether the command may have been executed.
@@ -130,8 +131,11 @@ mod tests {
 
     #[test]
     fn an_address_is_taken_with_and_without_a_scheme() {
-        assert!(endpoint("127.0.0.1:1").is_ok());
-        assert!(endpoint("http://127.0.0.1:1").is_ok());
-        assert!(matches!(endpoint("not an address"), Err(ConnectError::Address { .. })));
+        assert!(endpoint(&Dialer::Tcp, "127.0.0.1:1").is_ok());
+        assert!(endpoint(&Dialer::Tcp, "http://127.0.0.1:1").is_ok());
+        assert!(matches!(
+            endpoint(&Dialer::Tcp, "not an address"),
+            Err(ConnectError::Address { .. })
+        ));
     }
 }

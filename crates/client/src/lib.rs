@@ -126,9 +126,10 @@ pub use feed::{
     ChangeScan, CommittedTxn, Feed, FeedBuilder, FeedError, FeedEvent, KeyChange, KeyVersion,
 };
 pub use gc_barrier::GcBarrierError;
-pub use grpc::probe::{ProbeResult, probe_address};
+pub use grpc::probe::{ProbeResult, probe_address, probe_address_over};
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use kiva_base::{Key, KeyRange, Timestamp};
+pub use kiva_net::{TlsCredentials, TlsFileError, TlsFiles};
 pub use large_txn::LargeTransaction;
 pub use options::{CommitModes, Options, ReadFrom, Wire};
 pub use raw::{Checksum, KvPair, Raw, Swap, Ttl};
@@ -162,6 +163,24 @@ impl Client {
         Self::connect_over(Dialer::Tcp, addresses, options).await
     }
 
+    /// Connects like [`Client::connect`], with TLS. Files that are replaced later apply to new
+    /// connections.
+    ///
+    /// ```no_run
+    /// # use kiva_client::{Client, Options, TlsCredentials, TlsFiles};
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// let tls = TlsCredentials::open(TlsFiles::new("ca.pem", "app.pem", "app-key.pem"))?;
+    /// let client = Client::connect_tls(["db1:2379"], tls, Options::default()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn connect_tls<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+        credentials: TlsCredentials,
+        options: Options,
+    ) -> Result<Self, ConnectError> {
+        Self::connect_over(Dialer::tls(credentials), addresses, options).await
+    }
+
     /// Connects like [`Client::connect`], over the connections of `dialer`.
     pub async fn connect_over<A: Into<String>>(
         dialer: Dialer,
@@ -172,7 +191,7 @@ impl Client {
         let addresses = address::split_list(written.iter().map(String::as_str));
         let addresses: Vec<_> = addresses.into_iter().map(str::to_owned).collect();
         let is_local = dialer.is_local();
-        let ports = Ports::over(dialer, addresses.clone(), &options)?;
+        let ports = Ports::over(dialer.clone(), addresses.clone(), &options)?;
         // Reports an unreachable cluster here, not at the first read.
         let began = ports.clock.now();
         let scheduler = SchedulerClient::new(Arc::new(ClientCore::new(ports.clone(), &options, 0)));
@@ -180,7 +199,7 @@ impl Client {
             match is_local {
                 // There are no other kinds of servers within the process.
                 true => pending().await,
-                false => no_scheduler_found(addresses).await,
+                false => no_scheduler_found(dialer, addresses).await,
             }
         };
         match select(pin!(scheduler.members()), pin!(not_found)).await {

@@ -39,7 +39,7 @@ impl Ports {
             return Err(ConnectError::NoAddress);
         }
         for address in &addresses {
-            endpoint(address)?;
+            endpoint(&dialer, address)?;
         }
         let runtime = Handle::current();
         let own = dialer.is_local().then(|| runtime.clone());

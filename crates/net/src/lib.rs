@@ -1,13 +1,13 @@
 //! Connections between processes, and within one process.
 //!
 //! A server accepts connections from a [`Listener`], a client opens them with a [`Dialer`]. Both
-//! exist for TCP and for a [`LocalNetwork`], which connects servers and clients of one process
-//! through memory. A connection is a stream of bytes in either case. What runs on it is the same:
-//! HTTP/2, gRPC, its limits and its shutdown.
+//! exist for TCP, for TCP with TLS, and for a [`LocalNetwork`], which connects servers and clients
+//! of one process through memory. A connection is a stream of bytes in every case. What runs on it
+//! is the same: HTTP/2, gRPC, its limits and its shutdown.
 //!
 //! ```text
 //!   Dialer::Tcp   ══ socket ══▶ Listener::Tcp    ─┐
-//!                                                 ├─▶ Acceptor ─▶ ByteStream
+//!   Dialer::Tls   ══ socket ══▶ Listener::Tls    ─┼─▶ Acceptor ─▶ ByteStream
 //!   Dialer::Local ── memory ──▶ Listener::Local  ─┘
 //! ```
 //!
@@ -18,8 +18,16 @@ mod coalesce;
 mod dialer;
 mod listener;
 mod local;
+mod runtime;
+mod tls;
 
 pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use dialer::Dialer;
 pub use listener::{Acceptor, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};
+pub use tls::{
+    AllowedNames, CertificateAuthority, CertificateExpiry, CertificateUse, ClientCertificate,
+    ClientTls, HttpVersion, Identity, IdentityKind, IssueError, IssuedCertificate, MaybeTlsStream,
+    NamePolicy, ServerTls, TlsCredentials, TlsFileError, TlsFiles, TlsHandshakeError, TlsMode,
+    TlsStatus, Validity,
+};

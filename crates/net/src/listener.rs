@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -10,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::dialer::Dialer;
 use crate::local::LocalListener;
+use crate::tls::ServerTls;
 
 /// Bound address of a server.
 #[derive(Debug)]
@@ -18,6 +20,9 @@ pub enum Listener {
     Tcp(std::net::TcpListener),
     /// Address within this process.
     Local(LocalListener),
+    /// Socket of the system with TLS. The handshake is left to the server, which performs it on
+    /// the thread that serves the connection.
+    Tls(std::net::TcpListener, Arc<ServerTls>),
 }
 
 impl From<std::net::TcpListener> for Listener {
@@ -33,10 +38,27 @@ impl From<LocalListener> for Listener {
 }
 
 impl Listener {
+    /// Adds TLS to a socket. An address within the process needs none, and is returned as it is.
+    #[must_use]
+    pub fn with_tls(self, tls: ServerTls) -> Self {
+        match self {
+            Self::Tcp(listener) | Self::Tls(listener, _) => Self::Tls(listener, Arc::new(tls)),
+            Self::Local(_) => self,
+        }
+    }
+
+    /// Returns the settings of TLS, if the listener has it.
+    pub fn tls(&self) -> Option<&Arc<ServerTls>> {
+        match self {
+            Self::Tls(_, tls) => Some(tls),
+            Self::Tcp(_) | Self::Local(_) => None,
+        }
+    }
+
     /// Returns the address that clients dial.
     pub fn address(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Tcp(listener) => listener.local_addr(),
+            Self::Tcp(listener) | Self::Tls(listener, _) => listener.local_addr(),
             Self::Local(listener) => Ok(listener.address()),
         }
     }
@@ -45,6 +67,7 @@ impl Listener {
     pub fn dialer(&self) -> Dialer {
         match self {
             Self::Tcp(_) => Dialer::Tcp,
+            Self::Tls(_, tls) => Dialer::Tls(tls.outgoing.clone()),
             Self::Local(listener) => Dialer::Local(listener.network().clone()),
         }
     }
@@ -53,7 +76,7 @@ impl Listener {
     /// socket.
     pub fn into_acceptor(self) -> io::Result<Acceptor> {
         Ok(Acceptor(match self {
-            Self::Tcp(listener) => {
+            Self::Tcp(listener) | Self::Tls(listener, _) => {
                 listener.set_nonblocking(true)?;
                 AcceptorKind::Tcp(TcpListener::from_std(listener)?)
             }
@@ -82,7 +105,7 @@ impl Acceptor {
     }
 }
 
-/// Server's end of a connection.
+/// One end of a connection.
 #[derive(Debug)]
 pub enum ByteStream {
     /// Socket of the system.
@@ -111,6 +134,18 @@ impl ByteStream {
             }
             Self::Local(stream) => DetachedStream::Local(stream),
         })
+    }
+
+    /// Waits for the first byte, and returns true if it begins a TLS handshake. The byte is not
+    /// consumed.
+    pub async fn begins_with_tls(&self) -> io::Result<bool> {
+        const HANDSHAKE_RECORD: u8 = 0x16;
+        let Self::Tcp(stream) = self else { return Ok(false) };
+        let mut first = [0];
+        match stream.peek(&mut first).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(first == [HANDSHAKE_RECORD]),
+        }
     }
 
     /// Returns the addresses of the client and of this server; `None` for connections within the

@@ -5,12 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use hyper_util::rt::TokioIo;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
-use tonic::codegen::http::Uri;
-use tower::Service;
-use tower::util::service_fn;
 
 /// Bytes that a connection holds in each direction until they are read: an HTTP/2 frame of the
 /// largest size that servers accept.
@@ -52,7 +48,7 @@ impl LocalNetwork {
     }
 
     /// Connects to the listener of an address.
-    async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<DuplexStream> {
         let refused = || {
             let reason = format!("no server of this process listens on {address}");
             io::Error::new(io::ErrorKind::ConnectionRefused, reason)
@@ -62,26 +58,6 @@ impl LocalNetwork {
         let (client, server) = duplex(BUFFER_SIZE);
         listener.send(server).await.map_err(|_| refused())?;
         Ok(client)
-    }
-
-    /// Connector for the endpoints of gRPC clients.
-    pub(crate) fn connector(
-        &self,
-    ) -> impl Service<
-        Uri,
-        Response = TokioIo<DuplexStream>,
-        Error = io::Error,
-        Future: Send + 'static,
-    > + Send
-    + 'static {
-        let network = self.clone();
-        service_fn(move |uri: Uri| {
-            let network = network.clone();
-            async move {
-                let address = uri.authority().map_or("", |authority| authority.as_str());
-                network.connect(address).await.map(TokioIo::new)
-            }
-        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, mpsc::Sender<DuplexStream>>> {

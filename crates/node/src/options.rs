@@ -1,7 +1,7 @@
 //! Options of a cluster in one process.
 
 use kiva_client::ApiVersion;
-use kiva_server::config::{Config, SchedulerConfig, StoreConfig};
+use kiva_server::config::{Config, SchedulerConfig, SecurityConfig, StoreConfig};
 
 /// Options of a cluster in one process.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +43,7 @@ impl ClusterOptions {
             ("store.schedulers", stores.schedulers != store.schedulers),
             ("store.addr", stores.addr != store.addr),
             ("store.advertise-addr", stores.advertise_addr.is_some()),
+            ("security", self.config.security != SecurityConfig::default()),
             ("store.status-addr", stores.status_addr != store.status_addr),
             ("store.advertise-status-addr", stores.advertise_status_addr.is_some()),
         ];

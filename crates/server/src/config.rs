@@ -6,6 +6,7 @@
 
 mod etcd;
 mod memory;
+mod security;
 mod store;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use serde::Deserialize;
 
 pub use etcd::EtcdConfig;
 pub use memory::MemoryBudget;
+pub use security::{NodeSecurity, SecurityConfig, TlsSetting};
 pub use store::StoreConfig;
 
 use crate::limits::{TICK_MS_MAX, TICK_MS_MIN};
@@ -32,6 +34,8 @@ pub struct Config {
     pub scheduler: SchedulerConfig,
     /// Section of the store.
     pub store: StoreConfig,
+    /// Section of TLS, for both.
+    pub security: SecurityConfig,
 }
 
 /// Configuration of a scheduler member.
@@ -121,6 +125,9 @@ pub enum ServerConfigError {
         /// Position and cause.
         source: toml::de::Error,
     },
+    /// Unusable certificate or key.
+    #[error(transparent)]
+    Tls(#[from] kiva_net::TlsFileError),
     /// Invalid value of a field.
     #[error("`{field}` {reason}")]
     Field {

@@ -166,6 +166,7 @@ impl EtcdHost {
                 .with_front(ClientFront::start(host.clone()))
         };
         serve("etcd-clients", listener, cores(), make, self.stop.clone())
+            .inspect(|server| self.monitor.add_port("client", server))
     }
 
     /// Serves only health checks and metrics on an address.
@@ -178,6 +179,7 @@ impl EtcdHost {
             move || PortService::from_router(routes.clone()),
             self.stop.clone(),
         )
+        .inspect(|server| self.monitor.add_port("status", server))
     }
 
     /// Returns the reason while the group waits for the end of an upgrade.

@@ -136,25 +136,25 @@ async fn members_health(State(service): State<SchedulerService>) -> Json<Value> 
         json!({
             "name": member.name,
             "member_id": member.id.get(),
-            "client_urls": [url(&member.client_address)],
+            "client_urls": [service.dialer().url(&member.client_address)],
             "health": service.is_heard(member),
         })
     };
     Json(service.members().iter().map(health).collect())
 }
 
-fn member(member: &Member) -> Value {
+fn member(service: &SchedulerService, member: &Member) -> Value {
     json!({
         "name": member.name,
         "member_id": member.id.get(),
-        "peer_urls": [url(&member.peer_address)],
-        "client_urls": [url(&member.client_address)],
+        "peer_urls": [service.dialer().url(&member.peer_address)],
+        "client_urls": [service.dialer().url(&member.client_address)],
         "binary_version": REPORTED_VERSION,
     })
 }
 
 async fn members(State(service): State<SchedulerService>) -> Json<Value> {
-    let members = service.members();
+    let (members, member) = (service.members(), |it| member(&service, it));
     let leader = members.iter().find(|member| member.id == service.leader_id()).map(member);
     Json(json!({
         "header": { "cluster_id": service.scheduler().cluster_id().get() },
@@ -165,7 +165,7 @@ async fn members(State(service): State<SchedulerService>) -> Json<Value> {
 }
 
 async fn leader(State(service): State<SchedulerService>) -> Json<Value> {
-    let members = service.members();
+    let (members, member) = (service.members(), |it| member(&service, it));
     Json(members.iter().find(|member| member.id == service.leader_id()).map(member).into())
 }
 
@@ -233,7 +233,7 @@ async fn version() -> Json<Value> {
     Json(json!({ "version": REPORTED_VERSION, "kiva": env!("CARGO_PKG_VERSION") }))
 }
 
-/// Address as a URL, the form that clients expect.
+/// Address as the URL of an endpoint. The scheme is always `http`: the dialer decides on TLS.
 pub fn url(address: &str) -> String {
-    if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
+    kiva_net::Dialer::Tcp.url(address)
 }

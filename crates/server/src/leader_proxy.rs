@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
-use axum::http::{HeaderName, HeaderValue, Request, Response, StatusCode, Version};
+use axum::http::{Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
 use futures_util::future::BoxFuture;
@@ -26,6 +26,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
+use crate::access::{FORWARDED, mark_forwarded};
 use crate::http;
 use crate::limits::{
     LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, LINK_PING_INTERVAL, LINK_TIMEOUT, REQUEST_SIZE_MAX,
@@ -33,9 +34,6 @@ use crate::limits::{
 use crate::runtime::{PortService, is_grpc};
 use crate::service::is_client_streaming;
 pub(crate) use request_budget::RequestBudget;
-
-/// Header of a forwarded call, which must not be forwarded again.
-const FORWARDED: HeaderName = HeaderName::from_static("kiva-handed-on");
 
 /// Path of the standard health service, which every member also serves.
 const HEALTH: &str = "/grpc.health.v1.Health/";
@@ -194,7 +192,7 @@ async fn forward(channel: Channel, request: Request<Body>) -> Option<Response<Bo
             headers.remove(name);
         }
     }
-    headers.insert(FORWARDED, HeaderValue::from_static("1"));
+    mark_forwarded(&mut request);
     let answer = match channel.oneshot(request).await {
         Ok(answer) => answer,
         Err(error) => {

@@ -3,6 +3,7 @@
 //! A service decodes a request, calls the crate that executes it, and encodes the response; no
 //! decisions are made here. Every port is served by [`runtime::serve`].
 
+mod access;
 pub mod clock;
 mod cluster_status;
 pub mod config;

@@ -90,6 +90,31 @@ pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the header of an HTTP/1.1 request.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Timeout for the first byte and the handshake on a port with TLS. The connection counts towards
+/// [`CONNECTIONS_MAX`] meanwhile.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Most bytes that are read from a refused connection, so that it receives the reason: more than a
+/// client sends before it reads.
+pub const REFUSED_BYTES_MAX: u64 = 128 * 1024;
+
+/// Interval at which the files of TLS are compared with those in use. A change of time or size is
+/// noticed earlier, by the next connection.
+pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time before the end of a certificate at which warnings begin: enough for a slow procedure.
+pub const EXPIRY_WARNING_AHEAD: Duration = Duration::from_secs(30 * 86_400);
+
+/// Interval of these warnings.
+pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// Interval at which one refusal of one host is logged. Refused clients retry all the time.
+pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Most different refusals that are logged per [`REFUSAL_LOG_INTERVAL`], so that a client without a
+/// certificate cannot fill the disk.
+pub const THROTTLED_LINES_MAX: usize = 256;
+
 /// Pause of the listener after a failed accept, for example for lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 

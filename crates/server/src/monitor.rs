@@ -11,6 +11,7 @@
 //! when it has started. So the paths answer while a server waits for others.
 
 pub mod log_level;
+mod ports;
 mod probe;
 pub(crate) mod process;
 
@@ -29,7 +30,8 @@ use flate2::write::GzEncoder;
 use futures_util::FutureExt;
 pub use kiva_metrics::MetricsText;
 
-use crate::runtime::{Shutdown, blocking};
+use crate::runtime::{RunningServer, Shutdown, blocking};
+use ports::MonitoredPorts;
 pub(crate) use probe::Probe;
 use probe::ProbeCheck;
 
@@ -45,6 +47,7 @@ type MetricsSource = Arc<dyn Fn(&mut MetricsText) + Send + Sync>;
 #[derive(Clone)]
 pub struct Monitor {
     parts: Arc<Mutex<MonitorParts>>,
+    ports: Arc<MonitoredPorts>,
     /// Held during a scrape, so that many of them take no more than one thread.
     scraping: Arc<tokio::sync::Mutex<()>>,
 }
@@ -58,8 +61,11 @@ struct MonitorParts {
 impl Monitor {
     /// Creates the monitor of a server that is starting, and is no longer ready after `stop`.
     pub(crate) fn new(stop: Shutdown) -> Self {
-        let monitor = Self { parts: Arc::default(), scraping: Arc::default() };
+        let ports = Arc::<MonitoredPorts>::default();
+        let monitor =
+            Self { parts: Arc::default(), ports: ports.clone(), scraping: Arc::default() };
         monitor.add_metrics(process::metrics());
+        monitor.add_metrics(move |out| ports.write_metrics(out));
         monitor.set_starting("the server is starting");
         monitor.add_readiness("shutdown", move || match stop.is_requested() {
             true => Err("the server is shutting down".into()),
@@ -81,6 +87,16 @@ impl Monitor {
     /// Adds metrics. `write` is called for each scrape, on a thread that may wait for a lock.
     pub fn add_metrics(&self, write: impl Fn(&mut MetricsText) + Send + Sync + 'static) {
         self.parts().sources.push(Arc::new(write));
+    }
+
+    /// Adds the connections and the certificates of a port. Ports of one kind are summed up.
+    pub(crate) fn add_port(&self, kind: &'static str, server: &RunningServer) {
+        self.ports.add(kind, server.security());
+    }
+
+    /// Reads the certificates of all ports again, without waiting for their next check.
+    pub fn reload_certificates(&self) {
+        self.ports.reload_certificates();
     }
 
     /// Adds a check to `/readyz`, or replaces the one with this name. It must not block.

@@ -12,8 +12,9 @@
 //! runtime on a shared port, distributes even two connections evenly, and no second process can
 //! bind the same port without an error.
 //!
-//! A connection speaks HTTP/1.1 or HTTP/2 with prior knowledge, detected by its first bytes.
-//! [`PortService`] routes each request to gRPC or HTTP handlers by its content type.
+//! A connection speaks HTTP/1.1 or HTTP/2, detected by its first bytes, within TLS if the listener
+//! has it. Each request is [checked](crate::access), and then routed by [`PortService`] to gRPC or
+//! HTTP handlers by its content type.
 //!
 //! Invariants:
 //!
@@ -28,9 +29,10 @@
 
 mod background;
 mod front;
+mod security;
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::hash::{BuildHasher, Hasher};
 use std::io;
 use std::net::SocketAddr;
@@ -63,6 +65,8 @@ use tracing::{debug, warn};
 pub use background::BackgroundRuntime;
 pub(crate) use front::FrontRuntimes;
 use front::{Affinity, FrontRuntime};
+pub(crate) use security::PortSecurity;
+use security::SecuredConnection;
 
 use crate::decompression;
 use crate::limits::{
@@ -264,6 +268,7 @@ pub(crate) fn is_grpc(content_type: &HeaderValue) -> bool {
 #[derive(Debug)]
 pub struct RunningServer {
     address: SocketAddr,
+    security: Arc<PortSecurity>,
     threads: Vec<thread::JoinHandle<()>>,
 }
 
@@ -271,6 +276,11 @@ impl RunningServer {
     /// Bound address. Port 0 has been replaced by the port that the system chose.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the certificates and the counters of the port.
+    pub(crate) fn security(&self) -> Arc<PortSecurity> {
+        self.security.clone()
     }
 
     /// Waits until the server has ended after a requested shutdown, at most a little longer than
@@ -298,6 +308,7 @@ pub fn serve(
 ) -> io::Result<RunningServer> {
     let listener = listener.into();
     let address = listener.address()?;
+    let security = Arc::new(PortSecurity::new(listener.tls().cloned()));
     let runtimes = (0..=threads.max(1)).map(|_| new_runtime()).collect::<io::Result<Vec<_>>>()?;
     let mut runtimes = runtimes.into_iter();
     let accepting = runtimes.next().expect("one more runtime than threads was created");
@@ -319,11 +330,12 @@ pub fn serve(
         handles.push(handle);
         workers.push(WorkerHandle { sender, load: Arc::default() });
     }
+    let port = security.clone();
     let handle = thread::Builder::new()
         .name(format!("{name}-accept"))
-        .spawn(move || accepting.block_on(accept(listener, workers, shutdown)))?;
+        .spawn(move || accepting.block_on(accept(listener, port, workers, shutdown)))?;
     handles.push(handle);
-    Ok(RunningServer { address, threads: handles })
+    Ok(RunningServer { address, security, threads: handles })
 }
 
 /// Runs `work`, which may block on the disk, on a thread of the blocking pool.
@@ -397,6 +409,7 @@ struct WorkerHandle {
 /// Accepted connection on its way to a runtime.
 struct AcceptedConnection {
     stream: DetachedStream,
+    security: Arc<PortSecurity>,
     load: ConnectionCount,
 }
 
@@ -416,16 +429,23 @@ impl Drop for ConnectionCount {
     }
 }
 
-async fn accept(mut listener: Acceptor, workers: Vec<WorkerHandle>, mut shutdown: Shutdown) {
+async fn accept(
+    mut listener: Acceptor,
+    security: Arc<PortSecurity>,
+    workers: Vec<WorkerHandle>,
+    mut shutdown: Shutdown,
+) {
+    let mut upkeep = pin!(security.maintain());
     loop {
         let accepted = tokio::select! {
             biased;
             () = shutdown.requested() => return,
+            () = &mut upkeep => return,
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok(stream) => {
-                if let Err(error) = dispatch(stream, &workers).await {
+                if let Err(error) = dispatch(stream, security.clone(), &workers).await {
                     debug!(%error, "failed to accept a connection");
                 }
             }
@@ -440,7 +460,11 @@ async fn accept(mut listener: Acceptor, workers: Vec<WorkerHandle>, mut shutdown
     }
 }
 
-async fn dispatch(stream: ByteStream, workers: &[WorkerHandle]) -> io::Result<()> {
+async fn dispatch(
+    stream: ByteStream,
+    security: Arc<PortSecurity>,
+    workers: &[WorkerHandle],
+) -> io::Result<()> {
     let loads = workers.iter().map(|w| w.load.load(Ordering::Relaxed));
     if loads.sum::<usize>() >= CONNECTIONS_MAX {
         warn!(limit = CONNECTIONS_MAX, "too many connections: closing a new one");
@@ -450,8 +474,9 @@ async fn dispatch(stream: ByteStream, workers: &[WorkerHandle]) -> io::Result<()
         .iter()
         .min_by_key(|worker| worker.load.load(Ordering::Relaxed))
         .expect("a server has at least one runtime");
-    let connection =
-        AcceptedConnection { stream: stream.detach()?, load: ConnectionCount::on(&worker.load) };
+    security.on_connection();
+    let (stream, load) = (stream.detach()?, ConnectionCount::on(&worker.load));
+    let connection = AcceptedConnection { stream, security, load };
     // Fails only after the runtime has ended; the connection is closed then.
     let _ = worker.sender.send(connection).await;
     Ok(())
@@ -513,21 +538,32 @@ async fn handle_connection(
     port_service: PortService,
     mut shutdown: Shutdown,
 ) {
-    let AcceptedConnection { stream, load: _load } = connection;
+    let AcceptedConnection { stream, security, load: _load } = connection;
     let stream = match stream.attach() {
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "failed to accept a connection"),
     };
-    let (addresses, stream) = (stream.addresses(), affinity.socket(stream));
+    let addresses = stream.addresses();
+    let secured = tokio::select! {
+        biased;
+        secured = security.secure(stream, &affinity) => secured,
+        () = shutdown.requested() => None,
+    };
+    let Some(SecuredConnection { stream, guard, certificate, count: _count }) = secured else {
+        return;
+    };
     let (stream, flusher) = coalesce_writes(stream);
     let http = http_builder(affinity.clone());
-    let service =
-        service_fn(move |request| affinity.service(&port_service, &request).serve(request));
+    let service = service_fn(move |mut request| match guard.admit(&mut request) {
+        Ok(()) => affinity.service(&port_service, &request).serve(request),
+        Err(denied) => Either::Right(ready(Ok(denied.into_response(request.headers()))).boxed()),
+    });
     let served = with_read_budget(stream, async |socket| {
         let first_bytes = socket.first_bytes();
         let mut http_connection = pin!(http.serve_connection(TokioIo::new(socket), service));
         let ended = tokio::select! {
             ended = http_connection.as_mut() => ended,
+            () = security::revoked(certificate) => Ok(()),
             () = shutdown.requested() => {
                 http_connection.as_mut().graceful_shutdown();
                 http_connection.await
@@ -545,7 +581,7 @@ async fn handle_connection(
         // Logged once: such a client retries all the time, and its own error message says little.
         static LOGGED: Once = Once::new();
         LOGGED.call_once(|| {
-            warn!(%peer, %address, "a client speaks TLS, which is not supported: disable it");
+            warn!(%peer, %address, "a client speaks TLS, but TLS is off on this port");
         });
     }
     if let Err(error) = ended {

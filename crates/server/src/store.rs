@@ -124,6 +124,7 @@ pub fn run(
     let replicas = start.start_replicas(&background, directory, &store)?;
     let ident = store.ident;
     let serving = start.serve_clients(listener, ident, &replicas)?;
+    monitor.add_port("client", &serving);
     if let Some(status) = &status {
         status.add_routes(start.status_routes(ident, &replicas));
     }

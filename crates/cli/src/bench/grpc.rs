@@ -6,6 +6,7 @@ mod unary;
 
 use std::time::Duration;
 
+use kiva_net::Dialer;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status as GrpcStatus};
 
@@ -13,26 +14,28 @@ use crate::exit::{CliError, ExitStatus};
 
 /// Opens `count` connections, distributed over the endpoints.
 async fn connect(
+    dialer: &Dialer,
     endpoints: &[String],
     count: usize,
     timeout: Duration,
 ) -> Result<Vec<Channel>, CliError> {
     let mut channels = Vec::with_capacity(count);
     for address in endpoints.iter().cycle().take(count) {
-        let url = match address.contains("://") {
-            true => address.clone(),
-            false => format!("http://{address}"),
-        };
-        let endpoint = Endpoint::from_shared(url)
+        let endpoint = Endpoint::from_shared(format!("http://{}", host_and_port(dialer, address)?))
             .map_err(|error| CliError::usage(format!("{address} is not an address: {error}")))?;
         let endpoint = endpoint.connect_timeout(timeout).timeout(timeout);
-        let channel = endpoint.connect().await.map_err(|error| {
+        let channel = dialer.connect(&endpoint).await.map_err(|error| {
             let message = format!("cannot reach {address}: {}", causes(&error));
             CliError::new(ExitStatus::Unreachable, message).with_hint("is the server running?")
         })?;
         channels.push(channel);
     }
     Ok(channels)
+}
+
+fn host_and_port<'a>(dialer: &Dialer, address: &'a str) -> Result<&'a str, CliError> {
+    kiva_base::address::parse(dialer.strip_https(address))
+        .map_err(|error| CliError::usage(format!("`{address}` {error}")))
 }
 
 /// Returns the innermost cause. The outer ones only say "transport error".

@@ -47,11 +47,13 @@ pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<Bench
             Ok(vec![BenchTarget::Kiva { client, raw }])
         }
         TargetName::Etcd => {
-            let connections = etcd::connect(&plan.endpoints, count, timeout).await?;
+            let connections =
+                etcd::connect(&plan.connection.dialer()?, &plan.endpoints, count, timeout).await?;
             Ok(connections.into_iter().map(BenchTarget::Etcd).collect())
         }
         TargetName::Echo => {
-            let connections = echo::connect(&plan.endpoints, count, timeout).await?;
+            let connections =
+                echo::connect(&plan.connection.dialer()?, &plan.endpoints, count, timeout).await?;
             Ok(connections.into_iter().map(BenchTarget::Echo).collect())
         }
     }

@@ -34,7 +34,7 @@ pub(crate) async fn run(
 
 /// Asks all members at once. One that reaches no leader is believed only if no other does.
 async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), CliError> {
-    let dialer = Dialer::Tcp;
+    let dialer = connection.dialer()?;
     let ask = async |address: &String| {
         let answer = tokio::time::timeout(connection.timeout, ask(&dialer, address)).await;
         answer.unwrap_or(Err("no answer in time".into())).map_err(|why| format!("{address}: {why}"))

@@ -8,6 +8,9 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::exit::CliError;
 
+/// Kind of a flag that is true without a value.
+const SWITCH: &str = "BOOL";
+
 /// Name, kind of value, default and description of the flags with an effect.
 const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("name", "NAME", "default", "Name of this member"),
@@ -49,6 +52,26 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
     ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),
     ("snapshot-catchup-entries", "N", "", "Log entries kept for a slow member [default: 128000]"),
+    ("cert-file", "FILE", "", "Certificate for client URLs with https"),
+    ("key-file", "FILE", "", "Key of that certificate"),
+    ("trusted-ca-file", "FILE", "", "CA of the certificates that clients then need"),
+    ("client-cert-auth", SWITCH, "", "Take the common name of a client for its user"),
+    ("client-crl-file", "FILE", "", "Revoked certificates of clients"),
+    ("client-cert-allowed-cn", "NAMES", "", "Common names of the clients"),
+    ("client-cert-allowed-hostname", "NAMES", "", "Alternative names of the clients"),
+    ("auto-tls", SWITCH, "", "Use a self-signed certificate for clients"),
+    ("peer-cert-file", "FILE", "", "Certificate for a peer URL with https"),
+    ("peer-key-file", "FILE", "", "Key of that certificate"),
+    ("peer-client-cert-file", "FILE", "", "Another certificate to dial members with"),
+    ("peer-client-key-file", "FILE", "", "Key of that certificate"),
+    ("peer-trusted-ca-file", "FILE", "", "CA of the members"),
+    ("peer-client-cert-auth", SWITCH, "", "Verify members, as --peer-trusted-ca-file does"),
+    ("peer-crl-file", "FILE", "", "Revoked certificates of members"),
+    ("peer-cert-allowed-cn", "NAMES", "", "Common names of the members"),
+    ("peer-cert-allowed-hostname", "NAMES", "", "Alternative names of the members"),
+    ("peer-auto-tls", SWITCH, "", "Encrypt between members without verifying them"),
+    ("peer-tls", "MODE", "required", "`accept` admits plain members too, to change over"),
+    ("tls-min-version", "VERSION", "TLS1.2", "Or TLS1.3"),
     ("log-level", "LEVEL", "info", "One of debug, info, warn, error"),
     ("log-format", "FORMAT", "", "One of console, json [default: console]"),
     ("log-file", "FILE", "", "File for the log, opened again at SIGHUP [default: stderr]"),
@@ -68,14 +91,9 @@ const IGNORED: &str = "\
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
     raft-read-timeout raft-write-timeout self-signed-cert-validity \
     snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check tls-max-version \
-    tls-min-version unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration \
-    warning-unary-request-duration enable-grpc-gateway";
-
-/// Flags that need TLS, also with `peer-` in front.
-const TLS: &str = "\
-    auto-tls cert-allowed-cn cert-allowed-hostname cert-file client-cert-allowed-hostname \
-    client-cert-auth client-cert-file client-crl-file client-key-file crl-file key-file \
-    trusted-ca-file";
+    unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration \
+    warning-unary-request-duration enable-grpc-gateway client-cert-file client-key-file \
+    peer-skip-client-san-verification";
 
 /// Flags that ask for a behaviour that Kiva lacks, with the alternative.
 const UNSUPPORTED: [(&str, &str); 3] = [
@@ -113,9 +131,10 @@ impl EtcdFlags {
                 return Err(CliError::usage(format!("unknown flag {name:?}"))
                     .with_hint("`kiva etcd --help` lists the flags"));
             }
+            let needs_value = FLAGS.iter().any(|flag| flag.0 == name && flag.1 != SWITCH);
             let value =
-                value.or_else(|| words.next_if(|next| has_effect(name) || !next.starts_with('-')));
-            if value.is_none() && has_effect(name) {
+                value.or_else(|| words.next_if(|next| needs_value || !next.starts_with('-')));
+            if value.is_none() && needs_value {
                 return Err(CliError::usage(format!("--{name} needs a value")));
             }
             flags.set(name, value.unwrap_or_else(|| "true".to_owned()));
@@ -145,9 +164,11 @@ impl EtcdFlags {
 
     fn add_yaml(&mut self, name: &str, value: &Yaml) {
         match value {
-            Yaml::Hash(settings) => settings
-                .iter()
-                .for_each(|(name, value)| self.add_yaml(name.as_str().unwrap_or_default(), value)),
+            Yaml::Hash(settings) => {
+                for (key, value) in settings {
+                    self.add_yaml(&flag_of_key(name, key.as_str().unwrap_or_default()), value);
+                }
+            }
             Yaml::Array(items) => {
                 self.set(name, Vec::from_iter(items.iter().filter_map(Yaml::as_str)).join(","))
             }
@@ -179,6 +200,15 @@ impl EtcdFlags {
         self.0.get(name).map_or_else(default, String::as_str)
     }
 
+    /// Returns the value of a switch, in the spellings of Go.
+    pub(super) fn is_set(&self, name: &str) -> Result<bool, CliError> {
+        match self.text(name) {
+            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+            "" | "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+            other => Err(invalid(name, other, "true or false")),
+        }
+    }
+
     /// Returns a number; `None` without a value.
     pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, CliError> {
         let text = Some(self.text(name)).filter(|text| !text.is_empty());
@@ -190,8 +220,17 @@ impl EtcdFlags {
         self.list(name).map(|url| address(name, url)).collect()
     }
 
-    pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
         self.text(name).split(',').map(str::trim).filter(|it| !it.is_empty())
+    }
+}
+
+/// Returns the flag for a key in a section of the file.
+fn flag_of_key(section: &str, key: &str) -> String {
+    match (section.strip_suffix("-transport-security"), key) {
+        (Some(kind), "allowed-cn" | "allowed-hostname") => format!("{kind}-cert-{key}"),
+        (Some(kind @ "peer"), _) | (Some(kind), "crl-file") => format!("{kind}-{key}"),
+        _ => key.to_owned(),
     }
 }
 
@@ -214,20 +253,12 @@ fn check_supported(name: &str, value: &str) -> Result<(), CliError> {
     if matches!(value, "false" | "*") || is_in(IGNORED, name) {
         return Ok(());
     }
-    if is_in(TLS, name.strip_prefix("peer-").unwrap_or(name)) {
-        return Err(no_tls(name));
-    }
     match UNSUPPORTED.iter().find(|(flag, _)| name.starts_with(flag)) {
         Some((_, alternative)) => {
             Err(CliError::usage(format!("--{name} is not supported")).with_hint(*alternative))
         }
         None => Ok(()),
     }
-}
-
-fn no_tls(name: &str) -> CliError {
-    CliError::usage(format!("--{name}: TLS is not supported"))
-        .with_hint("use http:// in a trusted network, or behind a proxy that terminates TLS")
 }
 
 pub(super) fn invalid(name: &str, value: &str, expected: &str) -> CliError {
@@ -240,10 +271,14 @@ pub(super) fn address<'a>(name: &str, url: &'a str) -> Result<&'a str, CliError>
         address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
     };
     match url.trim_end_matches('/').split_once("://") {
-        Some(("http", address)) if has_port(address) => Ok(address),
-        Some(("https", _)) => Err(no_tls(name)),
-        _ => Err(invalid(name, url, "http://HOST:PORT")),
+        Some(("http" | "https", address)) if has_port(address) => Ok(address),
+        _ => Err(invalid(name, url, "http://HOST:PORT or https://HOST:PORT")),
     }
+}
+
+/// True if a URL asks for TLS.
+pub(super) fn is_https(url: &str) -> bool {
+    url.starts_with("https://")
 }
 
 /// Parses a duration as Go writes it, such as `1h30m`, into milliseconds.
@@ -276,9 +311,10 @@ pub(super) fn help() -> String {
     for (name, kind, default, about) in FLAGS {
         let default =
             if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
-        text += &format!("  --{name} <{kind}>\n          {about}{default}\n");
+        let value = if *kind == SWITCH { String::new() } else { format!(" <{kind}>") };
+        text += &format!("  --{name}{value}\n          {about}{default}\n");
     }
-    text + "\nFlags that tune the internals of etcd are accepted and ignored. TLS is refused.\n\n\
+    text + "\nFlags that tune the internals of etcd are accepted and ignored.\n\n\
         Examples:\n  kiva etcd --data-dir data\n  \
         kiva etcd --data-dir data --restore-from snapshot.db"
 }
@@ -308,24 +344,23 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_never_ignored() {
-        assert!(parse("--client-cert-auth=false", &[]).is_ok());
+    fn flags_for_tls_are_switches_variables_or_sections_of_a_file() {
+        let line = "--client-cert-auth --auto-tls=false --peer-client-cert-auth=yes";
+        let flags = parse(line, &[("ETCD_PEER_AUTO_TLS", "true")]).unwrap();
         assert_eq!(
-            parse("", &[("ETCD_PEER_AUTO_TLS", "true")]).unwrap_err(),
-            "--peer-auto-tls: TLS is not supported"
+            ["client-cert-auth", "auto-tls", "peer-client-cert-auth", "peer-auto-tls"]
+                .map(|name| flags.is_set(name).ok()),
+            [Some(true), Some(false), None, Some(true)]
         );
-        assert!(address("flag", "https://host:1").is_err());
         let file = tempfile::NamedTempFile::new().unwrap();
-        let load = |text| {
-            std::fs::write(&file, text).unwrap();
-            parse(&format!("--config-file {}", file.path().display()), &[])
-        };
+        let text = "client-transport-security:\n  cert-file: a\n  key-file:\n\
+                    peer-transport-security:\n  cert-file: b\n  allowed-cn: [c, d]\n";
+        std::fs::write(&file, text).unwrap();
+        let flags = parse(&format!("--config-file {}", file.path().display()), &[]).unwrap();
         assert_eq!(
-            load("name: a\nclient-transport-security:\n  cert-file:\n").unwrap().text("name"),
-            "a"
-        );
-        assert!(
-            load("client-transport-security:\n  cert-file: a.pem\n").unwrap_err().contains("TLS")
+            ["cert-file", "key-file", "peer-cert-file", "peer-cert-allowed-cn"]
+                .map(|name| flags.text(name)),
+            ["a", "", "b", "c,d"]
         );
     }
 

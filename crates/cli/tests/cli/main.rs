@@ -6,6 +6,7 @@
 //! | `serve` | ready lines, ports, signals, configuration |
 //! | `cluster` | schedulers and stores as separate processes |
 //! | `connecting` | wrong addresses |
+//! | `tls` | certificates, rights by call, the change to TLS under load |
 //! | `ctl` | commands, output and exit statuses |
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
@@ -34,5 +35,6 @@ mod process;
 mod readme;
 mod serve;
 mod status;
+mod tls;
 mod upgrade;
 mod watch;

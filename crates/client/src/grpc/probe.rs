@@ -5,12 +5,13 @@
 //! over a separate connection. Most servers can be recognised by their reply, and some by their
 //! greeting.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kiva_net::{ByteStream, Dialer, HttpVersion, MaybeTlsStream, TlsHandshakeError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 use super::CONNECT_TIMEOUT;
@@ -49,29 +50,38 @@ impl ProbeResult {
 
 /// Probes an address at which no scheduler has answered.
 pub async fn probe_address(address: &str) -> ProbeResult {
-    let bare = match kiva_base::address::parse(address) {
+    probe_address_over(&Dialer::Tcp, address).await
+}
+
+/// Probes like [`probe_address`], over the connections of `dialer`.
+pub async fn probe_address_over(dialer: &Dialer, address: &str) -> ProbeResult {
+    let bare = match kiva_base::address::parse(dialer.strip_https(address)) {
         Ok(bare) => bare,
         Err(error) => return ProbeResult::Other(error.to_string()),
     };
-    let found = match lookup_host(bare).await {
-        Ok(found) => found.collect::<Vec<_>>(),
-        Err(error) => {
-            let name = bare.rsplit_once(':').map_or(bare, |(host, _)| host);
-            return ProbeResult::Nameless(format!("has the unknown host name {name}: {error}"));
-        }
-    };
+    if let Err(error) = lookup_host(bare).await {
+        let name = bare.rsplit_once(':').map_or(bare, |(host, _)| host);
+        return ProbeResult::Nameless(format!("has the unknown host name {name}: {error}"));
+    }
     let mut result = ProbeResult::Waiting("accepts connections but does not answer".into());
     for path in VERSIONS {
-        let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(&found[..])).await {
+        let stream = match timeout(CONNECT_TIMEOUT, dialer.open(bare, HttpVersion::Http1)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 return ProbeResult::Waiting("refuses connections".into());
             }
-            Ok(Err(error)) => return ProbeResult::Waiting(format!("cannot be reached: {error}")),
+            Ok(Err(error)) => {
+                let unreachable = || ProbeResult::Waiting(format!("cannot be reached: {error}"));
+                return failed_handshake(&error).unwrap_or_else(unreachable);
+            }
             Err(_) => return ProbeResult::Waiting("does not answer; check for a firewall".into()),
         };
         let Ok(answer) = timeout(ANSWER_TIMEOUT, request_version(stream, path)).await else {
             break;
+        };
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(refused) => return refused,
         };
         result = identify_server(&answer);
         if status(&answer) != Some(404) {
@@ -81,16 +91,25 @@ pub async fn probe_address(address: &str) -> ProbeResult {
     result
 }
 
+fn failed_handshake(error: &io::Error) -> Option<ProbeResult> {
+    Some(ProbeResult::Other(format!("fails the TLS handshake: {}", TlsHandshakeError::of(error)?)))
+}
+
 /// Requests a path and returns the beginning of the reply; empty if the server closes the
-/// connection.
-async fn request_version(mut stream: TcpStream, path: &str) -> Vec<u8> {
+/// connection. Fails if the server refuses the client's certificate.
+async fn request_version(
+    mut stream: MaybeTlsStream<ByteStream>,
+    path: &str,
+) -> Result<Vec<u8>, ProbeResult> {
     let mut answer = Vec::new();
     // A server with a greeting may close the connection before the write.
     let _ = stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await;
+    let _ = stream.flush().await;
     let mut buffer = [0; ANSWER_MAX];
     while answer.len() < ANSWER_MAX {
         match stream.read(&mut buffer).await {
-            Ok(0) | Err(_) => break,
+            Ok(0) => break,
+            Err(error) => return failed_handshake(&error).map_or(Ok(answer), Err),
             Ok(read) => answer.extend_from_slice(&buffer[..read]),
         }
         // Other protocols are recognised by their first line.
@@ -98,7 +117,7 @@ async fn request_version(mut stream: TcpStream, path: &str) -> Vec<u8> {
             break;
         }
     }
-    answer
+    Ok(answer)
 }
 
 /// Returns the status code of an HTTP reply.
@@ -121,11 +140,16 @@ fn identify_server(answer: &[u8]) -> ProbeResult {
         return match server.as_str() {
             "kiva-store" => other("a store of Kiva"),
             "kiva-status" => other("the status page of a store"),
+            "kiva-tls" => ProbeResult::Other("requires TLS".into()),
             _ if status >= 500 => {
                 ProbeResult::Waiting(format!("answers with HTTP status {status}"))
             }
             _ if status == 200 && body.contains("\"version\"") => {
                 ProbeResult::Waiting("is a scheduler without a leader".into())
+            }
+            // The caller's own request is refused too, and has the reason.
+            "" if matches!(status, 401 | 403) && body.starts_with("{\"error\"") => {
+                ProbeResult::Waiting(format!("refuses this client with HTTP status {status}"))
             }
             _ if body.contains("etcdserver") => other("an etcd server"),
             _ if text.contains("HTTPS") => other("a server that speaks TLS"),
@@ -162,11 +186,12 @@ fn printable(text: &str) -> String {
 
 /// Resolves, with a description, once it is certain that no scheduler will answer at any of the
 /// addresses. Otherwise it never does. Probes only after a delay.
-pub(crate) async fn no_scheduler_found(addresses: Vec<String>) -> String {
+pub(crate) async fn no_scheduler_found(dialer: Dialer, addresses: Vec<String>) -> String {
     let mut nameless = 0;
     loop {
         sleep(PROBE_INTERVAL).await;
-        let results = join_all(addresses.iter().map(|address| probe_address(address))).await;
+        let probes = addresses.iter().map(|address| probe_address_over(&dialer, address));
+        let results = join_all(probes).await;
         if results.iter().any(|result| matches!(result, ProbeResult::Waiting(_))) {
             // A scheduler may still answer: leave the result to the caller's own request.
             return std::future::pending().await;

@@ -248,7 +248,13 @@ async fn fetch_members(
     let answer = client
         .get_members(GetMembersRequest::default())
         .await
-        .map_err(|status| Error::Unreachable(format!("{address}: {}", describe(&status))))?
+        .map_err(|status| {
+            let reason = format!("{address}: {}", describe(&status));
+            match status.code() {
+                Code::Unauthenticated | Code::PermissionDenied => Error::Refused(reason),
+                _ => Error::Unreachable(reason),
+            }
+        })?
         .into_inner();
     wire::header(answer.header.clone())?;
     let cluster = answer.header.as_ref().map_or(0, |header| header.cluster_id);

@@ -66,6 +66,22 @@ impl EtcdMember {
         }
     }
 
+    /// Returns the caller that the common name of a verified certificate names.
+    pub async fn identify_by_name(&self, name: &str) -> EtcdResult<Caller> {
+        let find = |auth: &AuthState| match auth.users.get(name) {
+            Some(user) => {
+                let credentials = credentials(user);
+                Some(Caller { user: name.to_owned(), credentials, is_internal: false })
+            }
+            None => (!auth.is_enabled).then(Caller::default),
+        };
+        if let Some(caller) = find(&*self.auth(&self.local_view()?)?) {
+            return Ok(caller);
+        }
+        // A member that is ahead of this one may know the user.
+        find(&*self.auth(&self.linearizable_view().await?)?).ok_or(EtcdError::DENIED)
+    }
+
     fn verify(&self, auth: &AuthState, token: &[u8]) -> Option<Caller> {
         if !auth.is_enabled {
             return None;

@@ -39,6 +39,10 @@ pub struct EtcdConfig {
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
+    /// True if the common name of a client's certificate is its user, unless it sends a token.
+    /// Always so on a scheduler with TLS.
+    #[serde(skip)]
+    pub has_certificate_users: bool,
 }
 
 impl Default for EtcdConfig {
@@ -57,6 +61,7 @@ impl Default for EtcdConfig {
             log_entries_max: 128_000,
             standalone_urls: Vec::new(),
             restore_from: None,
+            has_certificate_users: false,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kiva_base::StoreId;
 use kiva_engine::Engine;
+use kiva_net::Dialer;
 use kiva_scheduler::leadership::{self, LeaderObserver};
 use kiva_scheduler::{Instruction, Scheduler, state};
 use tokio::sync::watch;
@@ -28,6 +29,7 @@ struct Shared {
     /// Engine with the applied list of members.
     engine: Arc<dyn Engine>,
     etcd: EtcdHandle,
+    dialer: Dialer,
     route: watch::Sender<LeaderRoute>,
     /// Local scheduler while this member leads.
     scheduler: watch::Sender<Option<Scheduler>>,
@@ -49,11 +51,12 @@ impl MemberPort {
         me: StoreId,
         engine: Arc<dyn Engine>,
         etcd: EtcdHandle,
+        dialer: Dialer,
         route: watch::Sender<LeaderRoute>,
     ) -> Self {
         let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
         route.send_replace(no_leader(me, &engine));
-        Self { shared: Arc::new(Shared { me, engine, etcd, route, scheduler, term }) }
+        Self { shared: Arc::new(Shared { me, engine, etcd, dialer, route, scheduler, term }) }
     }
 
     /// Local scheduler while this member leads.
@@ -143,8 +146,9 @@ impl LeaderObserver for MemberPort {
         let (leads, route) = match route {
             leadership::SchedulerLeader::Local(scheduler) => {
                 let (trigger, shutdown) = runtime::shutdown();
-                let etcd = shared.etcd.clone();
-                let service = SchedulerService::new(scheduler.clone(), shared.me, etcd, shutdown);
+                let (etcd, dialer) = (shared.etcd.clone(), shared.dialer.clone());
+                let service =
+                    SchedulerService::new(scheduler.clone(), shared.me, etcd, dialer, shutdown);
                 let routes = service.clone().into_routes();
                 let port_service = PortService::new(routes, http::routes(service.clone()));
                 term.service = Some(service);

@@ -100,7 +100,10 @@ impl<'a> MemberStart<'a> {
         let engine = open_engine(config)?;
         // Refuses the directory of a later version before its records are read.
         load_cluster_version(&*engine.snapshot())?;
-        let etcd = EtcdHost::new(config.etcd.clone(), stop.clone());
+        let mut etcd = config.etcd.clone();
+        etcd.has_certificate_users |=
+            !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
+        let etcd = EtcdHost::new(etcd, stop.clone());
         let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
         Ok(Self { config, etcd, member_config, clock, engine, stop, monitor })
     }
@@ -127,6 +130,7 @@ impl<'a> MemberStart<'a> {
         let serving = FrontRuntimes::start("etcd-members", 1, make_front)
             .and_then(|front| front.serve("members", listener, 1, make, self.stop.clone()))
             .map_err(io_error("serve", address))?;
+        self.monitor.add_port("peer", &serving);
         Ok(MemberMeeting { serving, route, discovery })
     }
 
@@ -240,6 +244,7 @@ impl<'a> MemberStart<'a> {
             }),
         };
         let serving = serving.map_err(io_error("serve", address))?;
+        self.monitor.add_port("client", &serving);
         Ok((serving, route, proxy))
     }
 
@@ -250,7 +255,8 @@ impl<'a> MemberStart<'a> {
         route: watch::Sender<LeaderRoute>,
         replica: &RunningReplicas,
     ) -> MemberPort {
-        let port = MemberPort::new(ident.store, self.engine.clone(), self.etcd.clone(), route);
+        let (engine, dialer) = (self.engine.clone(), self.member_config.dialer.clone());
+        let port = MemberPort::new(ident.store, engine, self.etcd.clone(), dialer, route);
         replica.watch_storage(&self.monitor);
         super::metrics::register(&self.etcd, replica.router.clone(), port.scheduler());
         port

@@ -1,7 +1,7 @@
 //! Diagnosis of endpoints that do not lead to a scheduler.
 
 use kiva_base::Moment;
-use kiva_client::{ProbeResult, probe_address};
+use kiva_client::{ProbeResult, probe_address_over};
 use kiva_net::Dialer;
 
 use crate::limits::PROBE_INTERVAL;
@@ -10,7 +10,7 @@ use crate::limits::PROBE_INTERVAL;
 /// has not started yet.
 pub(crate) async fn probe(dialer: &Dialer, address: &str) -> ProbeResult {
     match dialer {
-        Dialer::Tcp => probe_address(address).await,
+        Dialer::Tcp | Dialer::Tls(_) => probe_address_over(dialer, address).await,
         Dialer::Local(_) => ProbeResult::Waiting("has not started yet".into()),
     }
 }

@@ -27,9 +27,14 @@ use crate::wake_batch::WakeBatch;
 
 pub(crate) use forward::{GrpcLeaderPort, peer_service};
 pub(crate) use front::{ClientFront, PeerFront};
+pub(crate) use gateway::target as gateway_target;
 
 /// Metadata of a request that is to fail without a leader.
 const REQUIRES_LEADER: &str = "hasleader";
+
+/// Metadata with the common name of the client's certificate. The front sets it, because the
+/// metadata is all that streams keep of their request.
+const CERTIFICATE_USER: &str = "kiva-certificate-user";
 
 /// Result of a method.
 type Served<T> = Result<Response<T>, Status>;
@@ -55,7 +60,12 @@ fn respond<T>(result: EtcdResult<T>) -> Served<T> {
 impl EtcdService {
     async fn caller(&self, metadata: &MetadataMap) -> EtcdResult<Caller> {
         let Some(token) = metadata.get("token").or_else(|| metadata.get("authorization")) else {
-            return Ok(Caller::default());
+            let name =
+                self.host.config.has_certificate_users.then(|| metadata.get(CERTIFICATE_USER));
+            return match name.flatten().and_then(|name| str::from_utf8(name.as_bytes()).ok()) {
+                None | Some("") => Ok(Caller::default()),
+                Some(name) => Box::pin(self.member.identify_by_name(name)).await,
+            };
         };
         let token = token.as_bytes();
         Box::pin(self.member.identify(token.strip_prefix(b"Bearer ").unwrap_or(token))).await

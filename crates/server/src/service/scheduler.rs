@@ -70,6 +70,7 @@ mod stream;
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
 use kiva_base::{StoreId, Timestamp};
+use kiva_net::Dialer;
 use kiva_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use kiva_proto::kivapb::cluster_server::ClusterServer;
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorageServer;
@@ -87,7 +88,6 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::REPORTED_VERSION;
 use crate::cluster_status::StatusSource;
 use crate::etcd::EtcdHandle;
-use crate::http;
 use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use crate::runtime::Shutdown;
 use errors::header_error;
@@ -105,6 +105,7 @@ pub struct SchedulerService {
     leader_streams: LeaderStreams,
     /// Keeps the pairs that clients share.
     etcd: EtcdHandle,
+    dialer: Dialer,
     shutdown: Shutdown,
 }
 
@@ -118,11 +119,12 @@ impl SchedulerService {
         scheduler: Scheduler,
         leader_id: StoreId,
         etcd: EtcdHandle,
+        dialer: Dialer,
         shutdown: Shutdown,
     ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
         let status = StatusSource::new(scheduler.clone(), leader_id);
-        Self { scheduler, status, leader_id, leader_streams, etcd, shutdown }
+        Self { scheduler, status, leader_id, leader_streams, etcd, dialer, shutdown }
     }
 
     /// Sends an instruction to a region leader. Dropped if the leader's store has no stream.
@@ -170,6 +172,11 @@ impl SchedulerService {
         &self.scheduler
     }
 
+    /// Opener of connections to the other processes of the cluster.
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     /// Header without an error.
     pub(super) fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { cluster_id: self.scheduler.cluster_id().get(), error: None })
@@ -206,12 +213,12 @@ impl SchedulerService {
 }
 
 /// Converts a member for clients.
-fn member_to_wire(member: &kiva_scheduler::Member) -> Member {
+fn member_to_wire(dialer: &Dialer, member: &kiva_scheduler::Member) -> Member {
     Member {
         name: member.name.clone(),
         member_id: member.id.get(),
-        peer_urls: vec![http::url(&member.peer_address)],
-        client_urls: vec![http::url(&member.client_address)],
+        peer_urls: vec![dialer.url(&member.peer_address)],
+        client_urls: vec![dialer.url(&member.client_address)],
         binary_version: REPORTED_VERSION.to_owned(),
         ..Member::default()
     }
@@ -223,7 +230,8 @@ impl Pd for SchedulerService {
         &self,
         _: Request<GetMembersRequest>,
     ) -> Result<Response<GetMembersResponse>, Status> {
-        let members: Vec<_> = self.members().iter().map(member_to_wire).collect();
+        let members: Vec<_> =
+            self.members().iter().map(|member| member_to_wire(&self.dialer, member)).collect();
         let leader =
             members.iter().find(|member| member.member_id == self.leader_id.get()).cloned();
         let header = self.header();

@@ -47,8 +47,10 @@ impl StatusServer {
         let routes = monitor.routes().merge(log_level::routes()).fallback(page);
         let make = move || PortService::new(Routes::default(), routes.clone());
         let ((stop, stopped), address) = (shutdown(), super::local_addr(&listener)?);
-        let serving = serve("status", listener, 1, make, stopped);
-        Ok(Self { serving: serving.map_err(io_error("serve", address))?, stop, pages })
+        let serving =
+            serve("status", listener, 1, make, stopped).map_err(io_error("serve", address))?;
+        monitor.add_port("status", &serving);
+        Ok(Self { serving, stop, pages })
     }
 
     /// Adds the pages of the started store, once.

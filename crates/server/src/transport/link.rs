@@ -170,11 +170,7 @@ async fn run_stream(
 /// Opens a new connection to a store.
 pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, LinkError> {
     let failed = |source| LinkError::Connect { address: address.to_owned(), source };
-    let url = match address.contains("://") {
-        true => address.to_owned(),
-        false => format!("http://{address}"),
-    };
-    let endpoint = Endpoint::from_shared(url)
+    let endpoint = Endpoint::from_shared(crate::http::url(address))
         .map_err(failed)?
         .connect_timeout(LINK_TIMEOUT)
         .tcp_nodelay(true)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending};
+use kiva_net::Dialer;
 use kiva_proto::echopb::echo_client::EchoClient;
 use kiva_proto::echopb::echo_server::{Echo as EchoService, EchoServer};
 use kiva_proto::echopb::{GetRequest, GetResponse};
@@ -92,11 +93,12 @@ pub(crate) struct Echo {
 
 /// Opens `count` connections, distributed over the endpoints.
 pub(crate) async fn connect(
+    dialer: &Dialer,
     endpoints: &[String],
     count: usize,
     timeout: Duration,
 ) -> Result<Vec<Echo>, CliError> {
-    let channels = super::connect(endpoints, count, timeout).await?;
+    let channels = super::connect(dialer, endpoints, count, timeout).await?;
     let clients = channels.into_iter().map(|channel| Echo { client: EchoClient::new(channel) });
     Ok(clients.collect())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use kiva_base::KeyRange;
+use kiva_net::Dialer;
 use kiva_proto::codec::MessageFields;
 use kiva_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kiva_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange};
@@ -43,14 +44,16 @@ pub(crate) struct EtcdWatch(Streaming<WatchResponse>);
 
 /// Opens `count` connections, distributed over the endpoints.
 pub(crate) async fn connect(
+    dialer: &Dialer,
     endpoints: &[String],
     count: usize,
     timeout: Duration,
 ) -> Result<Vec<Etcd>, CliError> {
-    let channels = super::connect(endpoints, count, timeout).await?;
+    let channels = super::connect(dialer, endpoints, count, timeout).await?;
     let mut clients = Vec::new();
     for (address, channel) in endpoints.iter().cycle().zip(channels) {
-        let kv = UnaryConnection::open(address, timeout).await.map_err(|it| read_failed(&it))?;
+        let kv = UnaryConnection::open(dialer, super::host_and_port(dialer, address)?, timeout);
+        let kv = kv.await.map_err(|it| read_failed(&it))?;
         let watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         clients.push(Etcd { kv, watch });
     }

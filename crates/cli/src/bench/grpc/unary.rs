@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
+use kiva_net::{Dialer, HttpVersion};
 use kiva_proto::frame::{HEADER_SIZE, MethodMessage};
 use tokio::io::BufReader;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
@@ -26,6 +26,7 @@ const READ_SIZE: usize = 128 * 1024;
 #[derive(Clone)]
 pub(super) struct UnaryConnection {
     requests: Arc<Mutex<SendRequest<Bytes>>>,
+    dialer: Dialer,
     authority: Authority,
     timeout: Duration,
 }
@@ -34,9 +35,8 @@ fn lost(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
-async fn handshake(authority: &Authority) -> Result<SendRequest<Bytes>, Status> {
-    let socket = TcpStream::connect(authority.as_str()).await.map_err(lost)?;
-    socket.set_nodelay(true).map_err(lost)?;
+async fn handshake(dialer: &Dialer, authority: &Authority) -> Result<SendRequest<Bytes>, Status> {
+    let socket = dialer.open(authority.as_str(), HttpVersion::Http2).await.map_err(lost)?;
     let (socket, flusher) = kiva_net::coalesce_writes(socket);
     let socket = BufReader::with_capacity(READ_SIZE, socket);
     let mut builder = Builder::new();
@@ -47,11 +47,14 @@ async fn handshake(authority: &Authority) -> Result<SendRequest<Bytes>, Status> 
 }
 
 impl UnaryConnection {
-    pub(super) async fn open(address: &str, timeout: Duration) -> Result<Self, Status> {
-        let address = address.trim_start_matches("http://").trim_end_matches('/');
+    pub(super) async fn open(
+        dialer: &Dialer,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Self, Status> {
         let authority = address.parse().map_err(lost)?;
-        let requests = Arc::new(Mutex::new(handshake(&authority).await?));
-        Ok(Self { requests, authority, timeout })
+        let requests = Arc::new(Mutex::new(handshake(dialer, &authority).await?));
+        Ok(Self { requests, dialer: dialer.clone(), authority, timeout })
     }
 
     async fn ready(&self) -> Result<SendRequest<Bytes>, Status> {
@@ -59,7 +62,7 @@ impl UnaryConnection {
         if let Ok(ready) = requests.clone().ready().await {
             return Ok(ready);
         }
-        *requests = Box::pin(handshake(&self.authority)).await?;
+        *requests = Box::pin(handshake(&self.dialer, &self.authority)).await?;
         Ok(requests.clone())
     }
 

@@ -13,7 +13,6 @@ use tonic::transport::{Channel, Uri};
 use tonic::{Request, Status};
 
 use super::{EtcdService, Served, respond, status};
-use crate::http::url;
 use crate::limits::LEADER_WAIT_MAX;
 
 #[tonic::async_trait]
@@ -161,6 +160,7 @@ impl EtcdService {
     /// Adds the names and URLs that the members have published.
     fn describe(&self, listed: Vec<kivapb::Member>) -> Result<Vec<Member>, Status> {
         let published = self.member.local_view().and_then(|view| view.members()).map_err(status)?;
+        let url = |address: &str| self.group.place.transport.dialer.url(address);
         let describe = |listed: kivapb::Member| {
             let mut member =
                 published.iter().find(|it| it.id == listed.id).cloned().unwrap_or_default();
@@ -175,10 +175,12 @@ impl EtcdService {
 
     /// Returns the address of the first URL, unless another member than `owner` has it.
     async fn free_address(&self, urls: &[String], owner: u64) -> Result<String, Status> {
+        let has_tls = self.group.place.transport.dialer.tls_status().is_some();
+        let is_served = |scheme: &str| scheme == "http" || (has_tls && scheme == "https");
         let uri = urls
             .first()
             .and_then(|url| url.parse::<Uri>().ok())
-            .filter(|it| it.scheme_str() == Some("http") && it.port().is_some());
+            .filter(|it| it.scheme_str().is_some_and(is_served) && it.port().is_some());
         let address = uri
             .and_then(|it| Some(it.authority()?.to_string()))
             .ok_or_else(|| status(EtcdError::INVALID_URLS))?;

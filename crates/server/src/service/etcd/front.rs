@@ -8,11 +8,12 @@ use std::sync::{Arc, OnceLock};
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, Request, Response};
+use axum::http::{HeaderMap, HeaderValue, Request, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use kiva_etcd::limits::REQUEST_TIMEOUT;
 use kiva_etcd::{EncodedList, EtcdError};
+use kiva_net::Identity;
 use kiva_proto::etcdserverpb::auth_server::AuthServer;
 use kiva_proto::etcdserverpb::cluster_server::ClusterServer;
 use kiva_proto::etcdserverpb::kv_server::KvServer;
@@ -26,7 +27,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
-use super::{EtcdService, REQUIRES_LEADER, gateway, status};
+use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, gateway, status};
 use crate::etcd::{EtcdHandle, http};
 use crate::grpc_message;
 use crate::limits::ETCD_REQUEST_SLACK;
@@ -73,11 +74,18 @@ impl ClientFront {
     }
 
     /// Serves a gRPC call.
-    pub(super) async fn call(&self, request: Request<Body>) -> Response<tonic::body::Body> {
+    pub(super) async fn call(&self, mut request: Request<Body>) -> Response<tonic::body::Body> {
         if self.grpc.get().is_none()
             && let Some(disabled) = self.host.awaits_upgrade()
         {
             return Status::failed_precondition(disabled.to_string()).into_http();
+        }
+        if self.host.config.has_certificate_users {
+            let name = request.extensions().get::<Identity>().map(|it| it.name.as_bytes());
+            // Always set, which replaces a value that the client has sent.
+            let name = name.and_then(|name| HeaderValue::from_bytes(name).ok());
+            let name = name.unwrap_or(HeaderValue::from_static(""));
+            request.headers_mut().insert(CERTIFICATE_USER, name);
         }
         let routes = match self.grpc.get() {
             Some(routes) => Some(routes),

@@ -86,6 +86,15 @@ pub(super) fn method(path: &str) -> Option<MethodDescriptor> {
     DESCRIPTORS.get_service_by_name(service)?.methods().find(|it| it.name() == method)
 }
 
+/// Returns the path of the gRPC method behind a path.
+pub(crate) fn target(path: &str) -> Option<String> {
+    method(path).as_ref().map(grpc_path)
+}
+
+fn grpc_path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
 pub(super) async fn serve(
     front: &ClientFront,
     method: MethodDescriptor,
@@ -126,8 +135,10 @@ async fn call(
     } else {
         1
     });
-    let mut call =
-        Request::post(format!("/{}/{}", method.parent_service().full_name(), method.name()));
+    let mut call = Request::post(grpc_path(&method));
+    if let Some(identity) = head.extensions.get::<kiva_net::Identity>() {
+        call = call.extension(identity.clone());
+    }
     for (name, value) in &head.headers {
         let metadata = name
             .as_str()
