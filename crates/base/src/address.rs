@@ -9,7 +9,7 @@ pub enum AddressError {
     #[error("is empty, expected HOST:PORT")]
     Empty,
     /// The address asks for encryption.
-    #[error("asks for TLS, which Kiva does not speak: write {0}")]
+    #[error("asks for TLS, but no certificates are set: set them, or write {0}")]
     Tls(String),
     /// The address has another protocol, or a path.
     #[error("is a URL with another protocol or a path, expected HOST:PORT")]
@@ -106,7 +106,7 @@ mod tests {
         for (written, words) in [
             ("", "is empty"),
             ("http://", "is empty"),
-            ("https://db1:2379", "does not speak: write db1:2379"),
+            ("https://db1:2379", "or write db1:2379"),
             ("etcd://db1:2379", "another protocol"),
             ("http://db1:2379/pd", "another protocol"),
             ("db1", "has no port, expected HOST:PORT such as db1:2379"),

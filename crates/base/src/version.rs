@@ -63,6 +63,8 @@ pub enum Feature {
     RuleGroups,
     /// Format of a data directory that binaries without cluster versions refuse.
     VersionedDirectories,
+    /// Enforcement of users and roles, which an earlier binary would ignore.
+    Users,
 }
 
 impl Feature {
@@ -76,6 +78,7 @@ impl Feature {
         Self::SchedulerSettings,
         Self::RuleGroups,
         Self::VersionedDirectories,
+        Self::Users,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -98,6 +101,7 @@ impl Feature {
             Self::SchedulerSettings => (2, "scheduler-settings"),
             Self::RuleGroups => (2, "rule-groups"),
             Self::VersionedDirectories => (3, "versioned-directories"),
+            Self::Users => (3, "users"),
         };
         (ClusterVersion(since), name)
     }

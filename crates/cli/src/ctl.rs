@@ -3,6 +3,7 @@
 //! Each file implements the subcommands of one resource: they send a request with the client
 //! library and print the result. `log` and `data` read the directory of a stopped store instead.
 
+mod auth;
 mod backup;
 mod cluster;
 mod config;
@@ -11,6 +12,7 @@ mod delete_range;
 mod drain;
 mod export;
 mod hot;
+mod http;
 mod import;
 mod keyspace;
 mod log;
@@ -89,6 +91,15 @@ enum CtlCommand {
     Member(member::MemberArgs),
     /// Check, watch and finish a rolling upgrade
     Upgrade(upgrade::UpgradeArgs),
+    /// Show, add and remove users, and give them roles
+    #[command(subcommand)]
+    User(auth::UserCommand),
+    /// Show, add and remove roles, and give them permissions on keys
+    #[command(subcommand)]
+    Role(auth::RoleCommand),
+    /// Enable, disable and try users and roles
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
     /// Get timestamps from the timestamp oracle
     Tso(tso::TsoArgs),
     /// Import keys and values from a CSV, JSON lines or text file
@@ -134,6 +145,9 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Hot(args) => hot::run(&args, connection, &mut out).await,
             CtlCommand::Member(args) => member::run(&args, connection, &mut out).await,
             CtlCommand::Upgrade(args) => upgrade::run(&args, connection, &mut out).await,
+            CtlCommand::User(command) => auth::run_user(command, connection, &mut out).await,
+            CtlCommand::Role(command) => auth::run_role(command, connection, &mut out).await,
+            CtlCommand::Auth(command) => auth::run_auth(command, connection, &mut out).await,
             CtlCommand::Tso(args) => tso::run(&args, connection, &mut out).await,
             CtlCommand::Import(args) => import::run(&args, connection, &mut out).await,
             CtlCommand::Export(args) => export::run(&args, connection, &mut out).await,

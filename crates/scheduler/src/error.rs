@@ -72,6 +72,9 @@ pub enum RequestError {
     /// Requests need more timestamps than the clock provides.
     #[error("timestamp oracle exhausted: request smaller batches")]
     TimestampsExhausted,
+    /// A change of users or roles is invalid.
+    #[error(transparent)]
+    Auth(#[from] kiva_auth::AuthChangeError),
     /// The timestamp is too far in the future to advance the oracle to it.
     #[error(
         "timestamp {ts} is more than a day ahead of the cluster's time: check the clocks of the \

@@ -6,6 +6,7 @@
 //! for the scheduler's own members, `gc` for safe points, `quotas` for resource groups, `upgrade`
 //! for the cluster version and drains.
 
+mod auth;
 mod config;
 mod gc;
 mod members;

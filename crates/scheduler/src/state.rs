@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_auth::AuthPolicy;
 use kiva_base::{ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 
@@ -91,6 +92,8 @@ pub enum StateCommand {
     PatchRegionLabels(LabelPatch),
     /// Adds or updates a keyspace.
     PutKeyspace(Keyspace),
+    /// Replaces the users and roles.
+    PutAuthPolicy(AuthPolicy),
     /// Adds finished operators to the history.
     PutOperatorOutcomes(Vec<OperatorOutcome>),
     /// Removes the records of [`MetaStorage`], which has these keys.
@@ -133,6 +136,7 @@ pub struct State {
     region_labels: Arc<RegionLabels>,
     operator_history: OperatorHistory,
     keyspaces: Keyspaces,
+    auth_policy: Arc<AuthPolicy>,
     stores: BTreeMap<StoreId, StoreView>,
     /// Locations derived from the store labels and the configuration.
     locations: Locations,
@@ -161,6 +165,7 @@ impl State {
             region_labels: Arc::default(),
             operator_history: OperatorHistory::default(),
             keyspaces: Keyspaces::default(),
+            auth_policy: Arc::default(),
             stores: BTreeMap::new(),
             locations: Locations::default(),
             logs: BTreeMap::new(),
@@ -330,6 +335,11 @@ impl State {
         &self.keyspaces
     }
 
+    /// Returns the users and roles.
+    pub fn auth_policy(&self) -> &Arc<AuthPolicy> {
+        &self.auth_policy
+    }
+
     /// Returns the default number of peers per region.
     pub fn replicas(&self) -> u32 {
         self.config.replicas.unwrap_or(self.cluster_meta.settings.replicas)
@@ -428,6 +438,7 @@ impl State {
                 Arc::make_mut(&mut self.region_labels).apply(patch);
             }
             StateCommand::PutKeyspace(keyspace) => self.keyspaces.put(keyspace),
+            StateCommand::PutAuthPolicy(policy) => self.auth_policy = Arc::new(policy),
             StateCommand::PutOperatorOutcomes(ended) => {
                 ended.into_iter().for_each(|outcome| self.operator_history.put(outcome));
             }
@@ -472,6 +483,8 @@ const RULE: &[u8] = b"s/rule/";
 const RULE_GROUP: &[u8] = b"s/rule-group/";
 const LABEL_RULE: &[u8] = b"s/label-rule/";
 const KEYSPACE: &[u8] = b"s/keyspace/";
+const AUTH: &[u8] = b"s/auth";
+const AUTH_VERSION: &[u8] = b"s/auth-version";
 const OUTCOME: &[u8] = b"s/outcome/";
 const REVISION: &[u8] = b"s/revision";
 const META_ENTRY: &[u8] = b"s/pair/";
@@ -540,6 +553,10 @@ impl StateCommand {
             Self::PutKeyspace(keyspace) => {
                 let key = key_with_id(KEYSPACE, keyspace.id.into());
                 put(&key, &wire::encode_keyspace(keyspace));
+            }
+            Self::PutAuthPolicy(policy) => {
+                put(AUTH, &serde_json::to_vec(policy).expect("all keys of maps are strings"));
+                put(AUTH_VERSION, &policy.version.to_be_bytes());
             }
             Self::PutOperatorOutcomes(ended) => {
                 for outcome in ended {
@@ -632,6 +649,20 @@ pub fn load_members(snapshot: &dyn EngineSnapshot) -> Result<Members, SchedulerO
     Ok(members)
 }
 
+/// Loads the users and roles from a snapshot, unless their version is `known`.
+pub fn load_auth_policy(
+    snapshot: &dyn EngineSnapshot,
+    known: Option<u64>,
+) -> Result<Option<AuthPolicy>, SchedulerOpenError> {
+    if known == Some(load_number(snapshot, AUTH_VERSION)?) {
+        return Ok(None);
+    }
+    let Some(record) = snapshot.get(FAMILY, AUTH)? else { return Ok(Some(AuthPolicy::default())) };
+    let policy =
+        body(&record).and_then(|it| serde_json::from_slice(it).map_err(|it| it.to_string()));
+    policy.map(Some).map_err(|reason| damaged(AUTH, reason))
+}
+
 /// Loads the pairs of `MetaStorage`; `None` if they were moved, or never written here.
 pub fn load_meta_storage(
     snapshot: &dyn EngineSnapshot,
@@ -669,6 +700,7 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         Ok(())
     })?;
     state.members = load_members(snapshot)?;
+    state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
     for_each_record(snapshot, STORE, |_, body| {
         state.put_store(wire::decode_store(body).map_err(to_text)?);
         Ok(())

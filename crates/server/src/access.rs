@@ -5,12 +5,16 @@
 //! extensions. A scheduler member that forwards a request to the leader names the sender in a
 //! header, which the leader believes from nodes only.
 //!
+//! [Users and roles](users) restrict the callers further, once they are enabled.
+//!
 //! Invariants:
 //!
 //! - The check precedes all routing. With TLS required, a path without a class reaches no handler.
 //! - A forwarded request has the rights of its first sender, never those of the forwarding node.
 
+pub(crate) mod audit;
 mod classes;
+mod users;
 
 use axum::Json;
 use axum::body::Body;
@@ -25,6 +29,7 @@ use tonic::{Code, Status};
 
 use crate::runtime::is_grpc;
 pub(crate) use classes::CallClass;
+pub(crate) use users::{ADMIN_CALL, Caller, UserTable};
 
 /// Header of a forwarded call, which must not be forwarded again.
 pub(crate) const FORWARDED: HeaderName = HeaderName::from_static("kiva-handed-on");
@@ -58,6 +63,15 @@ pub(crate) enum AccessDenied {
     /// A client has called a method of class node, or claims to forward a call.
     #[error("only stores and schedulers may make this call, and {0} is not in `node-cert-cn`")]
     NotNode(Identity),
+    /// Users are enabled, and the certificate's name is none.
+    #[error("{0} is no user: an administrator can add it with `kiva ctl user add`")]
+    NoUser(Identity),
+    /// The roles of a user do not allow an action.
+    #[error("user {0} may not {1}")]
+    NoRight(Identity, String),
+    /// The server has not loaded the users yet.
+    #[error("the server is starting, and does not know the users yet")]
+    UsersUnknown,
     /// The path has no class.
     #[error("no handler for this path")]
     UnknownPath,
@@ -68,6 +82,7 @@ impl AccessDenied {
     pub(crate) fn into_response(self, request: &HeaderMap) -> Response<Body> {
         let (code, status) = match self {
             Self::Anonymous => (Code::Unauthenticated, StatusCode::UNAUTHORIZED),
+            Self::UsersUnknown => (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
             // Clients fall back to an older method on this code.
             Self::UnknownPath => (Code::Unimplemented, StatusCode::NOT_FOUND),
             _ => (Code::PermissionDenied, StatusCode::FORBIDDEN),

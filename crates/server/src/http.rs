@@ -10,6 +10,7 @@
 //! | `rules` | `config/rule…`, `config/placement-rule`, `regions/replicated` |
 //! | `region_labels` | `config/region-label/…` |
 
+mod auth;
 mod json_body;
 mod keyspaces;
 mod query;
@@ -63,6 +64,7 @@ pub fn routes(service: SchedulerService) -> Router {
     Router::new()
         .route("/health", get(health))
         .route(kiva_status::page::JSON_PATH, get(status_document))
+        .merge(auth::routes())
         .nest("/pd/api/v1", known)
         .nest("/pd/api/v2", keyspaces::routes())
         .fallback(not_found)

@@ -211,6 +211,18 @@ pub const LOW_SPACE_PERCENT: u64 = 20;
 /// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
 pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Interval at which a store with TLS asks for changes of users and roles.
+pub const STORE_POLICY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval at which a scheduler member with TLS looks for them in its own records.
+pub const MEMBER_POLICY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longest wait of such a change for the stores. It is shorter than the timeout of `kiva ctl`.
+pub const POLICY_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Largest JSON of users and roles in bytes. Escapes and Base64 make it larger than the policy.
+pub const POLICY_JSON_SIZE_MAX: usize = 4 * kiva_auth::limits::POLICY_SIZE_MAX;
+
 /// Time to the first activity report of a store, so that a new cluster soon has a complete page.
 pub const FIRST_ACTIVITY_DELAY: Duration = Duration::from_secs(1);
 

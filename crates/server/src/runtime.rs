@@ -65,9 +65,10 @@ use tracing::{debug, warn};
 pub use background::BackgroundRuntime;
 pub(crate) use front::FrontRuntimes;
 use front::{Affinity, FrontRuntime};
-pub(crate) use security::PortSecurity;
 use security::SecuredConnection;
+pub(crate) use security::{PortSecurity, is_due};
 
+use crate::access::UserTable;
 use crate::decompression;
 use crate::limits::{
     ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, CONNECTION_WINDOW, CONNECTIONS_MAX, HEADER_READ_TIMEOUT,
@@ -122,6 +123,8 @@ pub struct PortService {
     http: Router,
     /// Accounts for the memory of large requests and responses.
     executor: Option<Executor>,
+    /// Users to whom the port is restricted, if it serves Kiva's clients.
+    users: Option<UserTable>,
     front: Option<Arc<dyn FrontService>>,
     /// Runtimes that take over the connections of `front`.
     front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
@@ -151,6 +154,11 @@ impl PortService {
         Self { executor: Some(executor), ..self }
     }
 
+    /// Enforces users and roles, if there is a table of them.
+    pub(crate) fn with_users(self, users: Option<UserTable>) -> Self {
+        Self { users, ..self }
+    }
+
     /// Puts a service in front of the routes.
     pub(crate) fn with_front(self, front: Arc<dyn FrontService>) -> Self {
         Self { front: Some(front), ..self }
@@ -167,6 +175,7 @@ impl PortService {
             grpc: router.clone(),
             http: router,
             executor: None,
+            users: None,
             front: None,
             front_runtimes: None,
         }
@@ -554,9 +563,13 @@ async fn handle_connection(
     };
     let (stream, flusher) = coalesce_writes(stream);
     let http = http_builder(affinity.clone());
-    let service = service_fn(move |mut request| match guard.admit(&mut request) {
-        Ok(()) => affinity.service(&port_service, &request).serve(request),
-        Err(denied) => Either::Right(ready(Ok(denied.into_response(request.headers()))).boxed()),
+    let service = service_fn(move |mut request| {
+        match guard.admit(&mut request, port_service.users.as_ref()) {
+            Ok(()) => affinity.service(&port_service, &request).serve(request),
+            Err(denied) => {
+                Either::Right(ready(Ok(denied.into_response(request.headers()))).boxed())
+            }
+        }
     });
     let served = with_read_budget(stream, async |socket| {
         let first_bytes = socket.first_bytes();

@@ -19,6 +19,7 @@ mod migration;
 mod start;
 mod status_page;
 mod upgrade;
+mod users;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -13,6 +13,7 @@ mod metrics;
 mod orphan_locks;
 mod probe;
 mod resolved_ts;
+mod users;
 mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +69,7 @@ pub(crate) use gc::run_gc;
 pub(crate) use metrics::SchedulerCallMetrics;
 pub(crate) use orphan_locks::resolve_orphan_locks;
 pub(crate) use probe::{EndpointProbe, probe};
+pub(crate) use users::PolicyPoller;
 pub(crate) use version::VersionTask;
 
 /// Reasons why the scheduler cannot be used.

@@ -111,7 +111,9 @@ pub fn run(
     let start = StoreStart::new(config, listener.dialer(), shutdown)?;
     let address = local_addr(&listener)?;
     let monitor = start.monitor.clone();
-    let status = status_listener.map(|it| StatusServer::start(it, &monitor)).transpose()?;
+    let status = status_listener
+        .map(|it| StatusServer::start(it, &monitor, start.users.clone()))
+        .transpose()?;
     let status_address = status.as_ref().map(StatusServer::address);
     let mut background =
         BackgroundRuntime::start("heartbeat").map_err(io_error("start", "the heartbeat thread"))?;
@@ -123,6 +125,7 @@ pub fn run(
         start.register(&background, cluster, &directory, address.to_string(), status_address)?;
     let replicas = start.start_replicas(&background, directory, &store)?;
     let ident = store.ident;
+    start.load_users(&background, &store);
     let serving = start.serve_clients(listener, ident, &replicas)?;
     monitor.add_port("client", &serving);
     if let Some(status) = &status {

@@ -17,12 +17,13 @@ const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 22] = [
+const TABLE: [Row; 23] = [
     row("base", &[]),
     row("proto", &[]),
     row("metrics", &[]),
     row("net", &[]),
     row("raft", &[]),
+    row("auth", &["base"]),
     row("status", &["base"]),
     row("api", &["base", "proto"]),
     row("engine", &["base"]),
@@ -31,7 +32,7 @@ const TABLE: [Row; 22] = [
     row("raftlog", &["base", "raft"]),
     row("raftstore", &["base", "proto", "metrics", "raft", "engine", "raftlog"]),
     row("kv", &["base", "metrics", "api", "engine", "txn", "coprocessor", "raftstore"]),
-    row("scheduler", &["base", "proto", "metrics", "api", "engine", "raftstore"]),
+    row("scheduler", &["base", "auth", "proto", "metrics", "api", "engine", "raftstore"]),
     row("etcd", &["base", "proto", "engine", "raftstore"]),
     row("client", &["base", "proto", "net", "api"]),
     row(
@@ -52,6 +53,7 @@ const TABLE: [Row; 22] = [
             "client",
             "net",
             "status",
+            "auth",
             "metrics",
         ],
     ),
@@ -59,7 +61,7 @@ const TABLE: [Row; 22] = [
     row("node", &["client", "net", "server"]),
     row("kiva", &["client", "node"]),
     // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
-    row("cli", &["base", "proto", "net", "client", "status", "backup", "server", "node"]),
+    row("cli", &["base", "proto", "net", "client", "status", "auth", "backup", "server", "node"]),
     row(
         "testkit",
         &[

@@ -1,21 +1,15 @@
 //! `kiva ctl status`: the status page as text.
 
-use axum::body::{Body, to_bytes};
-use axum::http::Request;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kiva_net::Dialer;
-use kiva_server::http::url;
-use kiva_server::limits::STATUS_SIZE_MAX;
 use kiva_status::page::JSON_PATH;
 use kiva_status::tables::{self, StatusTable};
 use kiva_status::{ClusterHealth, StatusDocument};
 use serde_json::Value;
-use tonic::transport::Endpoint;
-use tower::ServiceExt;
 
+use super::http::{JsonClient, no_answer};
 use crate::connection::ConnectionArgs;
-use crate::exit::{CONNECT_HINT, CliError, ExitStatus};
+use crate::exit::{CliError, ExitStatus};
 use crate::output::{Colour, Output, Table, printable};
 
 /// Runs the command. The exit status is 1 unless the cluster is healthy.
@@ -34,10 +28,16 @@ pub(crate) async fn run(
 
 /// Asks all members at once. One that reaches no leader is believed only if no other does.
 async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), CliError> {
-    let dialer = connection.dialer()?;
+    let client = JsonClient::new(connection)?;
     let ask = async |address: &String| {
-        let answer = tokio::time::timeout(connection.timeout, ask(&dialer, address)).await;
-        answer.unwrap_or(Err("no answer in time".into())).map_err(|why| format!("{address}: {why}"))
+        let json = client.send_to(address, JSON_PATH, None).await?;
+        match serde_json::from_value::<StatusDocument>(json.clone()) {
+            Ok(status) if !status.summary.is_empty() => Ok((json, status)),
+            _ => Err(CliError::new(
+                ExitStatus::Unreachable,
+                format!("{address} is no Kiva scheduler"),
+            )),
+        }
     };
     let mut answers = FuturesUnordered::from_iter(connection.schedulers.iter().map(ask));
     let (mut leaderless, mut errors) = (None, Vec::new());
@@ -48,31 +48,7 @@ async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), C
             Err(error) => errors.push(error),
         }
     }
-    leaderless.ok_or_else(|| {
-        let message = printable(&format!("no status from {}", errors.join("; ")));
-        CliError::new(ExitStatus::Unreachable, message).with_hint(CONNECT_HINT)
-    })
-}
-
-async fn ask(dialer: &Dialer, address: &str) -> Result<(Value, StatusDocument), String> {
-    let endpoint = Endpoint::from_shared(url(address)).map_err(root_cause)?;
-    let channel = dialer.connect(&endpoint).await.map_err(root_cause)?;
-    let request = Request::get(JSON_PATH).body(tonic::body::Body::empty()).map_err(root_cause)?;
-    let (head, body) = channel.oneshot(request).await.map_err(root_cause)?.into_parts();
-    let body = to_bytes(Body::new(body), STATUS_SIZE_MAX).await.map_err(root_cause)?;
-    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
-    if !head.status.is_success() {
-        return Err(json["error"].as_str().map_or(head.status.to_string(), str::to_owned));
-    }
-    match serde_json::from_value::<StatusDocument>(json.clone()) {
-        Ok(status) if !status.summary.is_empty() => Ok((json, status)),
-        _ => Err("the answer is not the status of a Kiva scheduler".into()),
-    }
-}
-
-fn root_cause(error: impl std::error::Error + 'static) -> String {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    causes.last().unwrap_or(&error).to_string()
+    leaderless.ok_or_else(|| no_answer(&errors))
 }
 
 fn show(status: &StatusDocument, out: &mut Output) -> std::io::Result<()> {

@@ -4,6 +4,7 @@
 mod changeover;
 mod commands;
 mod rights;
+mod users;
 
 use std::net::TcpListener;
 

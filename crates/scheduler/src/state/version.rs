@@ -20,6 +20,7 @@ impl StateCommand {
         match self {
             Self::PutConfig(config) => config_feature(config),
             Self::PutRuleGroups(_) | Self::PatchRegionLabels(_) => Some(Feature::RuleGroups),
+            Self::PutAuthPolicy(policy) => policy.is_enabled.then_some(Feature::Users),
             _ => None,
         }
     }

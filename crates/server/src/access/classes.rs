@@ -158,6 +158,21 @@ const ROUTES: &[(&str, CallClass)] = &[
     ("/version", Client),
 ];
 
+/// Starts of the paths of class [`Client`] that change what all users share, or whose keys are not
+/// checked. Once users are enabled, they are for administrators.
+const FOR_ADMINS: &[&str] = &[
+    "/import_sstpb.ImportSST/",
+    "/meta_storagepb.MetaStorage/",
+    "/pdpb.PD/Split",
+    "/pdpb.PD/ScatterRegion",
+    "/schedulerpb.Scheduler/ScatterRegion",
+];
+
+/// Returns true if a user without the role `admin` may make a call.
+pub(super) fn is_for_all_users(class: CallClass, path: &str) -> bool {
+    class == Client && !FOR_ADMINS.iter().any(|start| path.starts_with(start))
+}
+
 /// Returns the class of a request; `None` if its path is not listed.
 pub(super) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     if let Some(class) = class_of_method(path) {

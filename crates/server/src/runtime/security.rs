@@ -18,7 +18,7 @@ use tracing::{debug, error, info, warn};
 
 use super::ConnectionCount;
 use super::front::{Affinity, MovableSocket};
-use crate::access::{self, AccessDenied, CallClass};
+use crate::access::{self, AccessDenied, CallClass, UserTable};
 use crate::clock::SystemClock;
 use crate::limits::{
     CERTIFICATE_RELOAD_INTERVAL, EXPIRY_WARNING_AHEAD, EXPIRY_WARNING_INTERVAL, HANDSHAKE_TIMEOUT,
@@ -163,13 +163,19 @@ pub(super) struct RequestGuard {
 impl RequestGuard {
     /// Checks a request, and adds the identity of its sender. In [`TlsMode::Accept`] a missing
     /// right is only logged.
-    pub(super) fn admit<B>(&self, request: &mut Request<B>) -> Result<(), AccessDenied> {
+    pub(super) fn admit<B>(
+        &self,
+        request: &mut Request<B>,
+        users: Option<&UserTable>,
+    ) -> Result<(), AccessDenied> {
         if let Err(denied) = access::check_origin(request) {
             self.log(request, &denied, "refused a request");
             return Err(denied);
         }
         let Some(mode) = self.rights else { return Ok(()) };
-        match (access::authorize(request, self.identity.as_ref()), mode) {
+        let by_call = access::authorize(request, self.identity.as_ref());
+        let by_user = |class| users.map_or(Ok(()), |users| users.admit(request)).map(|()| class);
+        match (by_call.and_then(by_user), mode) {
             (Ok(CallClass::Operate), _) => self.audit(request),
             (Ok(_), _) | (Err(AccessDenied::UnknownPath), TlsMode::Accept) => {}
             (Err(AccessDenied::UnknownPath), _) => return Err(AccessDenied::UnknownPath),
@@ -229,7 +235,7 @@ fn warn_of_expiry(credentials: &TlsCredentials) {
 }
 
 /// True at most once per `interval` for each `subject` of a line in the log.
-fn is_due(subject: String, interval: Duration) -> bool {
+pub(crate) fn is_due(subject: String, interval: Duration) -> bool {
     static QUIET_UNTIL: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
     let mut quiet = QUIET_UNTIL.lock().unwrap_or_else(PoisonError::into_inner);
     let now = Instant::now();

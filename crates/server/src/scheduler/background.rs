@@ -72,13 +72,14 @@ impl MemberTask {
                 false => gc::run(self.port.scheduler(), dialer, client_address).await,
             }
         };
-        let ends: [BoxFuture<'_, ()>; 7] = [
+        let ends: [BoxFuture<'_, ()>; 8] = [
             Box::pin(migration::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
             Box::pin(registering),
             Box::pin(collecting),
             Box::pin(self.upgrade.run(&self.port)),
             Box::pin(self.port.warn_without_leader()),
+            Box::pin(self.port.refresh_users()),
             Box::pin(stopping),
         ];
         select_all(ends).await;

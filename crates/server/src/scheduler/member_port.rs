@@ -10,6 +10,7 @@ use kiva_scheduler::{Instruction, Scheduler, state};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::users::MemberUsers;
 use crate::etcd::EtcdHandle;
 use crate::http;
 use crate::leader_proxy::{AddressLookup, LeaderRoute};
@@ -29,6 +30,7 @@ struct Shared {
     /// Engine with the applied list of members.
     engine: Arc<dyn Engine>,
     etcd: EtcdHandle,
+    users: Option<MemberUsers>,
     dialer: Dialer,
     route: watch::Sender<LeaderRoute>,
     /// Local scheduler while this member leads.
@@ -51,12 +53,15 @@ impl MemberPort {
         me: StoreId,
         engine: Arc<dyn Engine>,
         etcd: EtcdHandle,
+        users: Option<MemberUsers>,
         dialer: Dialer,
         route: watch::Sender<LeaderRoute>,
     ) -> Self {
         let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
         route.send_replace(no_leader(me, &engine));
-        Self { shared: Arc::new(Shared { me, engine, etcd, dialer, route, scheduler, term }) }
+        Self {
+            shared: Arc::new(Shared { me, engine, etcd, users, dialer, route, scheduler, term }),
+        }
     }
 
     /// Local scheduler while this member leads.
@@ -93,6 +98,14 @@ impl MemberPort {
             };
             tracing::warn!(%why, "the scheduler has no leader");
             let _ = changes.wait_for(|route| !is_without_leader(route)).await.map(drop);
+        }
+    }
+
+    /// Keeps the users and roles of this member up to date. Never returns.
+    pub(super) async fn refresh_users(&self) {
+        match &self.shared.users {
+            Some(users) => users.run().await,
+            None => std::future::pending().await,
         }
     }
 
@@ -142,6 +155,8 @@ fn address_lookup(engine: &Arc<dyn Engine>, member: StoreId) -> AddressLookup {
 impl LeaderObserver for MemberPort {
     fn on_leader_change(&self, route: leadership::SchedulerLeader) {
         let shared = &self.shared;
+        // After a crash the records have only now caught up with the log.
+        shared.users.iter().for_each(MemberUsers::refresh);
         let mut term = self.term();
         let (leads, route) = match route {
             leadership::SchedulerLeader::Local(scheduler) => {

@@ -30,6 +30,7 @@ use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
 use super::upgrade::UpgradeTask;
+use super::users::MemberUsers;
 use crate::clock::SystemClock;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
@@ -58,6 +59,8 @@ pub(super) struct MemberStart<'a> {
     clock: Arc<dyn Clock>,
     engine: Arc<TreeEngine>,
     etcd: EtcdHandle,
+    /// `None` without TLS, and in a standalone etcd, which has only its own users.
+    users: Option<MemberUsers>,
     stop: Shutdown,
     pub(super) monitor: Monitor,
 }
@@ -101,11 +104,12 @@ impl<'a> MemberStart<'a> {
         // Refuses the directory of a later version before its records are read.
         load_cluster_version(&*engine.snapshot())?;
         let mut etcd = config.etcd.clone();
-        etcd.has_certificate_users |=
-            !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
+        let has_users = !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
+        let users = has_users.then(|| MemberUsers::load(engine.clone()));
+        etcd.has_certificate_users |= has_users;
         let etcd = EtcdHost::new(etcd, stop.clone());
         let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
-        Ok(Self { config, etcd, member_config, clock, engine, stop, monitor })
+        Ok(Self { config, etcd, member_config, clock, engine, users, stop, monitor })
     }
 
     /// Answers other members that discover this one.
@@ -230,9 +234,10 @@ impl<'a> MemberStart<'a> {
         let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
         let page = StatusPage { leader: proxy.clone(), engine: self.engine.clone() };
         let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
+        let users = self.users.as_ref().map(|users| users.table.clone());
         let make = move || {
             let service = scheduler.clone().into_port_service().with_http_routes(page.clone());
-            service.with_front(ClientFront::start(etcd.clone()))
+            service.with_users(users.clone()).with_front(ClientFront::start(etcd.clone()))
         };
         let address = super::local_addr(&listener)?;
         // Within the process there are few clients.
@@ -256,7 +261,14 @@ impl<'a> MemberStart<'a> {
         replica: &RunningReplicas,
     ) -> MemberPort {
         let (engine, dialer) = (self.engine.clone(), self.member_config.dialer.clone());
-        let port = MemberPort::new(ident.store, engine, self.etcd.clone(), dialer, route);
+        let port = MemberPort::new(
+            ident.store,
+            engine,
+            self.etcd.clone(),
+            self.users.clone(),
+            dialer,
+            route,
+        );
         replica.watch_storage(&self.monitor);
         super::metrics::register(&self.etcd, replica.router.clone(), port.scheduler());
         port

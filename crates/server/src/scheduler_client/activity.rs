@@ -5,6 +5,7 @@ use std::time::Duration;
 use kiva_base::{Moment, StoreId};
 use kiva_kv::{CommandStage, CommandTotals, Executor, RefusalReason, SlowQuery};
 use kiva_metrics::HistogramSnapshot;
+use kiva_net::{Dialer, TlsMode};
 use kiva_proto::kivapb::{ReportActivityRequest, SlowQueryReport, StageTime};
 use kiva_raftlog::Log;
 use tokio::time::{sleep, timeout};
@@ -20,6 +21,8 @@ pub(crate) struct ActivityTask {
     pub(crate) store: StoreId,
     pub(crate) executor: Executor,
     pub(crate) log: Log,
+    /// Source of the state of TLS.
+    pub(crate) dialer: Dialer,
 }
 
 /// Totals since the start of the store.
@@ -75,6 +78,8 @@ impl ActivityTask {
             stage: it.longest_stage.name().into(),
         };
         let cpu = now.cpu.saturating_sub(before.cpu).div_duration_f64(interval) / cores() as f64;
+        let tls = self.dialer.tls_status();
+        let expiry_s = tls.iter().flat_map(|tls| &tls.certificates).map(|it| it.not_after_s).min();
         ReportActivityRequest {
             header: self.scheduler.header(),
             store_id: self.store.get(),
@@ -89,7 +94,9 @@ impl ActivityTask {
             is_disk_full: self.log.is_disk_space_low(),
             divergent_replicas: self.executor.router().consistency_results().divergent(),
             slow_queries: self.executor.take_slowest().into_iter().map(slow).collect(),
-            ..Default::default()
+            accepts_plain: tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Accept),
+            certificate_expiry_s: expiry_s.map_or(0, |it| it.max(1).cast_unsigned()),
+            certificate_error: tls.and_then(|tls| tls.reload_error).unwrap_or_default(),
         }
     }
 }

@@ -67,6 +67,8 @@ mod scatter;
 mod split;
 mod stream;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
 use kiva_base::{StoreId, Timestamp};
@@ -81,6 +83,7 @@ use kiva_scheduler::gc::GC_WORKER;
 use kiva_scheduler::{
     Error, Instruction, RegionHeartbeat, RequestError, Scheduler, StoreState, wire,
 };
+use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -100,6 +103,8 @@ use regions::{covers, limit_from_wire, range_from_wire, report_for};
 pub struct SchedulerService {
     pub(super) scheduler: Scheduler,
     pub(crate) status: StatusSource,
+    /// Version of the users and roles that each store enforces.
+    pub(crate) policy_versions: watch::Sender<BTreeMap<StoreId, u64>>,
     /// Id of the leading member, which is this one.
     leader_id: StoreId,
     leader_streams: LeaderStreams,
@@ -124,7 +129,17 @@ impl SchedulerService {
     ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
         let status = StatusSource::new(scheduler.clone(), leader_id);
-        Self { scheduler, status, leader_id, leader_streams, etcd, dialer, shutdown }
+        let policy_versions = watch::Sender::default();
+        Self {
+            scheduler,
+            status,
+            policy_versions,
+            leader_id,
+            leader_streams,
+            etcd,
+            dialer,
+            shutdown,
+        }
     }
 
     /// Sends an instruction to a region leader. Dropped if the leader's store has no stream.

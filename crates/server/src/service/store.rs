@@ -15,6 +15,7 @@
 //! | `import` | service for bulk imports |
 //! | `changes` | service for change feeds |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
+//! | `permissions` | permissions that each request needs |
 //! | `errors` | conversion of errors to protobuf |
 //! | `value_limit` | refusal of values that the client could not read back |
 
@@ -28,6 +29,7 @@ mod flashback;
 mod frames;
 mod import;
 mod large_txn;
+mod permissions;
 mod raw;
 mod region;
 mod txn;
@@ -163,6 +165,9 @@ macro_rules! unary {
             {
                 if let Err(status) = self.methods.check_cluster(&request.get_ref().context) {
                     return Box::pin(ready(Err(status)));
+                }
+                if let Err(reason) = permissions::check(request.extensions().get(), request.get_ref()) {
+                    return Box::pin(ready(Ok(Response::new(errors::refusal(reason)))));
                 }
                 if let Err(refusal) = value_limit::check(request.metadata(), request.get_ref()) {
                     return Box::pin(ready(to_response(Err(refusal.into())).map(Response::new)));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use axum::routing::get;
-use futures_util::future::{join, join3, join5};
+use futures_util::future::{OptionFuture, join};
 use kiva_base::{Clock, ClusterId, ClusterVersion};
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
@@ -29,6 +29,7 @@ use tonic::service::Routes;
 use super::metrics::StoreMetrics;
 use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
+use crate::access::UserTable;
 use crate::clock::SystemClock;
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
@@ -40,8 +41,8 @@ use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
 };
 use crate::scheduler_client::{
-    self, ActivityTask, HeartbeatTask, ReportReceiver, ReportSender, SchedulerConnection,
-    StoreRegistration, VersionTask,
+    self, ActivityTask, HeartbeatTask, PolicyPoller, ReportReceiver, ReportSender,
+    SchedulerConnection, StoreRegistration, VersionTask,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -62,6 +63,8 @@ pub(super) struct StoreStart<'a> {
     clock: Arc<dyn Clock>,
     shutdown: Shutdown,
     pub(super) monitor: Monitor,
+    /// `None` without TLS.
+    pub(super) users: Option<UserTable>,
 }
 
 /// Cluster of the schedulers, with the connection to them.
@@ -110,7 +113,8 @@ impl<'a> StoreStart<'a> {
         config.validate()?;
         let (memory, schedulers) = (config.memory()?, config.scheduler_addresses()?);
         let (clock, monitor) = (Arc::new(SystemClock), Monitor::new(shutdown.clone()));
-        Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor })
+        let users = matches!(dialer, Dialer::Tls(_)).then(UserTable::default);
+        Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor, users })
     }
 
     /// Waits for a scheduler, and learns the cluster's id and settings from it.
@@ -280,6 +284,18 @@ impl<'a> StoreStart<'a> {
         Ok(Executor::new(api, router, self.clock.clone(), Arc::new(pool), options))
     }
 
+    /// Fetches the users and roles, so that the first clients need not try again.
+    pub(super) fn load_users(&self, background: &BackgroundRuntime, store: &RegisteredStore) {
+        if let Some(poller) = self.policy_poller(store) {
+            background.block_on(async move { poller.poll().await });
+        }
+    }
+
+    fn policy_poller(&self, store: &RegisteredStore) -> Option<PolicyPoller> {
+        let (scheduler, store) = (store.scheduler.clone(), store.ident.store);
+        self.users.clone().map(|users| PolicyPoller { scheduler, store, users })
+    }
+
     /// Serves clients and other stores.
     pub(super) fn serve_clients(
         &self,
@@ -300,7 +316,7 @@ impl<'a> StoreStart<'a> {
         let local = LocalStore { cluster, store };
         let replicas = ReplicasService::new(local, api, running.router.clone());
         let importer = importer.clone();
-        let inline_runner = running.threads.inline_runner();
+        let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
         let make = move || {
             let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
             spawn(wakeups.driver());
@@ -322,6 +338,7 @@ impl<'a> StoreStart<'a> {
                 .add_service(health_service);
             PortService::new(grpc, http::with_server_header("kiva-store", HttpRouter::new()))
                 .with_memory_accounting(executor)
+                .with_users(users.clone())
         };
         let address = super::local_addr(&listener)?;
         let threads = self.config.grpc_threads();
@@ -371,6 +388,7 @@ impl<'a> StoreStart<'a> {
         store: RegisteredStore,
         replicas: StoreReplicas,
     ) -> RunningReplicas {
+        let users = self.policy_poller(&store).map(|poller| poller.run(self.shutdown.clone()));
         let RegisteredStore { ident, info, scheduler, .. } = store;
         let StoreReplicas { running, executor, importer, reports, .. } = replicas;
         let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
@@ -400,6 +418,7 @@ impl<'a> StoreStart<'a> {
             store: ident.store,
             executor: executor.clone(),
             log: running.log.clone(),
+            dialer: self.dialer.clone(),
         };
         let versions = VersionTask {
             scheduler: scheduler.clone(),
@@ -420,11 +439,19 @@ impl<'a> StoreStart<'a> {
             executor,
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
-        let reports =
-            join3(reports, activity.run(shutdown.clone()), versions.run(shutdown.clone()));
+        let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));
         background.spawn(async {
-            (((), (), ()), (), ((), ()), (), ()) =
-                join5(reports, deadlocks, gc, orphans, reachability_check).await;
+            let users = OptionFuture::from(users);
+            tokio::join!(
+                reports,
+                activity,
+                versions,
+                users,
+                deadlocks,
+                gc,
+                orphans,
+                reachability_check
+            );
         });
         background.block_on(leaders);
         running

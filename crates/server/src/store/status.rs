@@ -19,6 +19,7 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::StoreStartError;
+use crate::access::UserTable;
 use crate::http;
 use crate::monitor::{Monitor, log_level};
 use crate::runtime::{PortService, RunningServer, ShutdownTrigger, serve, shutdown};
@@ -34,7 +35,11 @@ pub(super) struct StatusServer {
 
 impl StatusServer {
     /// Serves probes, metrics and the log level. Other paths are unavailable at first.
-    pub(super) fn start(listener: Listener, monitor: &Monitor) -> Result<Self, StoreStartError> {
+    pub(super) fn start(
+        listener: Listener,
+        monitor: &Monitor,
+        users: Option<UserTable>,
+    ) -> Result<Self, StoreStartError> {
         let pages = Arc::<OnceLock<HttpRouter>>::default();
         let later = pages.clone();
         let page = move |request: Request| async move {
@@ -45,7 +50,8 @@ impl StatusServer {
             pages.clone().oneshot(request).await.into_response()
         };
         let routes = monitor.routes().merge(log_level::routes()).fallback(page);
-        let make = move || PortService::new(Routes::default(), routes.clone());
+        let make =
+            move || PortService::new(Routes::default(), routes.clone()).with_users(users.clone());
         let ((stop, stopped), address) = (shutdown(), super::local_addr(&listener)?);
         let serving =
             serve("status", listener, 1, make, stopped).map_err(io_error("serve", address))?;

@@ -32,6 +32,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::SafePointExceedsTxnSafePoint { .. }
         | RequestError::ExternalTimestamp { .. }
         | RequestError::TimestampTooFar { .. }
+        | RequestError::Auth(_)
         | RequestError::KeyspaceWithoutGc(_)
         | RequestError::BarrierTtl(_)
         | RequestError::InvalidOperator(_)

@@ -41,9 +41,10 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::Methods;
-use super::errors::{response_from_status, to_response};
+use super::errors::{refusal, response_from_status, to_response};
 use super::frames::{CommandFrame, ReadCommands, Reservation, frames};
+use super::{Methods, permissions};
+use crate::access::Caller;
 use crate::limits::{
     BATCH_FRAME_SIZE, BATCH_RUNNING_MAX, COUNTED_CHUNK_SIZE_MIN, HEALTH_FEEDBACK_INTERVAL,
 };
@@ -60,6 +61,7 @@ type RunningCommands = FuturesUnordered<Executed>;
 /// Serves a batch stream.
 pub(super) fn serve(methods: Arc<Methods>, request: http::Request<Body>) -> http::Response<Body> {
     let is_gzip = decompression::is_gzip(request.headers());
+    let caller = request.extensions().get().cloned();
     let commands = request.into_body();
     let mut shutdown = methods.shutdown.clone();
     let shutdown_requested = async move { shutdown.requested().await };
@@ -69,6 +71,7 @@ pub(super) fn serve(methods: Arc<Methods>, request: http::Request<Body>) -> http
     let batch = CommandStream {
         frames: Some(frames(commands, is_gzip, methods.executor.clone())),
         methods,
+        caller,
         reserved: Vec::new(),
         shutdown_requested: Box::pin(shutdown_requested),
         writes: RunningCommands::new(),
@@ -103,6 +106,8 @@ impl Stream for ResponseFrames {
 /// Commands of one stream. Ready when all are answered and no more will arrive.
 struct CommandStream {
     methods: Arc<Methods>,
+    /// Sender of the commands, if users apply to it.
+    caller: Option<Caller>,
     /// Incoming commands; `None` once the client has ended them, or no more are accepted.
     frames: Option<BoxStream<'static, Result<ReadCommands, Status>>>,
     /// Memory of commands that have not started.
@@ -179,7 +184,7 @@ impl CommandStream {
                 Poll::Ready(Some(Ok(ReadCommands::Frame(frame)))) => self.start(frame),
                 Poll::Ready(Some(Ok(ReadCommands::Early(position, command, reserved)))) => {
                     self.reserved.push(reserved);
-                    self.early_writes.push(execute(&self.methods, position, command.cmd));
+                    self.early_writes.push(self.execute(position, command.cmd));
                 }
                 // Running commands have been proposed, and are still answered.
                 Poll::Ready(Some(Err(fault))) => {
@@ -206,7 +211,7 @@ impl CommandStream {
         for (id, request, error) in refused {
             match request.cmd.as_ref().and_then(|command| refuse(command, error)) {
                 Some(reply) => self.finish((id, Some(reply))),
-                None => self.writes.push(execute(&self.methods, id, request.cmd)),
+                None => self.writes.push(self.execute(id, request.cmd)),
             }
         }
         for (id, request) in commands.request_ids.into_iter().zip(commands.requests) {
@@ -214,8 +219,12 @@ impl CommandStream {
                 Some(command) if is_read_only(command) => &self.reads,
                 _ => &self.writes,
             };
-            running.push(execute(&self.methods, id, request.cmd));
+            running.push(self.execute(id, request.cmd));
         }
+    }
+
+    fn execute(&self, id: u64, command: Option<Command>) -> Executed {
+        execute(&self.methods, self.caller.as_ref(), id, command)
     }
 
     /// Polls all running commands.
@@ -330,12 +339,20 @@ macro_rules! commands {
     ($($command:ident => $method:ident,)*) => {
         /// Starts a command. Each kind has a boxed future of its own size: a common type would be
         /// as large as the largest, and most commands are small.
-        fn execute(methods: &Arc<Methods>, id: u64, command: Option<Command>) -> Executed {
+        fn execute(
+            methods: &Arc<Methods>,
+            caller: Option<&Caller>,
+            id: u64,
+            command: Option<Command>,
+        ) -> Executed {
             match command {
                 $(Some(Command::$command(request)) => {
                     if let Err(status) = methods.check_cluster(&request.context) {
                         let refusal = response_from_status(status);
                         return Box::pin(ready((id, Some(Reply::$command(refusal)))));
+                    }
+                    if let Err(reason) = permissions::check(caller, &request) {
+                        return Box::pin(ready((id, Some(Reply::$command(refusal(reason))))));
                     }
                     let answered = methods.clone().$method(request);
                     Box::pin(answered.map(move |result| {

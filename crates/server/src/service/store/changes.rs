@@ -8,8 +8,8 @@ use kiva_proto::kivapb::{ScanChangesRequest, ScanChangesResponse};
 use kiva_txn::Isolation;
 use tonic::{Request, Response, Status};
 
-use super::StoreService;
-use super::errors::to_response;
+use super::errors::{refusal, to_response};
+use super::{StoreService, permissions};
 use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 
 impl StoreService {
@@ -27,6 +27,9 @@ impl Changes for StoreService {
         &self,
         request: Request<ScanChangesRequest>,
     ) -> Result<Response<ScanChangesResponse>, Status> {
+        if let Err(reason) = permissions::check(request.extensions().get(), request.get_ref()) {
+            return Ok(Response::new(refusal(reason)));
+        }
         let request = request.into_inner();
         self.methods.check_cluster(&request.context)?;
         let mut target = self.methods.read_target(&request.context, Timestamp(request.until_ts));

@@ -24,6 +24,13 @@ pub(super) fn to_response<R: StoreResponse>(result: Result<R, Error>) -> Result<
     Ok(response)
 }
 
+/// Returns a response with an error that clients do not retry.
+pub(super) fn refusal<R: StoreResponse>(reason: String) -> R {
+    let mut response = R::default();
+    response.refuse(reason);
+    response
+}
+
 /// Converts an error for which the response has no field.
 pub(super) fn to_status(error: &Error) -> Status {
     match error {

@@ -1,0 +1,24 @@
+//! Users, roles and their permissions on key ranges.
+//!
+//! A *user* is the common name of a client certificate, and has *roles*. A role has *grants*: the
+//! permission to read or write a range of raw or transactional keys. The role [`ADMIN`] may do
+//! everything.
+//!
+//! ```text
+//!   AuthChange ──▶ AuthPolicy (one record of the scheduler) ──▶ UserRights (in every server)
+//! ```
+//!
+//! The policy is what administrators edit. [`UserRights`] is what a request is checked against: the
+//! grants of all roles of one user, merged, so that a check is one binary search.
+
+mod grant;
+pub mod limits;
+mod policy;
+mod rights;
+
+pub use grant::{Grant, GrantedKeys, Permission};
+pub use policy::{ADMIN, AuthChange, AuthChangeError, AuthPolicy};
+pub use rights::UserRights;
+
+/// Path of the policy in the scheduler's HTTP API.
+pub const POLICY_PATH: &str = "/kiva/v1/auth";

@@ -1,0 +1,95 @@
+//! Requests to the scheduler's HTTP API, for what its gRPC services do not offer.
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Method, Request, StatusCode};
+use kiva_net::Dialer;
+use kiva_server::http::url;
+use kiva_server::limits::STATUS_SIZE_MAX;
+use serde_json::Value;
+use tokio::time::timeout;
+use tonic::transport::Endpoint;
+use tower::ServiceExt;
+
+use crate::connection::ConnectionArgs;
+use crate::exit::{CONNECT_HINT, CliError, ExitStatus};
+use crate::output::printable;
+
+/// Client of the members in `--schedulers`.
+pub(super) struct JsonClient<'a> {
+    connection: &'a ConnectionArgs,
+    dialer: Dialer,
+}
+
+impl<'a> JsonClient<'a> {
+    pub(super) fn new(connection: &'a ConnectionArgs) -> Result<Self, CliError> {
+        Ok(Self { connection, dialer: connection.dialer()? })
+    }
+
+    /// Sends a request to the first member that can be reached: a `POST` with a body, else a `GET`.
+    pub(super) async fn send(&self, path: &str, body: Option<&Value>) -> Result<Value, CliError> {
+        let mut errors = Vec::new();
+        for address in &self.connection.schedulers {
+            match self.send_to(address, path, body).await {
+                Err(error) if error.status == ExitStatus::Unreachable => errors.push(error),
+                answer => return answer,
+            }
+        }
+        Err(no_answer(&errors))
+    }
+
+    /// Sends a request to one member.
+    pub(super) async fn send_to(
+        &self,
+        address: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, CliError> {
+        let error =
+            |status, why: &str| CliError::new(status, printable(&format!("{address}: {why}")));
+        let connecting = async {
+            let endpoint = Endpoint::from_shared(url(address)).map_err(root_cause)?;
+            self.dialer.connect(&endpoint).await.map_err(root_cause)
+        };
+        let channel = self.in_time(connecting).await;
+        let channel = channel.map_err(|why| error(ExitStatus::Unreachable, &why))?;
+        let exchange = async {
+            let (method, body) =
+                body.map_or((Method::GET, String::new()), |it| (Method::POST, it.to_string()));
+            let request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header(CONTENT_TYPE, "application/json");
+            let request = request.body(tonic::body::Body::new(body)).map_err(root_cause)?;
+            let (head, body) = channel.oneshot(request).await.map_err(root_cause)?.into_parts();
+            let body = to_bytes(Body::new(body), STATUS_SIZE_MAX).await.map_err(root_cause)?;
+            Ok((head.status, serde_json::from_slice::<Value>(&body).unwrap_or_default()))
+        };
+        // A change that was sent may have been made.
+        let failed = if body.is_some() { ExitStatus::Unknown } else { ExitStatus::Unreachable };
+        let (status, json) = self.in_time(exchange).await.map_err(|why| error(failed, &why))?;
+        match (status, json["error"].as_str()) {
+            (StatusCode::OK, _) => Ok(json),
+            (_, Some(reason)) if status.is_client_error() => {
+                Err(CliError::refused(printable(reason)))
+            }
+            (_, reason) => Err(error(failed, reason.unwrap_or(&status.to_string()))),
+        }
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        timeout(self.connection.timeout, work).await.unwrap_or(Err("no answer in time".into()))
+    }
+}
+
+/// Combines the errors of all members.
+pub(super) fn no_answer(errors: &[CliError]) -> CliError {
+    let reasons = Vec::from_iter(errors.iter().map(|error| error.message.as_str())).join("; ");
+    CliError::new(ExitStatus::Unreachable, format!("no scheduler answers: {reasons}"))
+        .with_hint(CONNECT_HINT)
+}
+
+fn root_cause(error: impl std::error::Error + 'static) -> String {
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+    causes.last().unwrap_or(&error).to_string()
+}

@@ -1,0 +1,131 @@
+//! Users and roles.
+
+use kiva_client::{Client, Options};
+use kiva_net::{TlsCredentials, TlsFiles};
+use rustix::process::Signal;
+
+use super::{CertDir, http, words};
+use crate::process::{CommandResult, Server};
+
+/// Cluster in which `root` is the administrator, and `ann` may read and write the keys below
+/// `inv/`, and read the transactional ones below `pub/`. `bob` has a certificate, but is no user.
+struct WithUsers {
+    dir: CertDir,
+    cluster: Server,
+}
+
+impl WithUsers {
+    fn start(more: &[&str], ctl_flags: &str) -> Self {
+        let dir = CertDir::new(&["root", "ann", "bob"]);
+        let it = Self { cluster: dir.playground(more, ""), dir };
+        it.refused("root", "auth enable", "a user must have the role \"admin\"");
+        for command in [
+            "user add root",
+            "user grant root admin",
+            "user add ann",
+            "role add billing",
+            "user grant ann billing",
+            "role grant billing readwrite --prefix inv/",
+            "role grant billing read --txn --prefix pub/",
+            "auth enable",
+        ] {
+            let result = it.ctl("root", &format!("{command} {ctl_flags}"));
+            assert_eq!((result.code, &result.stderr[..]), (Some(0), ""), "{command}");
+        }
+        it
+    }
+
+    fn ctl(&self, user: &str, command: &str) -> CommandResult {
+        let flags = self.dir.flags(user);
+        let member = self.cluster.address.rsplit(',').next().unwrap();
+        let start = [&["ctl", "--schedulers", member], &words(&flags)[..]].concat();
+        crate::process::kiva(&[start, command.split_whitespace().collect()].concat())
+    }
+
+    #[track_caller]
+    fn refused(&self, user: &str, command: &str, reason: &str) {
+        let result = self.ctl(user, command);
+        assert!(result.code != Some(0) && result.stderr.contains(reason), "{command}: {result:?}");
+    }
+}
+
+#[test]
+fn a_user_reaches_only_the_keys_and_calls_of_its_roles() {
+    let it = WithUsers::start(&["--stores", "1"], "");
+    it.ctl("root", "txn put pub/1 news secret/1 hidden").done();
+    it.ctl("ann", "txn put inv/1 a inv/2 b").done();
+    it.ctl("ann", "raw put inv/1 c").done();
+    assert_eq!(it.ctl("ann", "txn scan --prefix inv/").done(), "inv/1\ta\ninv/2\tb\n");
+    assert_eq!(it.ctl("ann", "txn scan --reverse --prefix pub/").done(), "pub/1\tnews\n");
+    for (command, reason) in [
+        ("txn get secret/1", "\"ann\" may not read this"),
+        ("txn scan inv/", "may not read all"),
+        ("watch --snapshot --until now --prefix secret/", "may not read all"),
+        ("txn put inv/1 changed pub/1 forged", "may not write this"),
+        ("raw get pub/1", "may not read this raw key"),
+        ("user grant ann admin", "needs the role \"admin\""),
+        ("region split m", "needs the role \"admin\""),
+    ] {
+        it.refused("ann", command, reason);
+    }
+    assert_eq!(it.ctl("ann", "txn get inv/1").done().trim_end(), "a");
+    assert_eq!(it.ctl("ann", "user list").done(), "user  roles\nann   billing\n");
+    assert_eq!(it.ctl("root", "auth can ann read pub/1").stdout, "raw: no\ntransactional: yes\n");
+    it.refused("bob", "status", "\"bob\" is no user");
+
+    let log = it.cluster.signal(Signal::TERM).stderr;
+    let audit = Vec::from_iter(log.lines().filter(|line| line.contains(" audit: ")));
+    for parts in [["\"root\"", "GrantRole"], ["ann", "GetRequest"], ["bob", "is no user"]] {
+        assert!(
+            audit.iter().any(|line| parts.iter().all(|it| line.contains(it))),
+            "{parts:?}: {log}"
+        );
+    }
+    assert!(!log.contains("secret/") && !log.contains("inv/"), "{log}");
+}
+
+#[tokio::test]
+async fn a_revoked_permission_ends_on_open_streams_of_all_stores() {
+    let it = WithUsers::start(&["--schedulers", "3"], "");
+    let [ca, cert, key] = it.dir.files("ann");
+    let credentials = TlsCredentials::open(TlsFiles::new(ca, cert, key)).unwrap();
+    let members = it.cluster.address.split(',');
+    let ann = Client::connect_tls(members.clone(), credentials, Options::default()).await.unwrap();
+    ann.raw().put("inv/1", "a").await.unwrap();
+
+    it.ctl("root", "role revoke billing readwrite --raw --prefix inv/").done();
+    let error = ann.raw().get("inv/1").await.unwrap_err().to_string();
+    assert!(error.contains("may not read"), "{error}");
+    it.ctl("root", "auth disable").done();
+    assert_eq!(ann.raw().get("inv/1").await.unwrap().unwrap(), "a");
+
+    it.ctl("root", "auth enable").done();
+    for member in members {
+        let change = r#"{"change": "disable"}"#;
+        assert_eq!(http(&it.dir.dialer("ann"), member, "POST /kiva/v1/auth", change).await.0, 403);
+        assert_eq!(http(&it.dir.dialer("bob"), member, "GET /livez", "").await.0, 200);
+    }
+}
+
+#[test]
+fn grants_are_per_keyspace_and_survive_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let flags =
+        ["--stores", "1", "--api-version", "2", "--data-dir", data.path().to_str().unwrap()];
+    let mut it = WithUsers::start(&flags, "--api-version 2");
+    it.ctl("root", "keyspace add other --api-version 2").done();
+    it.cluster.kill();
+    it.cluster = it.dir.playground(&flags, "");
+    it.ctl("ann", "raw put inv/1 a --api-version 2").done();
+    it.ctl("ann", "txn put inv/1 a --api-version 2").done();
+    it.refused("ann", "raw get inv/1 --api-version 2 --keyspace other", "may not read");
+}
+
+#[test]
+fn users_cannot_be_enabled_without_tls() {
+    let cluster = Server::playground(&["--stores", "1"]);
+    cluster.ctl(&["user", "add", "root"]).done();
+    cluster.ctl(&["user", "grant", "root", "admin"]).done();
+    let result = cluster.ctl(&["auth", "enable"]);
+    assert!(result.code == Some(1) && result.stderr.contains("set up TLS first"), "{result:?}");
+}
