@@ -123,3 +123,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has nearly as many files open as it may."
           action: "Raise its limit of open files."
+
+  - name: kiva.certificates
+    rules:
+      - alert: KivaCertificateExpiring
+        expr: kiva_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} ends in less than 14 days."
+          action: "Replace the file. The server takes it without a restart."
+
+      - alert: KivaCertificateNotReloaded
+        expr: kiva_certificate_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new certificate, and would not restart."
+          action: "Its log names the file and the reason."

@@ -2,6 +2,10 @@
 #
 # The addresses are those of `kiva playground`. Keep the names of the jobs: the rules, and the
 # dashboards of TiKV and PD, select by them.
+#
+# With TLS, add to both jobs:
+#   scheme: https
+#   tls_config: {ca_file: /etc/kiva/ca.pem}
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
