@@ -12,12 +12,14 @@
 //! | [`scale`] | measures the cost of many idle regions |
 //! | [`flood`] | overloads a store, and prints its peak memory |
 //! | [`endure`] | writes much through the official client while stores die and regions move |
+//! | [`backup`] | backs up and restores much data under load, while processes are killed |
 //! | [`failover`] | takes the leader's store away in every way, and prints the unavailability |
 //!
 //! Each chore prints its steps and their duration, and ends with exit status 1 when a check fails.
 //! They need git and cargo; [`counts`] also uses strace and valgrind where they are installed.
 #![expect(clippy::print_stdout, reason = "its answers are for a person at a terminal")]
 
+mod backup;
 mod ci;
 mod compat;
 mod counts;
@@ -77,6 +79,12 @@ cargo xtask endure [--keys N] [--value-size BYTES] [--data-dir DIR]
     5,000,000 keys of 1 KiB through the official client while their region
     becomes dozens, a store is killed and replaced, and regions move; every key is
     read back and all replicas are compared; takes 30 GB of disk
+cargo xtask backup [--mib N] [--rate N] [--rate-limit SIZE] [--binary KIVA]
+                   [--data-dir DIR]
+    the p99 of 200 transfers a second with and without a backup of 10,240 MiB;
+    then a backup and a restore into four stores while the command, a store and
+    the scheduler are killed; every key and sum is compared; takes ten times
+    the size of disk
 cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official]
                      [--timeout-ms N]
     kill, pause, cut, deaf, mute, apart, replace, split: 30 rounds each of the store
@@ -131,6 +139,7 @@ fn parse(arguments: &[String]) -> Result<Chore> {
             Box::new(compat::run)
         }
         "package" => chore!(package),
+        "backup" => chore!(backup),
         "counts" => chore!(counts),
         "failover" => chore!(failover),
         "endure" => chore!(endure),

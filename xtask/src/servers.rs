@@ -64,6 +64,16 @@ impl Server {
         Ok(())
     }
 
+    /// Waits until it has ended by itself, and returns true for exit status 0.
+    pub(crate) fn succeeds(mut self) -> Result<bool> {
+        Ok(self.0.wait()?.success())
+    }
+
+    /// True until it has ended.
+    pub(crate) fn is_running(&mut self) -> Result<bool> {
+        Ok(self.0.try_wait()?.is_none())
+    }
+
     /// Starts a command that prints `ready ADDR` when it serves. Of its log only warnings are shown
     /// beside the figures.
     pub(crate) fn ready(mut command: Command) -> Result<(Self, String)> {
@@ -129,7 +139,7 @@ impl Server {
 pub(crate) struct Cluster {
     /// In the order of their ids.
     pub(crate) stores: Vec<Server>,
-    _scheduler: Server,
+    scheduler_process: Server,
     /// Address for clients.
     pub(crate) scheduler: String,
 }
@@ -148,9 +158,7 @@ impl Cluster {
         data_dir: &Path,
         down_ms: Option<u32>,
     ) -> Result<Self> {
-        let mut command = Command::new(binary);
-        command.args(["scheduler", "--name", "one", "--addr", "127.0.0.1:0"]);
-        command.args(["--peer-addr", "127.0.0.1:0", "--data-dir"]).arg(data_dir.join("scheduler"));
+        let mut command = scheduler_command(binary, "127.0.0.1:0", data_dir);
         if let Some(down_ms) = down_ms {
             fs::create_dir_all(data_dir)?;
             let config = data_dir.join("scheduler.toml");
@@ -160,7 +168,7 @@ impl Cluster {
         let (server, scheduler) = Server::ready(command)?;
         let started = (0..stores).map(|number| store(binary, &scheduler, number, data_dir));
         let cluster =
-            Self { stores: started.collect::<Result<_>>()?, scheduler, _scheduler: server };
+            Self { stores: started.collect::<Result<_>>()?, scheduler, scheduler_process: server };
         for _ in 0..ATTEMPTS {
             let listed = cluster.ctl(binary, &["--json", "region", "list"])?;
             let is_whole = |line: &str| {
@@ -174,6 +182,15 @@ impl Cluster {
             thread::sleep(PAUSE);
         }
         bail!("the regions do not get {stores} replicas")
+    }
+
+    /// Kills the scheduler, and starts it again at its address.
+    pub(crate) fn restart_scheduler(&mut self, binary: &Path, data_dir: &Path) -> Result<()> {
+        self.scheduler_process.0.kill()?;
+        self.scheduler_process.0.wait()?;
+        let command = scheduler_command(binary, &self.scheduler, data_dir);
+        self.scheduler_process = Server::ready(command)?.0;
+        Ok(())
     }
 
     /// `kiva ctl`, to be run.
@@ -192,6 +209,13 @@ impl Cluster {
         ensure!(output.status.success(), "kiva ctl {asked}: {said}");
         Ok(String::from_utf8(output.stdout)?)
     }
+}
+
+fn scheduler_command(binary: &Path, address: &str, data_dir: &Path) -> Command {
+    let mut command = Command::new(binary);
+    command.args(["scheduler", "--name", "one", "--addr", address]);
+    command.args(["--peer-addr", "127.0.0.1:0", "--data-dir"]).arg(data_dir.join("scheduler"));
+    command
 }
 
 /// Runs `kiva bench` and returns its final report. Its errors go to our standard error.

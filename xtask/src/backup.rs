@@ -1,0 +1,265 @@
+//! Backup and restore of much data while clients write and processes are killed.
+//!
+//! 1. Transfers between accounts run at a fixed rate, without and with a backup. Their p99 may
+//!    double at most.
+//! 2. A backup is killed, and must not exist. The next one outlives a store and the scheduler.
+//! 3. Its restore into a larger cluster is killed, and must be shown as unfinished. The same
+//!    command then outlives a store and the scheduler.
+//! 4. The accounts of the backups under load must have their total, and the exports of both
+//!    clusters must be equal.
+
+#![expect(clippy::disallowed_methods, reason = "real processes take real time")]
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use crate::dist;
+use crate::servers::{self, Cluster, Server};
+
+const VALUE_SIZE: u64 = 4_096;
+const ACCOUNTS: u64 = 1_000;
+/// Opening balance of the accounts of `kiva bench`, whose keys begin with `b`.
+const BALANCE: u64 = 1_000;
+/// Least duration of a transfer during which processes are killed, in seconds.
+const KILLED_SECONDS: u64 = 20;
+/// Longest wait for a process to get to work.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// Options of the chore.
+pub(crate) struct Plan {
+    mib: u64,
+    /// Transfers per second.
+    rate: String,
+    /// Rate limit of the measured backup; the default of the command if there is none.
+    rate_limit: Option<String>,
+    binary: Option<PathBuf>,
+    data_dir: PathBuf,
+}
+
+impl Plan {
+    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
+        let (rate, data_dir) = ("200".to_owned(), std::env::temp_dir());
+        let mut plan = Self { mib: 10 * 1024, rate, rate_limit: None, binary: None, data_dir };
+        for pair in crate::pairs(flags) {
+            let (flag, value) = pair?;
+            match flag {
+                "--mib" => plan.mib = value.parse().context("--mib")?,
+                "--rate" => plan.rate = value.clone(),
+                "--rate-limit" => plan.rate_limit = Some(value.clone()),
+                "--binary" => plan.binary = Some(value.into()),
+                "--data-dir" => plan.data_dir = value.into(),
+                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
+            }
+        }
+        ensure!(plan.mib > 0, "--mib must be at least 1");
+        Ok(plan)
+    }
+}
+
+/// Runs all steps; false if the p99 has more than doubled.
+pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
+    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
+    servers::in_folder(&plan.data_dir, "backup", |folder| {
+        let location = folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
+        let check = BackupCheck { binary: &binary, plan, folder, location };
+        let mut source = Cluster::start(&binary, 3, &folder.join("source"))?;
+        check.load(&source)?;
+        let is_fast = check.measure(&source)?;
+        check.back_up_with_kills(&mut source)?;
+        let mut target = Cluster::start(&binary, 3, &folder.join("target"))?;
+        target.stores.push(servers::store(&binary, &target.scheduler, 3, &folder.join("target"))?);
+        check.restore_with_kills(&mut target)?;
+        check.compare(&source, &target, "--txn")?;
+        check.compare(&source, &target, "--raw")?;
+        check.sum_accounts(&target)?;
+        Ok(is_fast)
+    })
+}
+
+struct BackupCheck<'a> {
+    binary: &'a Path,
+    plan: &'a Plan,
+    folder: &'a Path,
+    location: String,
+}
+
+impl BackupCheck<'_> {
+    /// Writes the data, a tenth of it as raw keys.
+    fn load(&self, cluster: &Cluster) -> Result<()> {
+        let (began, keys) = (Instant::now(), self.plan.mib * 1024 * 1024 / VALUE_SIZE);
+        for (workload, keys) in [("snapshot-scan", keys - keys / 10), ("scan", keys / 10)] {
+            let flags = format!(
+                "--schedulers {} --timeout 120 --workload {workload} --keys {keys} --value-size \
+                 {VALUE_SIZE} --scan-limit 1 --clients 1 --warmup 0 --seconds 1",
+                cluster.scheduler
+            );
+            servers::bench(self.binary, &flags.split(' ').collect::<Vec<_>>())?;
+        }
+        println!("loaded {} MiB in {:.0?}", self.plan.mib, began.elapsed());
+        Ok(())
+    }
+
+    fn measure(&self, cluster: &Cluster) -> Result<bool> {
+        let mut create = vec!["backup", "create", &self.location];
+        create.extend(self.plan.rate_limit.iter().flat_map(|limit| ["--rate-limit", limit]));
+        let began = Instant::now();
+        let during =
+            self.with_transfers(cluster, || cluster.ctl(self.binary, &create).map(drop))?;
+        let took = began.elapsed();
+        // Afterwards, when the compactions of the load have had more time, and for as long.
+        let without = self.with_transfers(cluster, || {
+            thread::sleep(took);
+            Ok(())
+        })?;
+        println!("backup in {took:.0?}; p99 {without:.0} µs without it, {during:.0} µs during it");
+        Ok(during <= 2.0 * without)
+    }
+
+    /// Runs `work` while clients transfer money, and returns their p99 in microseconds.
+    fn with_transfers(&self, cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<f64> {
+        let reports = self.folder.join("transfers.jsonl");
+        let bench = Server::spawn(
+            Command::new(self.binary)
+                .args(["bench", "--json", "--workload", "bank", "--clients", "16"])
+                .args(["--schedulers", &cluster.scheduler, "--rate", &self.plan.rate])
+                .args(["--accounts", &ACCOUNTS.to_string(), "--seconds", "86400"])
+                .stdout(File::create(&reports)?),
+        )?;
+        wait_for("the first transfers", || Ok(fs::metadata(&reports)?.len() > 0))?;
+        work()?;
+        Command::new("kill").args(["-INT", &bench.id().to_string()]).status()?;
+        bench.wait()?;
+        let reports = fs::read_to_string(&reports)?;
+        let last: Value = serde_json::from_str(reports.lines().last().unwrap_or_default())?;
+        ensure!(last["verification"]["mismatches"] == 0, "the transfers have failed: {last}");
+        last["p99_us"].as_f64().context("no p99")
+    }
+
+    fn back_up_with_kills(&self, cluster: &mut Cluster) -> Result<()> {
+        let folders = || Ok(fs::read_dir(&self.location)?.count());
+        let create = ["backup", "create", &self.location, "--hold", "24h"];
+        let killed = self.start_slowly(cluster, &create)?;
+        wait_for("the first file", || folders().map(|count| count == 2))?;
+        drop(killed);
+        ensure!(self.backups(cluster)?.len() == 1, "the killed backup is listed");
+        println!("a killed backup does not exist");
+
+        let backup = self.start_slowly(cluster, &create)?;
+        wait_for("the first file", || folders().map(|count| count == 3))?;
+        self.outlive_kills(cluster, "source", backup)?;
+        let increment = ["backup", "create", &self.location, "--incremental"];
+        self.with_transfers(cluster, || cluster.ctl(self.binary, &increment).map(drop))?;
+        // The state that the exports are compared with.
+        cluster.ctl(self.binary, &increment)?;
+        print!("{}", cluster.ctl(self.binary, &["backup", "verify", &self.location])?);
+        Ok(())
+    }
+
+    fn restore_with_kills(&self, cluster: &mut Cluster) -> Result<()> {
+        let unfinished = |cluster: &Cluster| -> Result<Value> {
+            let shown = cluster.ctl(self.binary, &["cluster", "--json"])?;
+            Ok(serde_json::from_str::<Value>(&shown)?["unfinished_restore"].take())
+        };
+        let restore = ["restore", &self.location];
+        let killed = self.start_slowly(cluster, &restore)?;
+        wait_for("a restored file", || Ok(unfinished(cluster)?["files_done"].as_u64() > Some(0)))?;
+        drop(killed);
+        ensure!(!unfinished(cluster)?.is_null(), "the killed restore is not shown");
+        println!("a killed restore is unfinished");
+
+        let restore = self.start_slowly(cluster, &restore)?;
+        thread::sleep(Duration::from_secs(2));
+        self.outlive_kills(cluster, "target", restore)?;
+        ensure!(unfinished(cluster)?.is_null(), "the restore is still shown as unfinished");
+        Ok(())
+    }
+
+    /// Starts a backup or a restore that takes long enough to be interrupted.
+    fn start_slowly(&self, cluster: &Cluster, arguments: &[&str]) -> Result<Server> {
+        let limit = format!("{}KiB", self.plan.mib * 1024 / KILLED_SECONDS);
+        Server::spawn(cluster.ctl_command(self.binary, arguments).args(["--rate-limit", &limit]))
+    }
+
+    /// Kills and restarts a store and the scheduler, and waits for the success of `command`.
+    fn outlive_kills(&self, cluster: &mut Cluster, name: &str, mut command: Server) -> Result<()> {
+        let (began, data_dir) = (Instant::now(), self.folder.join(name));
+        drop(cluster.stores.remove(0));
+        thread::sleep(Duration::from_secs(1));
+        cluster.stores.insert(0, servers::store(self.binary, &cluster.scheduler, 0, &data_dir)?);
+        ensure!(command.is_running()?, "the command has ended before the last kill");
+        cluster.restart_scheduler(self.binary, &data_dir)?;
+        ensure!(command.succeeds()?, "the command has failed after the kills");
+        println!("outlived a store and the scheduler of the {name}; {:.0?}", began.elapsed());
+        Ok(())
+    }
+
+    /// Compares the exports of both clusters line by line.
+    fn compare(&self, source: &Cluster, target: &Cluster, kind: &str) -> Result<()> {
+        let export = |cluster: &Cluster| {
+            let arguments = ["export", "-", "--format", "csv", "--hex", kind];
+            cluster.ctl_command(self.binary, &arguments).stdout(Stdio::piped()).spawn()
+        };
+        let rows =
+            |export: &mut Child| export.stdout.take().map(|it| BufReader::new(it).split(b'\n'));
+        let mut exports = [export(source)?, export(target)?];
+        let [Some(mut one), Some(mut other)] = exports.each_mut().map(rows) else {
+            bail!("the output is piped");
+        };
+        for number in 1.. {
+            let (one, other) = (one.next().transpose()?, other.next().transpose()?);
+            ensure!(one == other, "line {number} of the exports with {kind} differs");
+            if one.is_none() {
+                break;
+            }
+        }
+        for mut export in exports {
+            ensure!(export.wait()?.success(), "an export has failed");
+        }
+        println!("the exports with {kind} are equal");
+        Ok(())
+    }
+
+    /// Restores the accounts of every backup under another prefix, and checks their total.
+    fn sum_accounts(&self, cluster: &Cluster) -> Result<()> {
+        for name in self.backups(cluster)? {
+            let restore = ["restore", &self.location, &name, "--prefix", "b", "--to-prefix", &name];
+            cluster.ctl(self.binary, &restore)?;
+            let prefix: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
+            let scan = ["txn", "scan", "--hex", "--prefix", &prefix, "--limit", "100000"];
+            let mut total = 0_u64;
+            for line in cluster.ctl(self.binary, &scan)?.lines() {
+                let balance = line.split_once('\t').and_then(|(_, value)| value.get(..16));
+                total =
+                    total.wrapping_add(u64::from_str_radix(balance.context("no balance")?, 16)?);
+            }
+            ensure!(total == ACCOUNTS * BALANCE, "the accounts of {name} have {total} in total");
+            println!("the accounts of {name} have their total");
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the complete backups.
+    fn backups(&self, cluster: &Cluster) -> Result<Vec<String>> {
+        let listed = cluster.ctl(self.binary, &["backup", "list", &self.location, "--json"])?;
+        let name = |line| {
+            Ok(serde_json::from_str::<Value>(line)?["name"].as_str().context("no name")?.to_owned())
+        };
+        listed.lines().map(name).collect()
+    }
+}
+
+fn wait_for(event: &str, mut has_happened: impl FnMut() -> Result<bool>) -> Result<()> {
+    let began = Instant::now();
+    while !has_happened()? {
+        ensure!(began.elapsed() < WAIT_MAX, "waited in vain for {event}");
+        thread::sleep(Duration::from_millis(100));
+    }
+    Ok(())
+}
