@@ -7,7 +7,7 @@ use kiva_base::KeyRange;
 use kiva_base::api_version::KeyMode;
 use serde::{Deserialize, Serialize};
 
-/// What may be done with keys.
+/// Kind of access to keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Permission {
@@ -66,7 +66,7 @@ pub struct Grant {
     /// End of the range; empty if unbounded.
     #[serde(with = "base64_key")]
     pub end: Bytes,
-    /// What may be done.
+    /// Allowed access.
     pub permission: Permission,
 }
 

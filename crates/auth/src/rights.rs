@@ -5,7 +5,7 @@ use kiva_base::api_version::KeyMode;
 
 use crate::grant::{Grant, GrantedKeys, Permission};
 
-/// Everything that the roles of a user allow.
+/// Sum of the roles of a user.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UserRights {
     is_admin: bool,
@@ -143,9 +143,11 @@ mod tests {
                 part => has(key, part),
             };
             let rights = UserRights::of(grants.iter());
-            prop_assert_eq!(rights.allows_key(KeyMode::Txn, wanted, &bound(start)), is_granted(start));
-            let all = is_granted(start) && (start..if end == 0 { KEYS } else { end }).all(is_granted);
-            prop_assert_eq!(rights.allows_range(KeyMode::Txn, wanted, &bound(start), &bound(end)), all);
+            let (first, last) = (bound(start), bound(end));
+            prop_assert_eq!(rights.allows_key(KeyMode::Txn, wanted, &first), is_granted(start));
+            let mut keys = (start..if end == 0 { KEYS } else { end }).chain([start]);
+            let all = keys.all(is_granted);
+            prop_assert_eq!(rights.allows_range(KeyMode::Txn, wanted, &first, &last), all);
             let any = grants.iter().any(|it| it.keys == GrantedKeys::Txn);
             prop_assert_eq!(rights.allows_any(KeyMode::Txn), any);
         }

@@ -49,7 +49,7 @@ impl PortFlags {
         for (socket, is_https) in bound {
             if is_meant && !is_https {
                 let address = socket.local_addr()?;
-                tracing::warn!(%address, "a URL has the scheme http: the flags for TLS do not apply");
+                tracing::warn!(%address, "the flags for TLS do not apply to a URL with http");
             }
             listeners.push(match tls.clone().filter(|_| is_https) {
                 Some(tls) => Listener::from(socket).with_tls(tls),

@@ -30,7 +30,7 @@ pub enum TlsHandshakeError {
     /// The peer has answered in another protocol.
     #[error("the peer does not speak TLS")]
     NotTls,
-    /// This side has refused the peer's certificate.
+    /// The peer's certificate was refused here.
     #[error("the peer's certificate {0}")]
     PeerCertificate(String),
     /// The peer has refused the certificate of this side.

@@ -166,7 +166,8 @@ macro_rules! unary {
                 if let Err(status) = self.methods.check_cluster(&request.get_ref().context) {
                     return Box::pin(ready(Err(status)));
                 }
-                if let Err(reason) = permissions::check(request.extensions().get(), request.get_ref()) {
+                let caller = request.extensions().get();
+                if let Err(reason) = permissions::check(caller, request.get_ref()) {
                     return Box::pin(ready(Ok(Response::new(errors::refusal(reason)))));
                 }
                 if let Err(refusal) = value_limit::check(request.metadata(), request.get_ref()) {

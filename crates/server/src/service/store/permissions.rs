@@ -175,13 +175,15 @@ mod tests {
     /// Checks requests with the key `$key`: inside the granted range they need a permission,
     /// outside of it none is enough.
     macro_rules! needs {
-        ($key:ident; $($kind:ident $permission:ident: $request:ident { $($field:ident: $value:expr),* })*) => {$(
+        ($key:ident; $(
+            $kind:ident $permission:ident: $request:ident { $($field:ident: $value:expr),* }
+        )*) => {$(
             let request = |$key: Bytes| $request { $($field: $value,)* ..Default::default() };
-            let mut expected = Vec::from([$permission, ReadWrite].map(|it| (GrantedKeys::$kind, it)));
+            let mut expected = [$permission, ReadWrite].map(|it| (GrantedKeys::$kind, it)).to_vec();
             expected.dedup();
             assert_eq!(allowed_by(&request("c".into())), expected, "{}", $request::NAME);
             for outside in ["", "a", "e"] {
-                assert_eq!(allowed_by(&request(outside.into())), [], "{} {outside}", $request::NAME);
+                assert_eq!(allowed_by(&request(outside.into())), [], "{}", $request::NAME);
             }
         )*};
     }
@@ -210,8 +212,12 @@ mod tests {
             Txn Write: PrewriteRequest { primary_lock: b(), secondaries: vec![key] }
             Txn Write: FlushRequest { mutations: put(key), primary_key: b() }
             Txn Write: PessimisticLockRequest { mutations: put(key), primary_lock: b() }
-            Txn ReadWrite: PessimisticLockRequest { mutations: put(key), primary_lock: b(), return_values: true }
-            Txn ReadWrite: PessimisticLockRequest { mutations: put(key), primary_lock: b(), wake_up_mode: 1 }
+            Txn ReadWrite: PessimisticLockRequest {
+                mutations: put(key), primary_lock: b(), return_values: true
+            }
+            Txn ReadWrite: PessimisticLockRequest {
+                mutations: put(key), primary_lock: b(), wake_up_mode: 1
+            }
             Txn Write: CommitRequest { keys: vec![b(), key] }
             Txn Write: TxnHeartBeatRequest { primary_lock: key }
         }
