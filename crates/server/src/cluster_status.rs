@@ -57,13 +57,13 @@ impl StatusSource {
         .await;
     }
 
-    /// Returns the current status.
-    pub(crate) async fn document(&self) -> StatusDocument {
+    /// Returns the current status. The scheduler itself does not know of restores.
+    pub(crate) async fn document(&self, is_restoring: bool) -> StatusDocument {
         let this = self.clone();
         blocking(move || {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
-            diagnose(this.facts(), commands, heat)
+            diagnose(ClusterFacts { is_restoring, ..this.facts() }, commands, heat)
         })
         .await
     }
@@ -77,7 +77,10 @@ impl StatusSource {
         let operators = scheduler.operators().into_iter();
         let operators = operators.filter(|view| view.status == OperatorStatus::Running);
         let finished = scheduler.operator_history(ROWS_MAX).into_iter();
+        let upgrade = scheduler.upgrade_status();
         ClusterFacts {
+            is_restoring: false,
+            is_upgrading: upgrade.cluster_version < upgrade.target_version,
             cluster_id: scheduler.cluster_id().get(),
             time_ms,
             members: scheduler.members().into_iter().map(|it| self.member(it)).collect(),
@@ -125,6 +128,7 @@ impl StatusSource {
             leaders: regions.leaders,
             is_slow: view.stats.is_slow,
             is_stalled: view.stats.is_busy,
+            is_draining: self.scheduler.is_draining(view.store.id),
             activity: None,
         })
     }

@@ -235,6 +235,9 @@ pub const ACTIVITY_ERROR_SIZE_MAX: usize = 512;
 /// Largest status document in bytes. A store takes less than one kilobyte of it.
 pub const STATUS_SIZE_MAX: usize = 16 * 1024 * 1024;
 
+/// Longest wait of the status for the state of a restore, which the group of etcd's API keeps.
+pub const RESTORE_STATE_WAIT: Duration = Duration::from_secs(1);
+
 /// Longest wait of a member for the status from a leader that has stopped answering.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

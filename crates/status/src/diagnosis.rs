@@ -52,6 +52,8 @@ pub fn diagnose(
         operators,
         finished_operators,
         gc_barriers: facts.gc_barriers,
+        is_restoring: facts.is_restoring,
+        is_upgrading: facts.is_upgrading,
         ..StatusDocument::default()
     };
     let keys_per_s = facts.regions.iter().fold(0, |sum, it| it.load.keys().saturating_add(sum));

@@ -50,6 +50,10 @@ pub struct StatusDocument {
     pub finished_operators: Vec<OperatorSummary>,
     /// Backups, feeds and clients that hold garbage collection back.
     pub gc_barriers: Vec<BarrierSummary>,
+    /// True while a restore runs, and after its interruption.
+    pub is_restoring: bool,
+    /// True until an upgrade is finished.
+    pub is_upgrading: bool,
 }
 
 /// Overall state of a cluster.
@@ -196,6 +200,8 @@ pub struct StoreSummary {
     pub is_slow: bool,
     /// True if committed entries wait for its engine.
     pub is_stalled: bool,
+    /// True while its leaders are kept away for a restart.
+    pub is_draining: bool,
     /// Last report, unless it is outdated.
     pub activity: Option<StoreActivity>,
 }

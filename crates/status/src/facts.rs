@@ -26,6 +26,10 @@ pub struct ClusterFacts {
     pub finished_operators: Vec<OperatorSummary>,
     /// GC barriers.
     pub gc_barriers: Vec<BarrierSummary>,
+    /// True while a restore is unfinished.
+    pub is_restoring: bool,
+    /// True while the cluster version is below that of the leader's binary.
+    pub is_upgrading: bool,
 }
 
 /// Region as its leader last reported it.

@@ -20,6 +20,7 @@ pub(crate) fn collect(status: &StatusDocument) -> Vec<StatusMessage> {
         }
     }
     list.check_regions(status);
+    list.check_maintenance(status);
     for member in status.members.iter().filter(|it| it.state == MemberState::Disconnected) {
         let text =
             format!("Scheduler member {} at {} is disconnected.", member.name, member.address);
@@ -73,6 +74,23 @@ impl MessageList {
                 _ => "Wait for the operators, which add replicas.",
             };
             self.add(Warning, "regions_under_replicated", text, advice);
+        }
+    }
+
+    fn check_maintenance(&mut self, status: &StatusDocument) {
+        if status.is_restoring {
+            let text = "A restore is unfinished: its keys are incomplete.".into();
+            let advice = "See `kiva ctl cluster`. If it was interrupted, run its command again.";
+            self.add(Warning, "restore_unfinished", text, advice);
+        }
+        if status.is_upgrading {
+            let text = "An upgrade is unfinished: new formats are disabled.".into();
+            self.add(Notice, "upgrade_unfinished", text, "See `kiva ctl upgrade status`.");
+        }
+        for store in status.stores.iter().filter(|store| store.is_live() && store.is_draining) {
+            let advice =
+                format!("Restart it, or use `kiva ctl store drain {} --cancel`.", store.id);
+            self.add(Notice, "store_draining", format!("Store {} is drained.", store.id), &advice);
         }
     }
 

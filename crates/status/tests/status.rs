@@ -126,6 +126,16 @@ fn a_replaced_store_and_a_removal_are_only_notices() {
 }
 
 #[test]
+fn an_upgrade_is_healthy_and_half_a_restore_is_not() {
+    let mut it = three();
+    (it.facts.is_upgrading, it.facts.stores[0].is_draining) = (true, true);
+    assert_eq!(it.status().health, ClusterHealth::Healthy);
+    it.facts.is_restoring = true;
+    assert_eq!(it.status().health, ClusterHealth::Degraded);
+    assert_eq!(it.messages(), ["restore_unfinished", "upgrade_unfinished", "store_draining"]);
+}
+
+#[test]
 fn a_silent_member_uses_up_the_tolerance_and_a_learner_does_not_count() {
     let mut it = three();
     it.facts

@@ -64,10 +64,13 @@ async fn a_killed_restore_is_unfinished_until_the_same_command_has_verified_it()
     let command = format!("restore {url} --prefix a/ --to-prefix b/");
     interrupt(&command).await;
     assert!(site.ctl("cluster").done().contains("1 of 2 files written"));
+    let is_reported = || site.ctl("status").stdout.contains("A restore is unfinished");
+    eventually(async || is_reported().then_some(())).await;
     site.fails(&format!("backup create {url}"), 1, "has an unfinished restore");
     site.fails(&format!("restore {url} --prefix a/ --to-prefix c/"), 1, "unfinished restore");
     let done = site.json(&command);
     assert_eq!((&done["resumed"], unfinished()), (&json!(true), Value::Null));
+    assert!(!is_reported());
     assert!(txn_pairs(&site.client, "b/").await.1 == txn_pairs(&site.client, "a/").await.1);
 
     // A client changes a key whose file counts as written.

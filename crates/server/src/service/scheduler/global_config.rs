@@ -6,15 +6,32 @@ use futures_util::StreamExt;
 use kiva_etcd::keys::prefix;
 use kiva_etcd::pb::{self as etcd, Caller};
 use kiva_proto::pdpb::*;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
 use super::SchedulerService;
 use super::meta_storage::{or_refusal, revision};
+use crate::limits::RESTORE_STATE_WAIT;
 use crate::service::etcd::status;
 
 /// Default path.
 const PATH: &str = "/global/config/";
+
+/// Setting in which `kiva ctl restore` keeps its progress until it has finished.
+const RESTORE_STATE: &[u8] = b"/kiva/restore/state";
+
+impl SchedulerService {
+    /// Returns true if a restore is unfinished; false also if etcd's group does not tell in time.
+    pub(crate) async fn is_restoring(&self) -> bool {
+        let count = async {
+            let request = etcd::RangeRequest { key: RESTORE_STATE.into(), ..Default::default() };
+            let member = self.pairs().await.ok()?;
+            Some(member.range(&Caller::default(), request).await.ok()?.kvs.len())
+        };
+        timeout(RESTORE_STATE_WAIT, count).await.is_ok_and(|count| count > Some(0))
+    }
+}
 
 fn path_or_default(path: String) -> String {
     if path.is_empty() { PATH.to_owned() } else { path }
