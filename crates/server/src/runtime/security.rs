@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,7 +11,8 @@ use std::time::{Duration, Instant};
 use axum::http::Request;
 use kiva_base::Clock;
 use kiva_net::{
-    ByteStream, ClientCertificate, Identity, MaybeTlsStream, ServerTls, TlsCredentials, TlsMode,
+    ByteStream, ClientCertificate, Identity, IdentityKind, MaybeTlsStream, ServerTls,
+    TlsCredentials, TlsMode,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::time::{sleep, timeout};
@@ -120,6 +122,8 @@ async fn handshake(
         (false, TlsMode::Required) => ("TLS is required".to_owned(), TLS_REQUIRED, socket),
         (true, _) => match tls.accept(socket).await {
             Ok(accepted) => return Some(accepted),
+            // A client that hangs up, for example after its timeout, was not refused.
+            Err((error, _)) if error.kind() != ErrorKind::InvalidData => return None,
             Err((error, socket)) => (error.to_string(), &[][..], socket),
         },
     };
@@ -135,10 +139,7 @@ async fn handshake(
 
 /// Sends last bytes, and waits for the client to close. A socket that is closed with unread bytes
 /// is reset, which may discard the answer.
-async fn close(
-    mut socket: impl AsyncRead + AsyncWrite + Unpin,
-    answer: &[u8],
-) -> std::io::Result<u64> {
+async fn close(mut socket: impl AsyncRead + AsyncWrite + Unpin, answer: &[u8]) -> io::Result<u64> {
     socket.write_all(answer).await?;
     socket.shutdown().await?;
     copy(&mut socket.take(REFUSED_BYTES_MAX), &mut sink()).await
@@ -194,6 +195,8 @@ impl RequestGuard {
     fn audit<B>(&self, request: &Request<B>) {
         if let (Some(identity), Some(peer)) = (&self.identity, self.address)
             && !request.headers().contains_key(access::FORWARDED)
+            // Stores allocate ids as a matter of routine.
+            && !(identity.kind == IdentityKind::Node && request.uri().path().ends_with("/AllocID"))
         {
             let (name, call) = (&*identity.name, call(request));
             info!(target: "audit", name, %peer, call, "admitted a call of class operate");
