@@ -33,7 +33,9 @@ use crate::access::UserTable;
 use crate::clock::SystemClock;
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
-use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
+use crate::limits::{
+    ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX, JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE,
+};
 use crate::monitor::Monitor;
 use crate::reachability::warn_if_unreachable;
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
@@ -42,7 +44,7 @@ use crate::runtime::{
 };
 use crate::scheduler_client::{
     self, ActivityTask, HeartbeatTask, PolicyPoller, ReportReceiver, ReportSender,
-    SchedulerConnection, StoreRegistration, VersionTask,
+    SchedulerClientError, SchedulerConnection, StoreRegistration, VersionTask,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -192,13 +194,32 @@ impl<'a> StoreStart<'a> {
             started_s: self.clock.wall_ms() / 1_000,
             data_dir: self.config.data_dir.clone(),
         };
-        let registering = scheduler_client::register_store(
-            cluster.scheduler,
-            info.clone(),
-            directory.saved_ident,
-            cluster.api,
-            directory.engine.clone(),
-        );
+        let (scheduler, api, store) = (cluster.scheduler, cluster.api, info.clone());
+        let engine: Arc<dyn Engine> = directory.engine.clone();
+        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        // The leader of a new scheduler may change while its members join. Each step of the
+        // registration survives a crash, and so also a repetition.
+        let registering = async move {
+            let give_up = clock.now() + JOIN_TIMEOUT;
+            loop {
+                let (scheduler, known) = (scheduler.clone(), load_ident(&*engine.snapshot())?);
+                let attempt = scheduler_client::register_store(
+                    scheduler,
+                    store.clone(),
+                    known,
+                    api,
+                    engine.clone(),
+                );
+                match attempt.await {
+                    Err(SchedulerClientError::Refused { reason, .. })
+                        if reason.starts_with("not leader")
+                            && clock.now() < give_up
+                            && !shutdown.is_requested() => {}
+                    registered => return registered,
+                }
+                clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+            }
+        };
         let (ident, scheduler) = background.block_on(registering)?;
         Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
     }
