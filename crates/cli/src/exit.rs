@@ -53,8 +53,8 @@ pub(crate) struct CliError {
 pub(crate) const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; \
     --schedulers sets the client addresses of another one, by default with port 2379";
 /// Hint for a connection that fails because of TLS.
-const TLS_HINT: &str = "a cluster with TLS needs --ca-path, --cert-path and --key-path, or \
-                        KIVA_CA_PATH, …; one without needs none of them";
+const TLS_HINT: &str = "check --schedulers; a cluster with TLS needs --ca-path, --cert-path and \
+                        --key-path, or KIVA_CA_PATH, …; one without needs none of them";
 /// Hint for a timeout.
 const TIMEOUT_HINT: &str = "check `kiva ctl store list` and `kiva ctl region list`, or set a \
                     longer --timeout";
