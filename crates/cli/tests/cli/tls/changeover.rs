@@ -7,6 +7,7 @@ use std::time::Duration;
 use kiva_client::{Client, Options};
 use kiva_net::{Dialer, HttpVersion};
 use rustix::process::Signal;
+use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
@@ -104,12 +105,25 @@ async fn a_cluster_changes_from_off_to_required_without_an_error_at_a_client() {
     });
     replicated(&servers[0], 3);
 
-    for (mode, dialer) in [("accept", Dialer::Tcp), ("required", dir.dialer("app"))] {
+    let listed = servers[0].ctl(&["store", "list", "--json"]).done();
+    let store_id = |address: &str| {
+        let mut all = listed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        all.find(|store| store["address"] == address).unwrap()["id"].to_string()
+    };
+
+    for (mode, dialer, flags) in
+        [("accept", Dialer::Tcp, vec![]), ("required", dir.dialer("app"), dir.flags("app"))]
+    {
         let mut load = CountingLoad::start(dialer, &schedulers, mode).await;
         // Schedulers and stores in turns, so that each kind meets both modes of the other.
-        for position in [3, 0, 4, 1, 2, 5] {
+        for position in [3_usize, 0, 4, 1, 2, 5] {
             load.progress().await;
             block_in_place(|| {
+                // A write that meets the end of its leader has an unknown outcome.
+                if let Some(store) = position.checked_sub(3) {
+                    let drain = ["store", "drain", &store_id(&stores[store]), "--timeout=120"];
+                    servers[0].ctl(&[&drain[..], &words(&flags)].concat()).done();
+                }
                 let stopped = servers.remove(position).signal(Signal::TERM);
                 assert!(stopped.status.success(), "{}", stopped.stderr);
                 assert!(!stopped.stderr.contains("refused a"), "{}", stopped.stderr);
