@@ -196,6 +196,8 @@ final class Client {
         if (System.getenv("KIVA_CA_PATH") != null) {
             for (TiConfiguration configuration : List.of(rawKeys, transactions)) {
                 configuration.setTlsEnable(true);
+                // The default of a call is too short to encrypt megabytes in a new JVM.
+                configuration.setTimeout(5_000);
                 configuration.setTrustCertCollectionFile(System.getenv("KIVA_CA_PATH"));
                 configuration.setKeyCertChainFile(System.getenv("KIVA_CERT_PATH"));
                 configuration.setKeyFile(System.getenv("KIVA_KEY_PATH"));
