@@ -18,7 +18,8 @@ cert client admin
 security node >"$config"
 security store-3 >"$dir/store-3.toml"
 scheme=https
-ctl_flags=(--ca-path "$certs/ca.pem" --cert-path "$certs/admin.pem" --key-path "$certs/admin-key.pem")
+ctl_flags=(--ca-path "$certs/ca.pem"
+    --cert-path "$certs/admin.pem" --key-path "$certs/admin-key.pem")
 curl_flags=(--cacert "$certs/ca.pem" --cert "$certs/admin.pem" --key "$certs/admin-key.pem")
 
 start_cluster 1 3
