@@ -50,7 +50,7 @@ pub(crate) struct CliError {
 }
 
 /// Hint for an unreachable scheduler.
-pub(crate) const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; \
+const CONNECT_HINT: &str = "is the cluster running? `kiva playground` starts one; \
     --schedulers sets the client addresses of another one, by default with port 2379";
 /// Hint for a connection that fails because of TLS.
 const TLS_HINT: &str = "check --schedulers; a cluster with TLS needs --ca-path, --cert-path and \
@@ -70,6 +70,13 @@ impl CliError {
     /// Returns an error for a wrong command line or configuration.
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::new(ExitStatus::Usage, message)
+    }
+
+    /// Returns an error for schedulers that cannot be reached.
+    pub(crate) fn no_scheduler(message: impl Display) -> Self {
+        let failure = Self::new(ExitStatus::Unreachable, message);
+        let hint = if failure.message.contains("TLS") { TLS_HINT } else { CONNECT_HINT };
+        failure.with_hint(hint)
     }
 
     /// Returns an error with this status.
@@ -138,9 +145,7 @@ impl From<SchedulerError> for CliError {
     fn from(error: SchedulerError) -> Self {
         match &error {
             SchedulerError::GaveUp(GaveUp { last: RetryCause::Scheduler(why), .. }) => {
-                let failure = Self::new(ExitStatus::Unreachable, why);
-                let hint = if failure.message.contains("TLS") { TLS_HINT } else { CONNECT_HINT };
-                failure.with_hint(hint)
+                Self::no_scheduler(why)
             }
             SchedulerError::GaveUp(_) => {
                 Self::new(ExitStatus::Unreachable, error).with_hint(CONNECT_HINT)

@@ -3,6 +3,7 @@
 use axum::body::{Body, to_bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request, StatusCode};
+use kiva_client::{ProbeResult, probe_address_over};
 use kiva_net::Dialer;
 use kiva_server::http::url;
 use kiva_server::limits::STATUS_SIZE_MAX;
@@ -12,7 +13,7 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt;
 
 use crate::connection::ConnectionArgs;
-use crate::exit::{CONNECT_HINT, CliError, ExitStatus};
+use crate::exit::{CliError, ExitStatus};
 use crate::output::printable;
 
 /// Client of the members in `--schedulers`.
@@ -35,7 +36,7 @@ impl<'a> JsonClient<'a> {
                 answer => return answer,
             }
         }
-        Err(no_answer(&errors))
+        Err(no_answer(errors))
     }
 
     /// Sends a request to one member.
@@ -45,6 +46,7 @@ impl<'a> JsonClient<'a> {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, CliError> {
+        let address = self.dialer.strip_https(address);
         let error =
             |status, why: &str| CliError::new(status, printable(&format!("{address}: {why}")));
         let connecting = async {
@@ -67,7 +69,16 @@ impl<'a> JsonClient<'a> {
         };
         // A change that was sent may have been made.
         let failed = if body.is_some() { ExitStatus::Unknown } else { ExitStatus::Unreachable };
-        let (status, json) = self.in_time(exchange).await.map_err(|why| error(failed, &why))?;
+        let (status, json) = match self.in_time(exchange).await {
+            Ok(answer) => answer,
+            // The error of HTTP/2 does not tell that the server is of another kind, or needs TLS.
+            Err(why) => match probe_address_over(&self.dialer, address).await {
+                ProbeResult::Other(kind) => return Err(error(ExitStatus::Unreachable, &kind)),
+                ProbeResult::Waiting(_) | ProbeResult::Nameless(_) => {
+                    return Err(error(failed, &why));
+                }
+            },
+        };
         match (status, json["error"].as_str()) {
             (StatusCode::OK, _) => Ok(json),
             (_, Some(reason)) if status.is_client_error() => {
@@ -82,11 +93,13 @@ impl<'a> JsonClient<'a> {
     }
 }
 
-/// Combines the errors of all members.
-pub(super) fn no_answer(errors: &[CliError]) -> CliError {
-    let reasons = Vec::from_iter(errors.iter().map(|error| error.message.as_str())).join("; ");
-    CliError::new(ExitStatus::Unreachable, format!("no scheduler answers: {reasons}"))
-        .with_hint(CONNECT_HINT)
+/// Combines the errors of all members. A refusal says more than the silence of others.
+pub(super) fn no_answer(mut errors: Vec<CliError>) -> CliError {
+    if let Some(refusal) = errors.iter().position(|error| error.status == ExitStatus::Refused) {
+        return errors.swap_remove(refusal);
+    }
+    let reasons = Vec::from_iter(errors.into_iter().map(|error| error.message)).join("; ");
+    CliError::no_scheduler(format!("no member of the scheduler answers: {reasons}"))
 }
 
 fn root_cause(error: impl std::error::Error + 'static) -> String {

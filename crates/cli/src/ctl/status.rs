@@ -48,7 +48,7 @@ async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), C
             Err(error) => errors.push(error),
         }
     }
-    leaderless.ok_or_else(|| no_answer(&errors))
+    leaderless.ok_or_else(|| no_answer(errors))
 }
 
 fn show(status: &StatusDocument, out: &mut Output) -> std::io::Result<()> {

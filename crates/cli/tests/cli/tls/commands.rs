@@ -73,11 +73,15 @@ fn a_client_is_told_why_it_cannot_connect() {
         (dir.flags("bob"), 3, "is revoked"),
         (dir.flags("eve"), 1, "\"eve\" is valid, but has none of the allowed names"),
     ] {
-        let result = server.ctl(&[&words(&flags)[..], &["tso"]].concat());
-        assert!(result.code == Some(code) && result.stderr.contains(reason), "{result:?}");
+        // The one uses gRPC, the other HTTP.
+        for command in ["tso", "status"] {
+            let result = server.ctl(&[&words(&flags)[..], &[command]].concat());
+            assert!(result.code == Some(code) && result.stderr.contains(reason), "{result:?}");
+        }
     }
     let url = format!("https://{}/", server.address);
     kiva(&[&["ctl", "--schedulers", &url, "tso"], &words(&ann)[..]].concat()).done();
+    kiva(&[&["ctl", "--schedulers", &url, "auth", "status"], &words(&ann)[..]].concat()).done();
     let log = server.signal(Signal::TERM).stderr;
     assert_eq!(log.matches("TLS is required").count(), 1, "{log}");
     assert!(log.contains("certificate is revoked"), "{log}");
