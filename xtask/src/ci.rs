@@ -104,7 +104,16 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
 /// Runs cargo in the workspace, its output going straight to the terminal.
 pub(crate) fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Result<bool> {
     println!("   cargo {}", arguments.join(" "));
-    let status = Command::new(cargo_path())
+    let mut command = Command::new(cargo_path());
+    // The outer cargo has described this package in variables. The build script of `ring` watches
+    // them, and everything above it would be built again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    let status = command
         .args(arguments)
         .envs(environment.iter().copied())
         .current_dir(root)
