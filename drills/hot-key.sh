@@ -4,6 +4,11 @@ source "$(dirname "$0")/lib.sh"
 
 start_cluster 1 3
 write_data
+# The import was a burst on one region, too.
+has_reported() { [[ "$(status_text)" == *"time in"* ]]; }
+is_idle() { [[ "$(status_text)" == *"Idle."* ]]; }
+wait_for "report of the import" has_reported
+wait_for "end of its load" is_idle
 
 step "Let 32 clients transfer money between two accounts"
 start_clock
