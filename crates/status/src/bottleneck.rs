@@ -29,11 +29,11 @@ pub(crate) fn find(status: &StatusDocument, keys_per_s: u64) -> Bottleneck {
             let (id, refused) = worst(status, |it| it.refused, 1)?;
             Some(format!("Store {id} is overloaded, and has just refused {}.", count(refused)))
         }),
-        ("hot_region", &|| hot_region(status, keys_per_s)),
         ("lock_conflicts", &|| {
             let (id, percent) = worst(status, |it| share(it, &["latches", "lock_wait"]), 50)?;
             Some(format!("Commands on store {id} wait for the same keys {percent} % of the time."))
         }),
+        ("hot_region", &|| hot_region(status, keys_per_s)),
         ("cpu", &|| {
             let (id, percent) = worst(status, |it| it.cpu_percent, CPU_BUSY_PERCENT)?;
             Some(format!("Store {id} uses {percent} % of its cores."))

@@ -154,8 +154,8 @@ fn a_cause_is_named_before_its_effects() {
     let steps: [(_, Change); 8] = [
         ("replication", |_, _| {}),
         ("cpu", |it, _| it.cpu_percent = 95),
-        ("lock_conflicts", |it, _| _ = it.stages_us.insert("lock_wait".into(), 200)),
         ("hot_region", |_, facts| facts.regions[1].load.keys_written = 900),
+        ("lock_conflicts", |it, _| _ = it.stages_us.insert("lock_wait".into(), 200)),
         ("too_many_requests", |it, _| it.refused = 4),
         ("write_stall", |_, facts| facts.stores[0].is_stalled = true),
         ("disk_slow", |it, _| it.sync_us = 180_000),
