@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use kiva_base::StoreId;
 use kiva_client::SchedulerClient;
+use kiva_client::rpc::ClusterNode;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +41,7 @@ pub(super) async fn run(
     let DrainArgs { store, time, cancel } = *args;
     scheduler.drain_store(store, if cancel { Duration::ZERO } else { time }).await?;
     if !cancel {
-        wait_for_no_leaders(store, scheduler, timeout).await?;
+        wait_for_no_leaders(store, time, scheduler, timeout).await?;
     }
     out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || match cancel {
         true => format!("store {store} may lead regions again"),
@@ -51,6 +52,7 @@ pub(super) async fn run(
 
 async fn wait_for_no_leaders(
     store: StoreId,
+    time: Duration,
     scheduler: &SchedulerClient,
     timeout: Duration,
 ) -> Result<(), CliError> {
@@ -62,6 +64,11 @@ async fn wait_for_no_leaders(
     let (mut left, mut give_up) = (all, Instant::now() + timeout);
     while left > 0 && Instant::now() < give_up {
         sleep(POLL_INTERVAL).await;
+        // A new leader of the scheduler does not know of the drain.
+        let nodes = scheduler.upgrade_status().await?.nodes;
+        if !nodes.iter().any(|it| it.node == ClusterNode::Store(store) && it.is_draining) {
+            scheduler.drain_store(store, time).await?;
+        }
         let now_left = leaders().await?;
         if now_left < left {
             (left, give_up) = (now_left, Instant::now() + timeout);
