@@ -48,9 +48,6 @@ EXPECTED = {
     "no-scheduler-leader": {"KivaServerUnreachable", "KivaSchedulerWithoutLeader"},
 }
 
-# An overloaded machine causes elections. These alerts are right then, if the logs confirm one.
-AFTER_ELECTIONS = {"PD_leader_change", "PD_leader_lease_drop_without_failover"}
-
 
 def free_address():
     with socket.socket() as probe:
@@ -168,11 +165,6 @@ class Cluster:
 
         wait_until("Prometheus has scraped all servers", is_scraped)
 
-    def elections(self):
-        """Returns how often a member has become the leader of the scheduler."""
-        logs = self.folder.glob("scheduler-*.log")
-        return sum(log.read_text().count("became leader of the scheduler") for log in logs)
-
     def api(self, path):
         return json.loads(get(self.prometheus, f"/api/v1/{path}"))["data"]
 
@@ -212,7 +204,6 @@ def run(scenario, arguments, cluster):
         cluster.kill("store-2")
         cluster.start_store(2, "sync-delay-us = 1000000")
     cluster.start_clients()
-    elections = cluster.elections()
     cluster.start_prometheus([KIVA_RULES, *arguments.rules])
     expected = EXPECTED[scenario] & {rule["name"] for rule in cluster.rules()}
     minutes = arguments.healthy_minutes if scenario == "healthy" else 4
@@ -226,9 +217,6 @@ def run(scenario, arguments, cluster):
         for name in sorted(cluster.fired() - fired):
             fired.add(name)
             remark = "" if name in expected else "  UNEXPECTED"
-            if name in AFTER_ELECTIONS and cluster.elections() > elections:
-                expected.add(name)
-                remark = "  (the logs confirm an election)"
             print(f"  {time.monotonic() - began:4.0f} s  {name}{remark}", flush=True)
     for name in sorted(expected - fired):
         print(f"   never  {name}  MISSING")
