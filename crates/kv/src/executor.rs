@@ -7,6 +7,8 @@
 //! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
 //! for the metrics and the slow query log.
 
+mod lock;
+
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,7 +22,7 @@ use futures_channel::oneshot;
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::error::{KeyError, WaitFor};
+use kiva_base::error::WaitFor;
 use kiva_base::{
     Clock, ClusterVersion, Key, KeyRange, Moment, Region, RegionError, Timestamp, codec, error,
 };
@@ -29,7 +31,7 @@ use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::{ReadView, Replica, Router};
 use kiva_txn::flaw::{self, TxnFlaw};
-use kiva_txn::{Isolation, Outcome, PessimisticLock, ReadRules};
+use kiva_txn::{Isolation, Outcome, ReadRules};
 
 use crate::admission::{Admission, AdmissionClass, AdmissionPermit};
 use crate::api_check::ApiCheck;
@@ -46,7 +48,6 @@ use crate::flashback;
 use crate::future_ts::TimestampSource;
 use crate::latch::{LatchGuard, LatchScope, Latches};
 use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX};
-use crate::lock_wait::{LockWaitHandle, LockWaitRequest};
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
@@ -439,112 +440,6 @@ impl Executor {
             };
             manager.max_ts().raise(read_ts);
         }
-    }
-
-    /// Acquires pessimistic locks. Waits for locks of other transactions in order of arrival, up to
-    /// `timeout`; then returns the blocking lock.
-    pub fn lock(
-        &self,
-        ctx: &CommandContext,
-        command: PessimisticLock,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<<PessimisticLock as Command>::Reply, Error>> {
-        let count = self.error_counter(command.kind());
-        self.execute_lock(ctx, command, timeout).inspect_err(count)
-    }
-
-    async fn execute_lock(
-        &self,
-        ctx: &CommandContext,
-        command: PessimisticLock,
-        timeout: Duration,
-    ) -> Result<<PessimisticLock as Command>::Reply, Error> {
-        let until = self.shared.wait_deadline(ctx, timeout);
-        let mut handle = None;
-        let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
-        loop {
-            let admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
-            let latched = self.shared.latch_and_view(ctx, &command, &mut timer).await?;
-            let LatchedView { replica, view, latches } = latched;
-            let Outcome { batch, reply } =
-                decide(&command, self.shared.region_view(&view, &ctx.rules))?;
-            PessimisticLock::visit_locks(&reply, &mut |lock| {
-                self.shared.concurrency.on_lock_met(lock)
-            });
-            let left = until.since(self.clock().now());
-            let queues = self.shared.concurrency.lock_waits();
-            let blocked_by = match &reply {
-                _ if left.is_zero() => None,
-                Err(KeyError::Locked(lock)) => Some((lock.key.clone(), lock.holders())),
-                Ok(_) if handle.is_none() => {
-                    let keys = || command.latches(self.api());
-                    queues.blocking_waiter(command.start_ts, command.is_shared, keys)
-                }
-                _ => None,
-            };
-            let Some((key, holders)) = blocked_by else {
-                timer.enter_stage(CommandStage::Replication);
-                match self.shared.prepare_proposal(&view, &batch, latches)? {
-                    None => {}
-                    Some(guard) if self.shared.replicates_pessimistic_locks => {
-                        replica.propose(view.term, batch, guard).await?;
-                    }
-                    // The prewrite of the transaction detects a lost lock, so the reply need not
-                    // wait for the apply.
-                    Some(guard) => replica.propose_pipelined(view.term, batch, guard).await?,
-                }
-                return Ok(reply);
-            };
-            let request = LockWaitRequest {
-                txn: command.start_ts,
-                is_forced: command.is_forced,
-                is_shared: command.is_shared,
-                tag: command.tag.clone(),
-                region: view.region.id,
-                key,
-                holders,
-                now: self.clock().now(),
-            };
-            let queued = queues.enqueue(handle.take(), request);
-            // The latches are released only now: after the waiter is queued, and before the holder
-            // needs them to unlock.
-            drop((view, latches, admitted));
-            let waiting = match queued {
-                Ok(waiting) => handle.insert(waiting),
-                Err(deadlock) => return Ok(Err(KeyError::Deadlock(Box::new(deadlock)))),
-            };
-            let _admitted = self.shared.admission.admit(AdmissionClass::LockWait, 0)?;
-            timer.enter_stage(CommandStage::LockWait);
-            match select(pin!(waiting.woken()), self.clock().sleep(left)).await {
-                // It waited for another waiter with priority, and now tries again.
-                Either::Right(_) if reply.is_ok() => continue,
-                Either::Right(_) => return Ok(self.lock_wait_timeout(waiting, reply)),
-                Either::Left(_) => {}
-            }
-            if let Some(deadlock) = waiting.take_deadlock() {
-                return Ok(Err(KeyError::Deadlock(Box::new(deadlock))));
-            }
-        }
-    }
-
-    /// Returns the reply after a lock wait timed out. If the lock changed hands recently the reply
-    /// says so, and the client need not check the new holder.
-    fn lock_wait_timeout(
-        &self,
-        handle: &LockWaitHandle,
-        reply: <PessimisticLock as Command>::Reply,
-    ) -> <PessimisticLock as Command>::Reply {
-        reply.map_err(|refusal| match (refusal, handle.holder_changed_at()) {
-            (KeyError::Locked(mut lock), Some(changed_at)) => {
-                let ms = self.clock().now().since(changed_at).as_millis();
-                // Clients read zero as "unknown".
-                lock.ms_since_last_update = u64::try_from(ms).unwrap_or(u64::MAX).max(1);
-                let ago = lock.ms_since_last_update;
-                lock.shared.iter_mut().for_each(|lock| lock.ms_since_last_update = ago);
-                KeyError::Locked(lock)
-            }
-            (refusal, _) => refusal,
-        })
     }
 
     /// Deletes a range in batches, each with exclusive latches and a log entry of its own. Batches
