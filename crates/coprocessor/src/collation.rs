@@ -99,6 +99,28 @@ impl Collation {
         }
     }
 
+    /// Compares as an operator does. Unlike [`Self::compare`] this is no total order: as in TiDB,
+    /// invalid bytes are equal to whatever the other text has left.
+    pub(crate) fn compare_operands(self, one: &[u8], other: &[u8]) -> Ordering {
+        let order = self.compare(one, other);
+        if self.is_bytewise() {
+            return order;
+        }
+        let [one, other] = [one, other].map(|text| self.trim(text));
+        let [left, right] = [one, other].map(valid_prefix);
+        let (is_left_cut, is_right_cut) = (left.len() < one.len(), right.len() < other.len());
+        let begins = |start, text| {
+            let mut key = self.key_bytes(text);
+            self.key_bytes(start).all(|byte| key.next() == Some(byte))
+        };
+        match order {
+            Ordering::Equal => is_left_cut.cmp(&is_right_cut),
+            Ordering::Less if is_left_cut && begins(left, right) => Ordering::Equal,
+            Ordering::Greater if is_right_cut && begins(right, left) => Ordering::Equal,
+            _ => order,
+        }
+    }
+
     /// Returns true if two characters match in `LIKE`.
     pub(crate) fn is_same_character(self, one: char, other: char) -> bool {
         if one == other || !self.is_case_insensitive() {
@@ -184,6 +206,15 @@ mod tests {
     fn a_key_ends_at_invalid_utf8() {
         assert_eq!(*Collation::UnicodeCi.sort_key(b"a\xFFb"), [0x0E, 0x33]);
         assert!(Collation::UnicodeCi.compare(b"a\xC3", b"A").is_eq());
+    }
+
+    #[test]
+    fn an_operator_takes_invalid_utf8_for_any_rest() {
+        let compare = |one, other| Collation::GeneralCi.compare_operands(one, other);
+        assert_eq!(compare(b"ab", b"\xA2\xE3"), Ordering::Equal);
+        assert_eq!(compare(b"a\xC3", b"Abc"), Ordering::Equal);
+        assert_eq!(compare(b"a\xC3", b"A"), Ordering::Greater);
+        assert_eq!(compare(b"a\xC3", b"bc"), Ordering::Less);
     }
 
     #[test]

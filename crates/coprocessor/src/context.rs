@@ -26,6 +26,8 @@ pub(crate) struct Context {
     /// Seed, and the count of random numbers so far.
     random_state: (u64, u64),
     pub(crate) regexps: RegexpCache,
+    /// True while a selection evaluates its conditions.
+    pub(crate) is_filtering: bool,
     pub(crate) warnings: Vec<SqlError>,
     pub(crate) warning_count: i64,
 }
@@ -39,6 +41,7 @@ impl Context {
             now_micros: 0,
             random_state: (0, 0),
             regexps: RegexpCache::default(),
+            is_filtering: false,
             warnings: Vec::new(),
             warning_count: 0,
         }

@@ -229,7 +229,7 @@ impl Executor {
         Ok(match (message.tp, selection, aggregation, top_n, limit, projection) {
             (2, Some(it), ..) => {
                 let conditions = compile_all(&it.exprs, types)?.into_iter();
-                Self::Selection(conditions.map(Expr::into_condition).collect::<Result<_>>()?)
+                Self::Selection(conditions.map(Expr::into_filter).collect::<Result<_>>()?)
             }
             (3 | 6, _, Some(it), ..) => Self::Aggregation(Aggregation::compile(it, types, seed)?),
             (4, _, _, Some(it), ..) => Self::TopN(TopN::compile(it, types)?),
@@ -260,11 +260,13 @@ impl Executor {
         match self {
             // A later condition raises no error for a row that an earlier one has dropped.
             Self::Selection(conditions) => {
+                context.is_filtering = true;
                 for condition in conditions {
                     let results = condition.evaluate(&batch, context)?;
                     let kept = (0..batch.rows()).map(|row| results.truth(row) == Some(true));
                     batch.retain(&Vec::from_iter(kept));
                 }
+                context.is_filtering = false;
             }
             Self::Projection(results) => {
                 let columns = evaluate_all(results, &batch, context)?.into_iter();

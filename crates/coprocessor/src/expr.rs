@@ -136,9 +136,25 @@ impl Expr {
         }
         let mut arguments = Vec::new();
         for child in &message.children {
-            arguments.push(Self::compile_at(&Message::decode(child.clone())?, input, depth + 1)?);
+            let child: tipb::Expr = Message::decode(child.clone())?;
+            let argument = Self::compile_at(&child, input, depth + 1)?;
+            arguments.push(match signature::is_json_time_as_number(message.sig, child.sig) {
+                true => argument.with_fraction_of_document()?,
+                false => argument,
+            });
         }
         Self::function(message, arguments)
+    }
+
+    /// Turns a cast of JSON to `TIME` into one with the digits that TiDB reads as a number.
+    fn with_fraction_of_document(mut self) -> Result<Self> {
+        if let Node::Function(kernel, _) = &mut self.node
+            && self.field_type.sql == SqlType::Duration
+        {
+            *kernel = json::cast::to_duration(&self.field_type, self.field_type.fraction_digits())?;
+            self.field_type.scale = Some(6);
+        }
+        Ok(self)
     }
 
     fn leaf(message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
@@ -225,6 +241,21 @@ impl Expr {
             EvalType::Json => Ok(self.then(SqlType::Int, json::truth())),
             EvalType::Vector => Ok(self.then(SqlType::Int, vector::truth())),
             _ => Ok(self),
+        }
+    }
+
+    /// Converts the values to the condition of a filter. Unlike a cast, that takes the empty string
+    /// for an incorrect number.
+    pub(crate) fn into_filter(self) -> Result<Self> {
+        let checked = unary(|text: &Bytes, context| {
+            if text.trim_ascii().is_empty() {
+                context.incorrect("DOUBLE", b"")?;
+            }
+            Ok(Some(text.clone()))
+        });
+        match EvalType::of(&self.field_type) {
+            EvalType::String => self.then(SqlType::Text, checked).into_condition(),
+            _ => self.into_condition(),
         }
     }
 

@@ -77,7 +77,9 @@ pub(super) fn real(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
             Operator::Divide => left / right,
             Operator::Modulo => left % right,
         };
-        match result.is_finite() {
+        // As in TiDB, only a sum or a difference takes NaN for an overflow.
+        let is_additive = matches!(operator, Operator::Plus | Operator::Minus);
+        match result.is_finite() || result.is_nan() && !is_additive {
             true => Ok(Some(result)),
             false => Err(operator.overflow(
                 "DOUBLE",

@@ -37,7 +37,7 @@ pub(super) fn compare(
         EvalType::Decimal => by(test, Decimal::cmp),
         EvalType::String => {
             let collation = call.result.collation()?;
-            by(test, move |left: &Bytes, right| collation.compare(left, right))
+            by(test, move |left: &Bytes, right| collation.compare_operands(left, right))
         }
         EvalType::Json => binary(move |left: &Bytes, right, _| {
             Ok(Some(i64::from(test(order::compare(Json::decode(left)?, Json::decode(right)?)?))))

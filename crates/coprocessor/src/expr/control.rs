@@ -14,6 +14,8 @@ pub(super) enum ShortCircuit {
     Or,
     Coalesce,
     Case,
+    /// `ELT`.
+    Element,
 }
 
 impl ShortCircuit {
@@ -26,6 +28,10 @@ impl ShortCircuit {
             Self::Case if position % 2 == 1 => true,
             Self::Case if value.truth(0) == Some(true) => false,
             Self::Case => return position + 2,
+            Self::Element => match value.get(0) {
+                Value::Int(chosen @ 1..) if position == 0 => return chosen as usize,
+                _ => true,
+            },
         };
         if is_decided { usize::MAX } else { position + 1 }
     }

@@ -33,7 +33,7 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         2123 => of_decimal(call, |it| Ok(it.round(0))),
         2109 => of_real(call, f64::ceil),
         2114 => of_real(call, f64::floor),
-        2121 => of_real(call, f64::round_ties_even),
+        2121 => of_real(call, |it| if it.is_nan() { 0.0 } else { it.round_ties_even() }),
 
         2131 => logarithm(call, libm::log),
         2132 => logarithm_to_base(call),
@@ -47,12 +47,12 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         2143 => of_real(call, libm::asin),
         2144 => of_real(call, libm::atan),
         2145 => call.expect([Real; 2]).map(|_| binary(|y, x, _| Ok(Some(libm::atan2(*y, *x))))),
-        2146 => of_real(call, libm::cos),
+        2146 => periodic(call, libm::cos),
         2147 => overflowing(call, "cot", |it| 1.0 / libm::tan(it)),
         2148 => overflowing(call, "degrees", |it| it * 180.0 / PI),
         2150 => call.expect([]).map(|_| per_row(|_, _, _| Ok(Some(PI)))),
         2151 => of_real(call, |it| it * (PI / 180.0)),
-        2152 => of_real(call, libm::sin),
+        2152 => periodic(call, libm::sin),
 
         2136 => first_random(call),
         2138 => convert_base(call),
@@ -100,6 +100,12 @@ fn round_towards(decimal: &Decimal, side: Ordering) -> Result<Decimal> {
 fn of_real(call: &mut Call<'_>, function: fn(f64) -> f64) -> Result<Kernel> {
     call.expect([Real])?;
     Ok(unary(move |real: &f64, _| Ok(Some(function(*real)).filter(|it| !it.is_nan()))))
+}
+
+/// Applies a sine or cosine. As in TiDB, that of an infinite distance of vectors is NaN.
+fn periodic(call: &mut Call<'_>, function: fn(f64) -> f64) -> Result<Kernel> {
+    call.expect([Real])?;
+    Ok(total(move |real: &f64| function(*real)))
 }
 
 fn overflowing(call: &mut Call<'_>, name: &'static str, of: fn(f64) -> f64) -> Result<Kernel> {

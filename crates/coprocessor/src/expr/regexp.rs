@@ -13,6 +13,7 @@ use super::row::{Row, StringWriter, build_nullable, strict};
 use super::signature::unsupported;
 use crate::charset;
 use crate::collation::Collation;
+use crate::column::Value;
 use crate::context::Context;
 use crate::error::Result;
 use crate::regexp::{MatchFlags, error};
@@ -21,30 +22,46 @@ const TEXT: EvalType = EvalType::String;
 
 /// Compiles the function with a number of `tipb.ScalarFuncSig`.
 pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        4313 => is_match(call),
-        4315 => position(call),
-        4317 => replace(call),
-        4319 => substring(call),
-        _ => Err(unsupported(signature)),
+    let (required, types, build): (_, &[_], fn(Patterns) -> Kernel) = match signature {
+        4313 => (2, &[TEXT; 3], is_match),
+        4315 => (2, &[TEXT, TEXT, Int, Int, Int, TEXT], position),
+        4317 => (3, &[TEXT, TEXT, TEXT, Int, Int, TEXT], replace),
+        4319 => (2, &[TEXT, TEXT, Int, Int, TEXT], substring),
+        _ => return Err(unsupported(signature)),
+    };
+    call.expect_at_least(required, types)?;
+    let is_case_insensitive = Collation::is_case_insensitive_id(call.result.collation_id);
+    let patterns = Patterns { is_case_insensitive, flags_position: types.len() - 1 };
+    let kernel = build(patterns);
+    if !patterns.are_constant(call) {
+        return Ok(kernel);
     }
+    // As in TiDB, a filter fails for an invalid constant pattern even if all texts are `NULL`.
+    Ok(Box::new(move |columns, rows, context| {
+        if context.is_filtering && rows > 0 {
+            patterns.get(Row::new(columns, 0), context)?;
+        }
+        kernel(columns, rows, context)
+    }))
 }
 
 /// Source of the regular expressions of a call: its second argument, with the last as flags.
+#[derive(Clone, Copy)]
 struct Patterns {
     is_case_insensitive: bool,
     flags_position: usize,
 }
 
 impl Patterns {
-    /// Converts the arguments of a call, of which only the first `required` have to be present.
-    fn new(call: &mut Call<'_>, required: usize, types: &[EvalType]) -> Result<Self> {
-        call.expect_at_least(required, types)?;
-        let is_case_insensitive = Collation::is_case_insensitive_id(call.result.collation_id);
-        Ok(Self { is_case_insensitive, flags_position: types.len() - 1 })
+    /// Returns true if pattern and flags are constants, and no argument is the constant `NULL`.
+    fn are_constant(self, call: &Call<'_>) -> bool {
+        call.arguments.iter().enumerate().all(|(position, argument)| match argument.as_constant() {
+            Some(value) => value != Value::Null,
+            None => position != 1 && position != self.flags_position,
+        })
     }
 
-    fn get<'a>(&self, row: Row<'_>, context: &'a mut Context) -> Result<&'a Regex> {
+    fn get<'a>(self, row: Row<'_>, context: &'a mut Context) -> Result<&'a Regex> {
         let flags = MatchFlags::parse(row.text(self.flags_position)?, self.is_case_insensitive)?;
         context.regexps.get(row.text(1)?, flags)
     }
@@ -70,29 +87,26 @@ fn matches_before(occurrence: i64) -> usize {
 }
 
 /// Takes text, pattern and flags.
-fn is_match(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = Patterns::new(call, 2, &[TEXT; 3])?;
-    Ok(strict(move |row, context| {
+fn is_match(patterns: Patterns) -> Kernel {
+    strict(move |row, context| {
         Ok(Some(i64::from(patterns.get(row, context)?.is_match(&haystack(row.text(0)?)))))
-    }))
+    })
 }
 
 /// Takes text, pattern, start position, occurrence and flags.
-fn substring(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = Patterns::new(call, 2, &[TEXT, TEXT, Int, Int, TEXT])?;
-    Ok(strict(move |row, context| {
+fn substring(patterns: Patterns) -> Kernel {
+    strict(move |row, context| {
         let (bytes, skipped) = (row.text(0)?, matches_before(row.int_or(3, 1)?));
         let text = haystack(bytes);
         let start = start_of(&text, row.int_or(2, 1)?)?;
         let found = patterns.get(row, context)?.find_iter(&text[start..]).nth(skipped);
         Ok(found.map(|it| bytes.slice(start + it.start()..start + it.end())))
-    }))
+    })
 }
 
 /// Takes text, pattern, start position, occurrence, 1 for the end of the match, and flags.
-fn position(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = Patterns::new(call, 2, &[TEXT, TEXT, Int, Int, Int, TEXT])?;
-    Ok(strict(move |row, context| {
+fn position(patterns: Patterns) -> Kernel {
+    strict(move |row, context| {
         let (text, skipped) = (haystack(row.text(0)?), matches_before(row.int_or(3, 1)?));
         let start = start_of(&text, row.int_or(2, 1)?)?;
         let side @ (0 | 1) = row.int_or(4, 0)? else {
@@ -101,13 +115,12 @@ fn position(call: &mut Call<'_>) -> Result<Kernel> {
         let found = patterns.get(row, context)?.find_iter(&text[start..]).nth(skipped);
         let at = found.map(|it| start + if side == 0 { it.start() } else { it.end() });
         Ok(Some(at.map_or(0, |at| text[..at].chars().count() as i64 + 1)))
-    }))
+    })
 }
 
 /// Takes text, pattern, replacement, start position, occurrence or 0 for all, and flags.
-fn replace(call: &mut Call<'_>) -> Result<Kernel> {
-    let patterns = Patterns::new(call, 3, &[TEXT, TEXT, TEXT, Int, Int, TEXT])?;
-    Ok(build_nullable(move |row, out, context| {
+fn replace(patterns: Patterns) -> Kernel {
+    build_nullable(move |row, out, context| {
         if row.has_null() {
             return Ok(None);
         }
@@ -124,7 +137,7 @@ fn replace(call: &mut Call<'_>) -> Result<Kernel> {
             copied = whole.end();
         }
         out.write(&bytes[copied..]).map(Some)
-    }))
+    })
 }
 
 /// Writes a replacement. After a backslash, a digit is a group, and any other byte is itself.

@@ -103,8 +103,14 @@ pub(super) fn short_circuit(signature: i32) -> Option<ShortCircuit> {
         3102 => Some(ShortCircuit::Or),
         4101..=4106 | 4113 | 4201..=4207 => Some(ShortCircuit::Coalesce),
         4107..=4112 | 4114 | 4208..=4214 => Some(ShortCircuit::Case),
+        7009 => Some(ShortCircuit::Element),
         _ => None,
     }
+}
+
+/// Returns true for a cast of `TIME` to a number whose argument is a cast of JSON.
+pub(super) fn is_json_time_as_number(signature: i32, of_argument: i32) -> bool {
+    matches!(signature, 50 | 51 | 53) && of_argument == 65
 }
 
 pub(super) fn unsupported(signature: i32) -> Error {

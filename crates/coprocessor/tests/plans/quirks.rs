@@ -21,6 +21,22 @@ pub(crate) fn is_overlooked(error: &str) -> bool {
     error.ends_with("'(0 - -9223372036854775808)'")
 }
 
+/// Returns true if a row differs from the reference's only where that is provably inexact: it cuts
+/// the fraction of a partial sum without rounding, and Go's logarithm of a subnormal number is
+/// that of the smallest normal one.
+pub(crate) fn is_more_exact(plan: &DagRequest, row: &str, reference: &str) -> bool {
+    let has_sums = plan.executors.iter().any(|it| it.aggregation.is_some());
+    let is_subnormal_logarithm =
+        |cell: &str| cell.parse().is_ok_and(|it: f64| (-745.0..f64::MIN_POSITIVE.ln()).contains(&it));
+    row.split(" | ").zip(reference.split(" | ")).all(|(ours, theirs)| {
+        let is_cut = theirs.split_once('.').is_some_and(|it| it.1.len() >= 4)
+            && ours.strip_prefix(theirs).is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()));
+        ours == theirs
+            || has_sums && is_cut
+            || is_subnormal_logarithm(ours) && is_subnormal_logarithm(theirs)
+    })
+}
+
 /// Returns false if the reference runs functions on whole columns, as it does for filters and sort
 /// keys. Then it formats its warnings from buffers that it has reused.
 pub(crate) fn has_sound_warnings(plan: &DagRequest) -> bool {

@@ -16,6 +16,8 @@ enum Verdict {
     Equal,
     /// Kiva raises more, and may have evaluated an argument that the reference has skipped.
     MoreArguments,
+    /// The reference has lost digits.
+    MoreExact,
     /// The built-in store panics on every row, or has no answer that counts.
     NoReference,
     OtherWarnings,
@@ -67,6 +69,12 @@ impl Outcome {
         other.error.is_none() && (self.error.is_some() || warns_more)
     }
 
+    fn is_more_exact_than(&self, other: &Self, plan: &DagRequest) -> bool {
+        let mut pairs = self.rows.iter().zip(&other.rows);
+        (self.rows.len(), &self.warnings) == (other.rows.len(), &other.warnings)
+            && pairs.all(|(row, reference)| quirks::is_more_exact(plan, row, reference))
+    }
+
     /// Describes what the other outcome lacks.
     fn without(&self, other: &Self) -> String {
         let position = self.rows.iter().zip(&other.rows).take_while(|(a, b)| a == b).count();
@@ -97,6 +105,7 @@ fn compare(table: &Table, record: &Record, answer: &Answer) -> (Verdict, String)
             Verdict::MoreArguments
         }
         () if ours.error != theirs.error => Verdict::OtherError,
+        () if ours.is_more_exact_than(&theirs, &plan) => Verdict::MoreExact,
         () if ours.rows != theirs.rows => Verdict::OtherRows,
         () if are_cut && ours.warnings.is_subset(&theirs.warnings) => Verdict::Equal,
         () => Verdict::OtherWarnings,

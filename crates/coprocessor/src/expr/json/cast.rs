@@ -13,7 +13,7 @@ use crate::expr::kernel::{Kernel, chain, total, unary};
 use crate::expr::{EvalType, cast};
 use crate::json::{self, Json};
 use crate::limits::CAST_LENGTH_MAX;
-use crate::time::{Time, duration};
+use crate::time::{Time, duration, resolution};
 use crate::types::{FieldType, SqlType, narrow};
 
 /// Returns a cast of which at least one side is JSON.
@@ -102,17 +102,21 @@ fn from_json(to: FieldType) -> Result<Kernel> {
                 _ => no_time(value, "datetime", context),
             })
         }
-        EvalType::Duration => {
-            let parse = from(SqlType::Text)?;
-            each(move |value, context| match value {
-                Json::Time(_, time) => Ok(Some(duration::from_time(time, 6))),
-                Json::Duration(nanos) => Ok(Some(nanos)),
-                Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
-                _ => no_time(value, "TIME", context),
-            })
-        }
+        EvalType::Duration => to_duration(&to, 6)?,
         other => return Err(Error::Unsupported(format!("a cast from JSON to {other:?}"))),
     })
+}
+
+/// Returns the cast to `TIME`. It cuts the fraction of a date and time after so many digits.
+pub(in crate::expr) fn to_duration(to: &FieldType, digits: u8) -> Result<Kernel> {
+    let parse = cast::kernel(&FieldType::new(SqlType::Text), to, false)?;
+    let unit = resolution(digits) * duration::MICROSECOND;
+    Ok(each(move |value, context| match value {
+        Json::Time(_, time) => Ok(Some(duration::from_time(time, 6) / unit * unit)),
+        Json::Duration(nanos) => Ok(Some(nanos)),
+        Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
+        _ => no_time(value, "TIME", context),
+    }))
 }
 
 fn each<R: Element>(
