@@ -16,12 +16,8 @@ from cluster import HOST, STORES, argument_parser, program, running_cluster
 KILL_INTERVAL_SECONDS = 10
 # Longest time that a load may need to end.
 GRACE_SECONDS = 300
-# Small regions, so that every store has leaders and transactions span regions. TiDB does not retry
-# a transaction that has lost a lock.
-STORE_CONFIG = """region-max-keys = 30000
-region-piece-keys = 20000
-replicate-pessimistic-locks = true
-"""
+# Small regions, so that every store has leaders and transactions span regions.
+STORE_CONFIG = "region-max-keys = 30000\nregion-piece-keys = 20000\n"
 SYSBENCH_TABLES = 2
 DEADLOCK = 1213
 

@@ -43,6 +43,8 @@ pub struct CommandContext {
     pub rules: ReadRules,
     /// Start timestamp of the flashback that the command is part of; zero for commands of clients.
     pub flashback: Timestamp,
+    /// True for a request of a SQL server, which cannot retry a transaction of its user.
+    pub is_sql: bool,
 }
 
 impl CommandContext {

@@ -91,6 +91,7 @@ struct Shared {
     /// Largest response in bytes.
     response_size_max: usize,
     replicates_pessimistic_locks: bool,
+    replicates_sql_locks: bool,
 }
 
 /// Statistics of the executor.
@@ -134,6 +135,7 @@ impl Executor {
             admission: Admission::new(options.write_memory_max, options.read_memory_max),
             response_size_max: options.response_size_max,
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
+            replicates_sql_locks: options.replicates_sql_locks,
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
@@ -385,7 +387,7 @@ impl Executor {
             decide(&command, self.shared.region_view(&view, &ctx.rules))?;
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
-        let Some(guard) = self.shared.prepare_proposal(&view, &batch, latches)? else {
+        let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? else {
             return Ok(reply);
         };
         replica.propose(view.term, batch, guard).await?;
@@ -481,7 +483,7 @@ impl Executor {
                 command.next_batch(&mut progress, &self.shared.region_view(&view, &ctx.rules))?;
             let Some(batch) = next else { return Ok(()) };
             timer.enter_stage(CommandStage::Replication);
-            if let Some(guard) = self.shared.prepare_proposal(&view, &batch, latches)? {
+            if let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
                 replica.propose(view.term, batch, guard).await?;
                 *has_applied = true;
             }
@@ -729,6 +731,7 @@ impl Shared {
     /// in-memory locks.
     fn prepare_proposal(
         &self,
+        ctx: &CommandContext,
         view: &ReadView,
         batch: &WriteBatch,
         latches: LatchGuard,
@@ -737,12 +740,19 @@ impl Shared {
             return Ok(None);
         }
         self.check_batch(view, batch)?;
-        if !self.replicates_pessimistic_locks && self.concurrency.apply_in_memory(view, batch)? {
+        if !self.replicates_locks(ctx, view) && self.concurrency.apply_in_memory(view, batch)? {
             return Ok(None);
         }
         self.proposed.fetch_add(1, Ordering::Relaxed);
         let replacement = self.concurrency.begin_replacement(view.region.id, batch);
         Ok(Some(Box::new((replacement, latches))))
+    }
+
+    /// Returns true if a pessimistic lock must survive the crash of its leader. A region with one
+    /// replica has no failover that it could survive.
+    fn replicates_locks(&self, ctx: &CommandContext, view: &ReadView) -> bool {
+        self.replicates_pessimistic_locks
+            || self.replicates_sql_locks && ctx.is_sql && view.region.peers.len() > 1
     }
 
     fn check_batch(&self, view: &ReadView, batch: &WriteBatch) -> Result<(), Error> {

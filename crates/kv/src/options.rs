@@ -25,6 +25,9 @@ pub struct Options {
     /// True if a pessimistic lock is granted only when it is replicated, so that it survives the
     /// crash of its leader. Default: false.
     pub replicates_pessimistic_locks: bool,
+    /// True if that holds for the locks of SQL servers, in regions with several replicas. Default:
+    /// true.
+    pub replicates_sql_locks: bool,
     /// Memory for the keys of recent commits in watched regions, in bytes. A change feed that is
     /// further behind needs a scan. Default 64 MiB.
     pub recent_commits_size_max: usize,
@@ -43,6 +46,7 @@ impl Options {
             read_memory_max: 64 * MIB,
             response_size_max: RESPONSE_SIZE_MAX,
             replicates_pessimistic_locks: false,
+            replicates_sql_locks: true,
             recent_commits_size_max: 64 * MIB,
             cluster_version: ClusterVersion::CURRENT,
         }

@@ -203,6 +203,21 @@ fn only_a_replicated_lock_survives_a_crash() {
     }
 }
 
+#[test]
+fn a_lock_of_a_sql_server_is_replicated_if_there_are_several_replicas() {
+    let survives = |mut store: Store, is_sql, replicates_sql_locks| {
+        let options = Options { replicates_sql_locks, ..Options::new(7) };
+        store = store.crash(options.clone());
+        store.ctx.is_sql = is_sql;
+        lock(&store, "k", 1, Duration::ZERO).expect("the key is unlocked");
+        lock(&store.crash(options), "k", 2, Duration::ZERO).is_err()
+    };
+    assert!(survives(Store::with_learner(), true, Options::new(7).replicates_sql_locks));
+    assert!(!survives(Store::with_learner(), true, false));
+    assert!(!survives(Store::with_learner(), false, true));
+    assert!(!survives(Store::new(), true, true));
+}
+
 /// The split is applied, and requests with the old epoch still pass the router. A lock kept in
 /// memory now might be for a key of the new region, and would overwrite a prewrite there when it is
 /// moved to the log. Seed 12008053 of the simulator's `bank`.

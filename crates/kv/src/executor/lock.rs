@@ -59,9 +59,9 @@ impl Executor {
             };
             let Some((key, holders)) = blocked_by else {
                 timer.enter_stage(CommandStage::Replication);
-                match self.shared.prepare_proposal(&view, &batch, latches)? {
+                match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
                     None => {}
-                    Some(guard) if self.shared.replicates_pessimistic_locks => {
+                    Some(guard) if self.shared.replicates_locks(ctx, &view) => {
                         replica.propose(view.term, batch, guard).await?;
                     }
                     // The prewrite of the transaction detects a lost lock, so the reply need not

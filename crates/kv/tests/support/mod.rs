@@ -91,16 +91,32 @@ impl Store {
 
     /// Creates a store on this engine, and bootstraps its region.
     pub(crate) fn on(engine: MemoryEngine, api: ApiVersion, range: KeyRange) -> Self {
+        Self::with_peers(engine, api, range, &[PeerRole::Voter])
+    }
+
+    /// Creates a store whose region has a second replica, on a store that never answers.
+    pub(crate) fn with_learner() -> Self {
+        let roles = [PeerRole::Voter, PeerRole::Learner];
+        Self::with_peers(MemoryEngine::new(), ApiVersion::V1, KeyRange::ALL, &roles)
+    }
+
+    fn with_peers(
+        engine: MemoryEngine,
+        api: ApiVersion,
+        range: KeyRange,
+        roles: &[PeerRole],
+    ) -> Self {
         let mut initial = WriteBatch::new();
+        let peer = |(&role, store)| Peer {
+            id: PeerId::new(2 + store).expect("not zero"),
+            store: StoreId::new(store).expect("not zero"),
+            role,
+        };
         let region = Region {
             id: RegionId::new(2).expect("not zero"),
             range,
             epoch: Epoch { conf_ver: 1, version: 5 },
-            peers: vec![Peer {
-                id: PeerId::new(3).expect("not zero"),
-                store: StoreId::new(1).expect("not zero"),
-                role: PeerRole::Voter,
-            }],
+            peers: roles.iter().zip(1..).map(peer).collect(),
         };
         meta::save_initial_region(region, &mut initial);
         engine.write(&initial).expect("memory");
@@ -221,15 +237,11 @@ impl Store {
 struct SingleStore;
 
 impl Transport for SingleStore {
-    fn send(&mut self, _: StoreId, _: Envelope) {
-        unreachable!("the cluster has one store");
-    }
+    fn send(&mut self, _: StoreId, _: Envelope) {}
 
     fn flush(&mut self) {}
 
-    fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {
-        unreachable!("the cluster has one store");
-    }
+    fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
 }
 
 impl Placement for SingleStore {

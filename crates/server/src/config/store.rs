@@ -68,6 +68,9 @@ pub struct StoreConfig {
     /// True if a pessimistic lock is replicated before it is granted. Otherwise the crash of a
     /// leader loses its locks, and may abort their transactions. Default false.
     pub replicate_pessimistic_locks: bool,
+    /// True if the pessimistic locks of TiDB are replicated in any case, unless their region has a
+    /// single replica. TiDB cannot retry a transaction that has lost a lock. Default true.
+    pub replicate_sql_locks: bool,
     /// Threshold of the slow-query log in milliseconds; 0 disables it. Default 1,000.
     pub slow_query_ms: u64,
     /// Artificial delay of every sync of the log in microseconds, for benchmarks: with a known
@@ -96,6 +99,7 @@ impl Default for StoreConfig {
             region_piece_keys: DEFAULTS.region_bounds.piece.keys,
             region_max_load: DEFAULTS.region_load_max,
             replicate_pessimistic_locks: false,
+            replicate_sql_locks: true,
             slow_query_ms: SLOW_QUERY_MS,
             sync_delay_us: 0,
         }

@@ -299,6 +299,7 @@ impl<'a> StoreStart<'a> {
             response_size_max: as_usize(2 * self.memory.long_reads).min(RESPONSE_SIZE_MAX),
             recent_commits_size_max: as_usize(self.memory.recent_commits),
             replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
+            replicates_sql_locks: self.config.replicate_sql_locks,
             cluster_version,
             ..kiva_kv::Options::new(random_seed())
         };

@@ -77,6 +77,9 @@ fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
         stale_read: context.stale_read,
         rules: ReadRules::default(),
         flashback: Timestamp::ZERO,
+        // TiDB names a resource group in every request, and the clients for keys and values none.
+        is_sql: (context.resource_control_context.as_ref())
+            .is_some_and(|control| !control.resource_group_name.is_empty()),
     }
 }
 
@@ -99,6 +102,10 @@ mod tests {
             api_version: kvrpcpb::ApiVersion::V2.into(),
             replica_read: true,
             stale_read: true,
+            resource_control_context: Some(Box::new(kvrpcpb::ResourceControlContext {
+                resource_group_name: "default".into(),
+                ..Default::default()
+            })),
             ..Default::default()
         };
         let expected = CommandContext {
@@ -113,6 +120,7 @@ mod tests {
             stale_read: true,
             rules: ReadRules::default(),
             flashback: Timestamp::ZERO,
+            is_sql: true,
         };
         assert_eq!(format!("{:?}", target(&sent, &clock)), format!("{expected:?}"));
         let empty = target(&Context::default(), &clock);
