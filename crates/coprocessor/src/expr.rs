@@ -134,25 +134,26 @@ impl Expr {
         if depth == EXPRESSION_DEPTH_MAX {
             return Err(Error::Unsupported(format!("functions nested {depth} deep")));
         }
-        let mut arguments = Vec::new();
+        let (mut arguments, mut is_of_json_time) = (Vec::new(), false);
         for child in &message.children {
             let child: tipb::Expr = Message::decode(child.clone())?;
-            let argument = Self::compile_at(&child, input, depth + 1)?;
-            arguments.push(match signature::is_json_time_as_number(message.sig, child.sig) {
-                true => argument.with_fraction_of_document()?,
-                false => argument,
-            });
+            is_of_json_time = signature::is_cast_of_json_time(message.sig, child.sig);
+            arguments.push(Self::compile_at(&child, input, depth + 1)?);
         }
-        Self::function(message, arguments)
+        let function = Self::function(message, arguments)?;
+        if is_of_json_time { function.fuse_casts() } else { Ok(function) }
     }
 
-    /// Turns a cast of JSON to `TIME` into one with the digits that TiDB reads as a number.
-    fn with_fraction_of_document(mut self) -> Result<Self> {
-        if let Node::Function(kernel, _) = &mut self.node
-            && self.field_type.sql == SqlType::Duration
+    /// Fuses a cast of `TIME` with its argument, a cast of JSON: the digits of each value depend on
+    /// its document.
+    fn fuse_casts(mut self) -> Result<Self> {
+        if let Node::Function(kernel, arguments) = &mut self.node
+            && let [Self { node: Node::Function(_, inner), field_type: time }] = &mut arguments[..]
+            && matches!(&inner[..], [document] if document.field_type.sql == SqlType::Json)
+            && time.sql == SqlType::Duration
         {
-            *kernel = json::cast::to_duration(&self.field_type, self.field_type.fraction_digits())?;
-            self.field_type.scale = Some(6);
+            *kernel = json::cast::through_duration(time.clone(), self.field_type.clone())?;
+            *arguments = std::mem::take(inner);
         }
         Ok(self)
     }

@@ -114,7 +114,12 @@ fn overflowing(call: &mut Call<'_>, name: &'static str, of: fn(f64) -> f64) -> R
 }
 
 fn finite(result: f64, call: Arguments<'_>) -> Result<Option<f64>> {
-    if result.is_finite() { Ok(Some(result)) } else { Err(Error::out_of_range("DOUBLE", call)) }
+    if result.is_finite() {
+        return Ok(Some(result));
+    }
+    // A distance of vectors can be infinite.
+    let call = call.to_string().replace("-inf", "-Inf").replace("inf", "+Inf");
+    Err(Error::out_of_range("DOUBLE", call))
 }
 
 fn sign(real: &f64) -> i64 {

@@ -108,9 +108,9 @@ pub(super) fn short_circuit(signature: i32) -> Option<ShortCircuit> {
     }
 }
 
-/// Returns true for a cast of `TIME` to a number whose argument is a cast of JSON.
-pub(super) fn is_json_time_as_number(signature: i32, of_argument: i32) -> bool {
-    matches!(signature, 50 | 51 | 53) && of_argument == 65
+/// Returns true for a cast of `TIME` whose argument is a cast of JSON.
+pub(super) fn is_cast_of_json_time(signature: i32, of_argument: i32) -> bool {
+    matches!(signature, 50..=53 | 55) && of_argument == 65
 }
 
 pub(super) fn unsupported(signature: i32) -> Error {

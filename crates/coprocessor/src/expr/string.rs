@@ -64,7 +64,9 @@ pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
         7014 => field(call, Real, f64::eq),
         7015 => {
             let collation = call.result.collation()?;
-            field(call, String, move |one: &Bytes, other| collation.compare_operands(one, other).is_eq())
+            field(call, String, move |one: &Bytes, other| {
+                collation.compare_operands(one, other).is_eq()
+            })
         }
         7052 => compare(call),
         _ => Err(unsupported(signature)),
@@ -286,7 +288,9 @@ fn field<T: Element>(
 fn compare(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([String; 2])?;
     let collation = call.result.collation()?;
-    Ok(binary(move |left: &Bytes, right, _| Ok(Some(collation.compare_operands(left, right) as i64))))
+    Ok(binary(move |left: &Bytes, right, _| {
+        Ok(Some(collation.compare_operands(left, right) as i64))
+    }))
 }
 
 #[cfg(test)]

@@ -26,8 +26,9 @@ pub(crate) fn is_overlooked(error: &str) -> bool {
 /// that of the smallest normal one.
 pub(crate) fn is_more_exact(plan: &DagRequest, row: &str, reference: &str) -> bool {
     let has_sums = plan.executors.iter().any(|it| it.aggregation.is_some());
-    let is_subnormal_logarithm =
-        |cell: &str| cell.parse().is_ok_and(|it: f64| (-745.0..f64::MIN_POSITIVE.ln()).contains(&it));
+    let is_subnormal_logarithm = |cell: &str| {
+        cell.parse().is_ok_and(|it: f64| (-745.0..f64::MIN_POSITIVE.ln()).contains(&it))
+    };
     row.split(" | ").zip(reference.split(" | ")).all(|(ours, theirs)| {
         let is_cut = theirs.split_once('.').is_some_and(|it| it.1.len() >= 4)
             && ours.strip_prefix(theirs).is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()));

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::bounded;
-use crate::column::Element;
+use crate::column::{Column, Element, Value};
 use crate::context::Context;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result};
@@ -13,7 +13,7 @@ use crate::expr::kernel::{Kernel, chain, total, unary};
 use crate::expr::{EvalType, cast};
 use crate::json::{self, Json};
 use crate::limits::CAST_LENGTH_MAX;
-use crate::time::{Time, duration, resolution};
+use crate::time::{Time, duration};
 use crate::types::{FieldType, SqlType, narrow};
 
 /// Returns a cast of which at least one side is JSON.
@@ -102,20 +102,43 @@ fn from_json(to: FieldType) -> Result<Kernel> {
                 _ => no_time(value, "datetime", context),
             })
         }
-        EvalType::Duration => to_duration(&to, 6)?,
+        EvalType::Duration => {
+            let parse = from(SqlType::Text)?;
+            each(move |value, context| match value {
+                Json::Time(_, time) => Ok(Some(duration::from_time(time, 6))),
+                Json::Duration(nanos) => Ok(Some(nanos)),
+                Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
+                _ => no_time(value, if context.is_filtering { "time" } else { "TIME" }, context),
+            })
+        }
         other => return Err(Error::Unsupported(format!("a cast from JSON to {other:?}"))),
     })
 }
 
-/// Returns the cast to `TIME`. It cuts the fraction of a date and time after so many digits.
-pub(in crate::expr) fn to_duration(to: &FieldType, digits: u8) -> Result<Kernel> {
-    let parse = cast::kernel(&FieldType::new(SqlType::Text), to, false)?;
-    let unit = resolution(digits) * duration::MICROSECOND;
-    Ok(each(move |value, context| match value {
-        Json::Time(_, time) => Ok(Some(duration::from_time(time, 6) / unit * unit)),
-        Json::Duration(nanos) => Ok(Some(nanos)),
-        Json::String(text) => Ok(apply(&parse, unquoted(text), context)?.or(Some(0))),
-        _ => no_time(value, "TIME", context),
+/// Returns the cast of JSON to a type of `TIME`, followed by another cast. As in TiDB, a duration of
+/// a document has six digits in between, and a time is not rounded to those of its own type.
+pub(in crate::expr) fn through_duration(time: FieldType, to: FieldType) -> Result<Kernel> {
+    let (first, declared) = (from_json(time.clone())?, cast::kernel(&time, &to, false)?);
+    let exact = cast::kernel(&FieldType { scale: Some(6), ..time.clone() }, &to, false)?;
+    let digits = time.fraction_digits();
+    Ok(Box::new(move |columns, rows, context| {
+        let (documents, durations) = (Bytes::values(&columns[0])?, first(columns, rows, context)?);
+        let value = |row| {
+            let (Some(document), Value::Int(nanos)) = (documents.get(row), durations.get(row))
+            else {
+                return Ok(Value::Null);
+            };
+            let (second, nanos) = match (Json::decode(document)?, EvalType::of(&to)) {
+                (Json::Duration(_), _) => (&exact, nanos),
+                (_, EvalType::Duration) if to.fraction_digits() == digits => {
+                    return Ok(Value::Int(nanos));
+                }
+                (_, EvalType::Int) if digits == 0 => (&declared, nanos - nanos % 1_000_000_000),
+                _ => (&declared, nanos),
+            };
+            Ok(second(&[Cow::Owned(i64::column(vec![Some(nanos)]))], 1, context)?.get(0))
+        };
+        Column::collect(to.storage(), (0..rows).map(value))
     }))
 }
 
