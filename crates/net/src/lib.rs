@@ -14,6 +14,7 @@
 //! The servers of a local network open no sockets, and its clients reach nothing outside of the
 //! process.
 
+mod causes;
 mod coalesce;
 mod dialer;
 mod listener;
@@ -21,6 +22,7 @@ mod local;
 mod runtime;
 mod tls;
 
+pub use causes::{root_cause, with_causes};
 pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use dialer::Dialer;
 pub use listener::{Acceptor, ByteStream, DetachedStream, Listener};

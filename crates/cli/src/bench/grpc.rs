@@ -25,7 +25,7 @@ async fn connect(
             .map_err(|error| CliError::usage(format!("{address} is not an address: {error}")))?;
         let endpoint = endpoint.connect_timeout(timeout).timeout(timeout);
         let channel = dialer.connect(&endpoint).await.map_err(|error| {
-            let message = format!("cannot reach {address}: {}", causes(&error));
+            let message = format!("cannot reach {address}: {}", kiva_net::root_cause(&error));
             CliError::new(ExitStatus::Unreachable, message).with_hint("is the server running?")
         })?;
         channels.push(channel);
@@ -36,15 +36,6 @@ async fn connect(
 fn host_and_port<'a>(dialer: &Dialer, address: &'a str) -> Result<&'a str, CliError> {
     kiva_base::address::parse(dialer.strip_https(address))
         .map_err(|error| CliError::usage(format!("`{address}` {error}")))
-}
-
-/// Returns the innermost cause. The outer ones only say "transport error".
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut last = error;
-    while let Some(source) = last.source() {
-        last = source;
-    }
-    last.to_string()
 }
 
 /// Converts the error of a read, which has no side effects.

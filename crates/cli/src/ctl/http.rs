@@ -103,6 +103,5 @@ pub(super) fn no_answer(mut errors: Vec<CliError>) -> CliError {
 }
 
 fn root_cause(error: impl std::error::Error + 'static) -> String {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    causes.last().unwrap_or(&error).to_string()
+    kiva_net::root_cause(&error)
 }

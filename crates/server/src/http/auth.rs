@@ -15,9 +15,9 @@ use kiva_scheduler::cluster::StoreHealth;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
+use super::HttpError;
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
-use super::{HttpError, HttpResult};
 use crate::access::{Caller, audit};
 use crate::limits::{MEMBER_POLICY_INTERVAL, POLICY_WAIT_MAX};
 use crate::service::scheduler::SchedulerService;
@@ -64,10 +64,10 @@ async fn change(
     }
     let changed = service.scheduler().change_auth(change.clone()).await;
     audit::policy_change(sender.as_ref(), &change, &changed);
-    Ok(confirmed(&service, changed?).await?.into_response())
+    Ok(confirmed(&service, changed?).await.into_response())
 }
 
-async fn confirmed(service: &SchedulerService, version: u64) -> HttpResult {
+async fn confirmed(service: &SchedulerService, version: u64) -> Json<serde_json::Value> {
     let (scheduler, mut versions) = (service.scheduler(), service.policy_versions.subscribe());
     let stores = scheduler.stores().into_iter();
     let stores = stores.filter(|it| matches!(it.store.state, StoreState::Up | StoreState::Offline));
@@ -75,7 +75,7 @@ async fn confirmed(service: &SchedulerService, version: u64) -> HttpResult {
     let is_behind = |all: &BTreeMap<StoreId, u64>, id| all.get(&id).is_none_or(|it| *it < version);
     // A policy that is not enforced can take its time.
     if !scheduler.auth_policy().is_enabled && versions.borrow().is_empty() {
-        return Ok(Json(json!({ "version": version, "stores_behind": [] })));
+        return Json(json!({ "version": version, "stores_behind": [] }));
     }
     // The members find the record by themselves.
     sleep(2 * MEMBER_POLICY_INTERVAL).await;
@@ -85,7 +85,5 @@ async fn confirmed(service: &SchedulerService, version: u64) -> HttpResult {
     let _ = timeout(POLICY_WAIT_MAX, async { all_have_it.await.map(drop) }).await;
     let behind =
         stores.iter().map(|it| it.store.id).filter(|id| is_behind(&versions.borrow(), *id));
-    Ok(Json(
-        json!({ "version": version, "stores_behind": Vec::from_iter(behind.map(StoreId::get)) }),
-    ))
+    Json(json!({ "version": version, "stores_behind": Vec::from_iter(behind.map(StoreId::get)) }))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kiva_base::{Clock, ClusterId};
-use kiva_net::Dialer;
+use kiva_net::{Dialer, with_causes};
 use kiva_proto::kivapb::GetSettingsRequest;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::GetMembersRequest;
@@ -103,15 +103,4 @@ async fn connect_to(
         settings,
         SchedulerConnection { cluster, channel: member_channel, pd, cluster_service },
     ))
-}
-
-/// Text of an error and all its causes, in one line.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

@@ -1,6 +1,5 @@
 //! Link to one store: a connection with one stream of frames, reopened when it breaks.
 
-use std::error::Error;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -36,7 +35,7 @@ pub(crate) enum LinkError {
     #[error(transparent)]
     Address(#[from] StoreAddressError),
     /// Failed connection.
-    #[error("{address}: {}", chain(.source))]
+    #[error("{address}: {}", kiva_net::with_causes(.source))]
     Connect {
         /// Address that was tried.
         address: String,
@@ -178,16 +177,4 @@ pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, L
         .keep_alive_timeout(LINK_PING_INTERVAL)
         .keep_alive_while_idle(true);
     dialer.connect(&endpoint).await.map_err(failed)
-}
-
-/// Joins all causes of an error in one line: the first alone says only "transport error".
-fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }
