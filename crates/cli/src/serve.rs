@@ -133,9 +133,9 @@ impl From<StoreStartError> for CliError {
     fn from(error: StoreStartError) -> Self {
         match error {
             StoreStartError::Config(error) => error.into(),
-            StoreStartError::Scheduler(SchedulerClientError::Unreachable { .. }) => {
-                Self::new(ExitStatus::Unreachable, error)
-            }
+            StoreStartError::Scheduler(
+                SchedulerClientError::Unreachable { .. } | SchedulerClientError::Unanswered { .. },
+            ) => Self::new(ExitStatus::Unreachable, error),
             error => Self::refused(error),
         }
     }

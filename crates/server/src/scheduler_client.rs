@@ -8,6 +8,7 @@ mod activity;
 mod channel;
 mod connect;
 mod deadlocks;
+mod error;
 mod gc;
 mod metrics;
 mod orphan_locks;
@@ -41,7 +42,7 @@ use kiva_raftlog::disk::Space;
 use kiva_raftlog::{Log, Position};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::{
-    self, MetaError, RegionRecord, StoreIdent, load_regions, save_ident, save_initial_region,
+    self, RegionRecord, StoreIdent, load_regions, save_ident, save_initial_region,
 };
 use kiva_raftstore::placement::{self as port, PlacementCommand, RegionReport, SplitIdRequest};
 use kiva_raftstore::router::Router;
@@ -65,53 +66,15 @@ pub(crate) use activity::ActivityTask;
 pub use channel::MemberChannel;
 pub use connect::connect;
 pub(crate) use deadlocks::break_deadlocks;
+pub use error::SchedulerClientError;
+pub(crate) use error::retry_during_election;
+use error::{check_header, rpc_error};
 pub(crate) use gc::run_gc;
 pub(crate) use metrics::SchedulerCallMetrics;
 pub(crate) use orphan_locks::resolve_orphan_locks;
 pub(crate) use probe::{EndpointProbe, probe};
 pub(crate) use users::PolicyPoller;
 pub(crate) use version::VersionTask;
-
-/// Reasons why the scheduler cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum SchedulerClientError {
-    /// No endpoint has answered.
-    #[error(
-        "no scheduler answers at {}: {last}; start one with `kiva scheduler`, or correct \
-         --schedulers", endpoints.join(", ")
-    )]
-    Unreachable {
-        /// Endpoints that were tried.
-        endpoints: Vec<String>,
-        /// Error of the last endpoint.
-        last: String,
-    },
-    /// The store is shutting down.
-    #[error("stopped before a scheduler answered")]
-    Stopped,
-    /// The scheduler has refused a call.
-    #[error("the scheduler refuses {call}: {reason}")]
-    Refused {
-        /// Name of the call.
-        call: &'static str,
-        /// Text of the refusal.
-        reason: String,
-    },
-    /// The scheduler has sent a malformed response.
-    #[error("the scheduler's answer to {call} is malformed: {source}")]
-    Malformed {
-        /// Name of the call.
-        call: &'static str,
-        /// Malformed field.
-        source: WireError,
-    },
-    /// Unreadable metadata of the store.
-    #[error(transparent)]
-    Meta(#[from] MetaError),
-    /// Failure of the store's engine.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-}
 
 /// Connection to the scheduler of a known cluster.
 #[derive(Clone)]
@@ -311,20 +274,6 @@ impl SchedulerConnection {
             }
         }
         Ok(())
-    }
-}
-
-fn rpc_error(call: &'static str) -> impl FnOnce(Status) -> SchedulerClientError {
-    move |status| SchedulerClientError::Refused { call, reason: status.message().to_owned() }
-}
-
-fn check_header(
-    call: &'static str,
-    header: &Option<ResponseHeader>,
-) -> Result<(), SchedulerClientError> {
-    match header.as_ref().and_then(|header| header.error.as_ref()) {
-        None => Ok(()),
-        Some(error) => Err(SchedulerClientError::Refused { call, reason: error.message.clone() }),
     }
 }
 

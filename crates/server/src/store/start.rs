@@ -33,9 +33,7 @@ use crate::access::UserTable;
 use crate::clock::SystemClock;
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
-use crate::limits::{
-    ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX, JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE,
-};
+use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
 use crate::monitor::Monitor;
 use crate::reachability::warn_if_unreachable;
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
@@ -44,7 +42,7 @@ use crate::runtime::{
 };
 use crate::scheduler_client::{
     self, ActivityTask, HeartbeatTask, PolicyPoller, ReportReceiver, ReportSender,
-    SchedulerClientError, SchedulerConnection, StoreRegistration, VersionTask,
+    SchedulerConnection, StoreRegistration, VersionTask, retry_during_election,
 };
 use crate::service::health::StoreHealthReporter;
 use crate::service::replicas::ReplicasService;
@@ -200,25 +198,18 @@ impl<'a> StoreStart<'a> {
         // The leader of a new scheduler may change while its members join. Each step of the
         // registration survives a crash, and so also a repetition.
         let registering = async move {
-            let give_up = clock.now() + JOIN_TIMEOUT;
-            loop {
+            let attempt = || async {
                 let (scheduler, known) = (scheduler.clone(), load_ident(&*engine.snapshot())?);
-                let attempt = scheduler_client::register_store(
+                scheduler_client::register_store(
                     scheduler,
                     store.clone(),
                     known,
                     api,
                     engine.clone(),
-                );
-                match attempt.await {
-                    Err(SchedulerClientError::Refused { reason, .. })
-                        if reason.starts_with("not leader")
-                            && clock.now() < give_up
-                            && !shutdown.is_requested() => {}
-                    registered => return registered,
-                }
-                clock.sleep(SCHEDULER_RETRY_PAUSE).await;
-            }
+                )
+                .await
+            };
+            retry_during_election(&*clock, || shutdown.is_requested(), attempt).await
         };
         let (ident, scheduler) = background.block_on(registering)?;
         Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
@@ -236,10 +227,14 @@ impl<'a> StoreStart<'a> {
         let StoreIdent { cluster, store: id, api } = store.ident;
         let log = self.open_log()?;
         let (lost_below, version) = {
-            let (mut scheduler, position) = (store.scheduler.clone(), log.position);
-            let report =
-                async move { scheduler.report_log(id, position, saved_ident.is_some()).await };
-            background.block_on(report)?
+            let (scheduler, position) = (store.scheduler.clone(), log.position);
+            let (clock, shutdown) = (clock.clone(), self.shutdown.clone());
+            background.block_on(async move {
+                let report = || async {
+                    scheduler.clone().report_log(id, position, saved_ident.is_some()).await
+                };
+                retry_during_election(&*clock, || shutdown.is_requested(), report).await
+            })?
         };
         let version = raise_cluster_version(&*engine, version.unwrap_or(ClusterVersion::OLDEST))?;
         let loops = kiva_raftstore::runtime::loops(self.config.cores());
