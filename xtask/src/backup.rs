@@ -6,14 +6,15 @@
 //! 3. Its restore into a larger cluster is killed, and must be shown as unfinished. The same
 //!    command then outlives a store and the scheduler.
 //! 4. The accounts of the backups under load must have their total, and the exports of both
-//!    clusters must be equal.
+//!    clusters must have the same checksum.
+//!
+//! To save disk space, only one cluster and one full backup exist at a time.
 
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -73,11 +74,14 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         check.load(&source)?;
         let is_fast = check.measure(&source)?;
         check.back_up_with_kills(&mut source)?;
+        let exported = check.export_checksums(&source)?;
+        drop(source);
+        fs::remove_dir_all(folder.join("source"))?;
         let mut target = Cluster::start(&binary, 3, &folder.join("target"))?;
         target.stores.push(servers::store(&binary, &target.scheduler, 3, &folder.join("target"))?);
         check.restore_with_kills(&mut target)?;
-        check.compare(&source, &target, "--txn")?;
-        check.compare(&source, &target, "--raw")?;
+        ensure!(check.export_checksums(&target)? == exported, "the exports differ");
+        println!("the exports are equal");
         check.sum_accounts(&target)?;
         Ok(is_fast)
     })
@@ -148,11 +152,13 @@ impl BackupCheck<'_> {
         let killed = self.start_slowly(cluster, &create)?;
         wait_for("the first file", || folders().map(|count| count == 2))?;
         drop(killed);
-        ensure!(self.backups(cluster)?.len() == 1, "the killed backup is listed");
+        let [measured] = &self.backups(cluster)?[..] else { bail!("the killed backup is listed") };
         println!("a killed backup does not exist");
+        self.sum_accounts(cluster)?;
+        cluster.ctl(self.binary, &["backup", "remove", &self.location, measured])?;
 
         let backup = self.start_slowly(cluster, &create)?;
-        wait_for("the first file", || folders().map(|count| count == 3))?;
+        wait_for("the first file", || folders().map(|count| count == 2))?;
         self.outlive_kills(cluster, "source", backup)?;
         let increment = ["backup", "create", &self.location, "--incremental"];
         self.with_transfers(cluster, || cluster.ctl(self.binary, &increment).map(drop))?;
@@ -200,30 +206,20 @@ impl BackupCheck<'_> {
         Ok(())
     }
 
-    /// Compares the exports of both clusters line by line.
-    fn compare(&self, source: &Cluster, target: &Cluster, kind: &str) -> Result<()> {
-        let export = |cluster: &Cluster| {
+    /// Returns checksum and size of the exports of the transactional and of the raw keys.
+    fn export_checksums(&self, cluster: &Cluster) -> Result<Vec<String>> {
+        let checksum = |kind| {
             let arguments = ["export", "-", "--format", "csv", "--hex", kind];
-            cluster.ctl_command(self.binary, &arguments).stdout(Stdio::piped()).spawn()
+            let mut export =
+                cluster.ctl_command(self.binary, &arguments).stdout(Stdio::piped()).spawn()?;
+            let rows = export.stdout.take().context("the output is piped")?;
+            let summed = Command::new("cksum").stdin(rows).output()?;
+            ensure!(export.wait()?.success() && summed.status.success(), "an export has failed");
+            let checksum = String::from_utf8(summed.stdout)?;
+            print!("checksum and size of the export with {kind}: {checksum}");
+            Ok(checksum)
         };
-        let rows =
-            |export: &mut Child| export.stdout.take().map(|it| BufReader::new(it).split(b'\n'));
-        let mut exports = [export(source)?, export(target)?];
-        let [Some(mut one), Some(mut other)] = exports.each_mut().map(rows) else {
-            bail!("the output is piped");
-        };
-        for number in 1.. {
-            let (one, other) = (one.next().transpose()?, other.next().transpose()?);
-            ensure!(one == other, "line {number} of the exports with {kind} differs");
-            if one.is_none() {
-                break;
-            }
-        }
-        for mut export in exports {
-            ensure!(export.wait()?.success(), "an export has failed");
-        }
-        println!("the exports with {kind} are equal");
-        Ok(())
+        ["--txn", "--raw"].into_iter().map(checksum).collect()
     }
 
     /// Restores the accounts of every backup under another prefix, and checks their total.

@@ -83,7 +83,7 @@ cargo xtask backup [--mib N] [--rate N] [--rate-limit SIZE] [--binary KIVA]
                    [--data-dir DIR]
     the p99 of 200 transfers a second with and without a backup of 10,240 MiB;
     then a backup and a restore into four stores while the command, a store and
-    the scheduler are killed; every key and sum is compared; takes ten times
+    the scheduler are killed; every key and sum is compared; takes five times
     the size of disk
 cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official]
                      [--timeout-ms N]
