@@ -19,6 +19,7 @@ const ROOTS: &[&str] = &[
     "keyspacepb.proto",
     "kivapb.proto",
     "kivapb/changes.proto",
+    "kivapb/raw_snapshot.proto",
     "meta_storagepb.proto",
     "pdpb/pd.proto",
     "resource_manager.proto",

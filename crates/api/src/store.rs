@@ -8,6 +8,7 @@ mod finish;
 mod pessimistic_lock;
 mod prewrite;
 mod raw;
+mod raw_snapshot;
 mod read;
 mod request;
 mod status;
@@ -25,6 +26,7 @@ pub use raw::{
     RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl, RawPair, RawPut, RawResult,
     RawScan, SwapReply,
 };
+pub use raw_snapshot::{ExpiringPair, RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
 pub use read::{BatchGet, BufferBatchGet, BufferedWrite, Get, Pair, Scan, ScanLock};
 pub use request::{KvReply, KvRequest};
 pub use status::{

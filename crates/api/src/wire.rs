@@ -30,6 +30,7 @@ mod invalid;
 mod pessimistic_lock;
 mod prewrite;
 mod raw;
+mod raw_snapshot;
 mod read;
 mod region;
 mod request;

@@ -1,15 +1,21 @@
 //! Copies of pairs and changes into the data files of a backup or a log segment.
 
+use std::pin::pin;
+
+use futures_util::future::select;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
+use kiva_client::RawSnapshot;
 use kiva_client::feed::KeyVersion;
 
 use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
 use crate::job::{Attempts, BackupJob};
+use crate::limits::SNAPSHOT_RENEW_INTERVAL;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, DataSetFiles, FORMAT};
 use crate::read::{PairReader, ScanTask};
 use crate::record::{BackupRecord, CommitWindow, VersionInterval, pair_hash};
+use crate::runtime;
 use crate::scope::{BackupScope, DataKind, DataSet};
 
 /// Description of the files to write.
@@ -20,6 +26,8 @@ pub(crate) struct CopyOrder<'a> {
     pub(crate) window: CommitWindow,
     /// Timestamp in that interval up to which there is known to be no change.
     pub(crate) unchanged_until: Timestamp,
+    /// Source of the raw keys, which the copy releases; `None` to read them as they are.
+    pub(crate) raw: Option<RawSnapshot>,
 }
 
 impl BackupJob<'_> {
@@ -45,12 +53,15 @@ impl BackupJob<'_> {
         let mut summary = self.empty_summary(order);
         let folder = summary.name();
         self.progress.begin("copying", tasks.len() as u64);
-        let copies = stream::iter(&tasks).map(async |task| {
+        let copy_task = async |task: &ScanTask| {
             let (set, mut writer) = (&sets[task.set], DataFileWriter::new(self.location, &folder));
             if has_changes(set) {
                 self.copy_changes(task, order, &mut writer).await?;
             } else {
-                let mut reader = PairReader::new(self, task, &set.kind, order.window.until);
+                let mut reader = match (&set.kind, &order.raw) {
+                    (DataKind::Raw(cf), Some(raw)) => PairReader::of_snapshot(self, task, cf, raw),
+                    (kind, _) => PairReader::new(self, task, kind, order.window.until),
+                };
                 while let Some(page) = reader.next().await? {
                     writer.add(&page).await?;
                 }
@@ -58,8 +69,16 @@ impl BackupJob<'_> {
             let files = writer.finish().await?;
             self.progress.advance(1, 0);
             Ok::<_, BackupError>((task.set, files))
-        });
-        let mut copied: Vec<_> = copies.buffer_unordered(self.concurrency).try_collect().await?;
+        };
+        let copy_tasks = |is_raw: bool| {
+            let sets = &sets;
+            let chosen =
+                tasks.iter().filter(move |it| is_raw != (sets[it.set].kind == DataKind::Txn));
+            stream::iter(chosen).map(&copy_task).buffer_unordered(self.concurrency).try_collect()
+        };
+        // Raw keys come first, because their snapshot takes space and does not survive a restart.
+        let mut copied: Vec<_> = with_snapshot(order.raw.as_ref(), copy_tasks(true)).await?;
+        copied.extend(copy_tasks(false).await?);
         copied.sort_by_key(|(_, files)| files.first().map(|file| file.range.start().clone()));
         let mut data: Vec<_> =
             sets.into_iter().map(|set| DataSetFiles { set, files: Vec::new() }).collect();
@@ -84,6 +103,7 @@ impl BackupJob<'_> {
             after: order.window.after.0,
             timestamp: order.window.until.0,
             has_unversioned_keys: false,
+            raw_timestamp: order.raw.as_ref().map(|raw| raw.timestamp().0),
             records: 0,
             size: 0,
             key_id: self.location.key().map(|key| key.id()),
@@ -118,6 +138,24 @@ impl BackupJob<'_> {
             writer.add(&records).await?;
         }
     }
+}
+
+/// Renews a snapshot while `work` runs, and then releases it.
+async fn with_snapshot<T>(
+    snapshot: Option<&RawSnapshot>,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, BackupError> {
+    let Some(snapshot) = snapshot else { return work.await };
+    let renewals = async {
+        loop {
+            runtime::sleep(SNAPSHOT_RENEW_INTERVAL).await;
+            // Only a scan fails for a lost part: that of this store may be copied already.
+            let _ = snapshot.renew().await;
+        }
+    };
+    let (result, _) = select(pin!(work), pin!(renewals)).await.factor_first();
+    snapshot.release().await;
+    result
 }
 
 /// Converter of versions to records. Versions come by key, the newest first.

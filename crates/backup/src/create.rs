@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use kiva_base::Timestamp;
-use kiva_client::ApiVersion;
+use kiva_client::{ApiVersion, RawError, RawSnapshot, RawSnapshotError};
 
 use crate::catalog::BackupCatalog;
 use crate::copy::CopyOrder;
 use crate::error::BackupError;
 use crate::job::BackupJob;
+use crate::limits::SNAPSHOT_ATTEMPTS;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary};
 use crate::record::CommitWindow;
 use crate::restore::unfinished_restore;
@@ -25,6 +26,8 @@ pub struct BackupRequest {
     /// Time after the backup for which its versions are kept, so that an incremental backup or a
     /// log can build on it. Replaces the hold of the previous backup.
     pub hold: Duration,
+    /// True if raw keys are read without a snapshot: each page as of its scan.
+    pub skips_raw_snapshot: bool,
 }
 
 /// Starting point of a backup.
@@ -39,6 +42,16 @@ pub enum BackupBase {
 impl BackupJob<'_> {
     /// Creates a backup. After an error or a crash there is none, and its files expire in a day.
     pub async fn create(&self, request: &BackupRequest) -> Result<BackupSummary, BackupError> {
+        for _ in 1..SNAPSHOT_ATTEMPTS {
+            match self.create_once(request).await {
+                Err(lost @ BackupError::SnapshotLost(_)) => self.progress.retry(&lost),
+                created => return created,
+            }
+        }
+        self.create_once(request).await
+    }
+
+    async fn create_once(&self, request: &BackupRequest) -> Result<BackupSummary, BackupError> {
         // A cluster that cannot tell, such as one in an upgrade, still needs its backups.
         if let Ok(Some(restore)) = unfinished_restore(self.client()).await {
             return Err(BackupError::Unfinished(restore.to_string()));
@@ -51,7 +64,14 @@ impl BackupJob<'_> {
                 (BackupKind::Incremental, scope, Timestamp(summary.timestamp))
             }
         };
-        let now = self.timestamp().await?;
+        let raw = match scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot {
+            true => None,
+            false => self.retry(|| self.raw_snapshot()).await?,
+        };
+        let now = match &raw {
+            Some(raw) => raw.timestamp(),
+            None => self.timestamp().await?,
+        };
         let until = request.at.unwrap_or(now);
         if until > now {
             return Err(BackupError::Future(until));
@@ -63,12 +83,17 @@ impl BackupJob<'_> {
             return Err(BackupError::TooEarly { at: until, backup: backup_name(after) });
         }
         let window = CommitWindow { after, until };
-        let order = CopyOrder { kind, scope: &scope, window, unchanged_until: after };
+        let order = CopyOrder { kind, scope: &scope, window, unchanged_until: after, raw };
         let oldest = if kind == BackupKind::Full { until } else { after };
         // The outer barrier lasts until the hold is set. The end of the inner one proves that no
         // version was collected during the copy.
         let complete = async {
-            let manifest = self.with_versions(oldest, self.copy(&order)).await?;
+            let copied = self.with_versions(oldest, self.copy(&order)).await;
+            if let Err(BackupError::SnapshotLost(_)) = copied {
+                // Files that stay behind expire like those of a killed backup.
+                let _ = self.location.delete(&backup_name(until)).await;
+            }
+            let manifest = copied?;
             self.location.commit(&manifest).await?;
             let [hold, _] = self.barrier_names(&manifest.summary.series);
             let ttl = if self.has_versions(&scope) { request.hold } else { Duration::ZERO };
@@ -76,6 +101,14 @@ impl BackupJob<'_> {
             Ok(manifest.summary)
         };
         self.with_versions(until, complete).await
+    }
+
+    /// Takes a snapshot of the raw keys; `None` if a store is too old for that.
+    async fn raw_snapshot(&self) -> Result<Option<RawSnapshot>, RawSnapshotError> {
+        match self.client().raw_snapshot().await {
+            Err(RawSnapshotError::Raw(RawError::Unserved(_))) => Ok(None),
+            taken => taken.map(Some),
+        }
     }
 
     /// Returns the latest backup, if changes of this cluster can build on it.

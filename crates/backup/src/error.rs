@@ -2,8 +2,8 @@
 
 use kiva_base::Timestamp;
 use kiva_client::{
-    ApiVersion, CommitError, ConnectError, GcBarrierError, Key, RawError, SchedulerError,
-    TxnReadError,
+    ApiVersion, CommitError, ConnectError, GcBarrierError, Key, RawError, RawSnapshotError,
+    SchedulerError, TxnReadError,
 };
 
 use crate::time::format_time;
@@ -140,6 +140,9 @@ pub enum BackupError {
     /// Error after a restore has begun to write.
     #[error("the restore is unfinished: {0}")]
     Interrupted(Box<BackupError>),
+    /// Snapshot of the raw keys that a store has lost, with the description.
+    #[error("{0}")]
+    SnapshotLost(String),
     /// Temporary failure of the cluster.
     #[error("{0}")]
     Unavailable(String),
@@ -162,6 +165,15 @@ impl BackupError {
 impl From<RawError> for BackupError {
     fn from(error: RawError) -> Self {
         Self::of_client(&error, error.is_retryable() || error.is_unknown())
+    }
+}
+
+impl From<RawSnapshotError> for BackupError {
+    fn from(error: RawSnapshotError) -> Self {
+        match error {
+            RawSnapshotError::Raw(error) => error.into(),
+            lost => Self::SnapshotLost(lost.to_string()),
+        }
     }
 }
 

@@ -50,6 +50,10 @@ pub const STATE_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 pub const RETRY_FOR: Duration = Duration::from_secs(5 * 60);
 /// Pause between two such attempts, and between two polls.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Number of times that a backup begins, if stores lose its snapshot of the raw keys.
+pub const SNAPSHOT_ATTEMPTS: usize = 4;
+/// Interval between two renewals of that snapshot, a sixth of its TTL.
+pub const SNAPSHOT_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// Unused time that the rate limit credits, so that the duration of requests does not lower the
 /// rate.
 pub const RATE_BURST: Duration = Duration::from_millis(100);

@@ -68,7 +68,7 @@ impl LogBackup<'_> {
             return Err(BackupError::Future(self.checkpoint));
         }
         let (kind, scope) = (BackupKind::Log, &self.scope);
-        let order = CopyOrder { kind, scope, window, unchanged_until: self.checkpoint };
+        let order = CopyOrder { kind, scope, window, unchanged_until: self.checkpoint, raw: None };
         let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
         job.location.commit(&manifest).await?;
         self.checkpoint = window.until;

@@ -51,8 +51,10 @@ pub struct BackupSummary {
     pub after: u64,
     /// Timestamp as of which it has the transactional keys.
     pub timestamp: u64,
-    /// True if it has raw keys. Those are not as of one moment: each page is as of its scan.
+    /// True if it has raw keys.
     pub has_unversioned_keys: bool,
+    /// Timestamp as of which it has the raw keys; `None` if each page is as of its scan.
+    pub raw_timestamp: Option<u64>,
     /// Number of pairs and changes.
     pub records: u64,
     /// Size of the data files in bytes.
@@ -258,6 +260,7 @@ pub(crate) mod tests {
             after: second(after).0,
             timestamp: second(at).0,
             has_unversioned_keys: false,
+            raw_timestamp: None,
             records: 0,
             size: 0,
             key_id: None,

@@ -1,8 +1,11 @@
 //! Reads of data sets, page by page and in parallel by region.
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::{Timestamp, successor};
-use kiva_client::{Client, Key, KeyMode, KeyRange, KvPair, Raw, ReadFrom, Snapshot, Ttl};
+use kiva_client::{
+    Client, ExpiringPair, Key, KeyMode, KeyRange, KvPair, Raw, RawSnapshot, ReadFrom, Snapshot, Ttl,
+};
 
 use crate::error::BackupError;
 use crate::job::BackupJob;
@@ -76,6 +79,8 @@ pub(crate) struct PairReader<'a> {
 enum PairSource {
     Txn(Snapshot),
     Raw(Raw),
+    /// Snapshot, and the column family to read.
+    RawSnapshot(RawSnapshot, String),
 }
 
 impl<'a> PairReader<'a> {
@@ -99,19 +104,43 @@ impl<'a> PairReader<'a> {
         Self { job, source, rest: task.range.clone(), limit: PAGE_PAIRS_FIRST }
     }
 
+    /// Reads the raw keys of a column family from a snapshot.
+    pub(crate) fn of_snapshot(
+        job: &'a BackupJob<'a>,
+        task: &ScanTask,
+        cf: &str,
+        snapshot: &RawSnapshot,
+    ) -> Self {
+        let source = PairSource::RawSnapshot(snapshot.for_client(&task.client), cf.to_owned());
+        Self { job, source, rest: task.range.clone(), limit: PAGE_PAIRS_FIRST }
+    }
+
     /// Returns the next pairs; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<BackupRecord>>, BackupError> {
         let (job, rest, limit) = (self.job, &self.rest, self.limit);
+        let records = |page: Vec<KvPair>| -> Vec<_> {
+            page.into_iter().map(|it| BackupRecord::pair(it.key.0, it.value)).collect()
+        };
         let page = match &self.source {
             PairSource::Txn(snapshot) => {
-                job.retry(|| snapshot.scan_page(rest.clone(), limit)).await?
+                records(job.retry(|| snapshot.scan_page(rest.clone(), limit)).await?)
             }
-            PairSource::Raw(raw) => job.retry(|| raw.scan_page(rest.clone(), limit)).await?,
+            PairSource::Raw(raw) => {
+                records(job.retry(|| raw.scan_page(rest.clone(), limit)).await?)
+            }
+            PairSource::RawSnapshot(snapshot, cf) => {
+                let record = |ExpiringPair { key, value, expires_at_s }| BackupRecord {
+                    expires_at_s,
+                    ..BackupRecord::pair(key.0, value)
+                };
+                snapshot.scan_page(cf, rest).await?.into_iter().map(record).collect()
+            }
         };
         let Some(last) = page.last() else { return Ok(None) };
-        let behind = KeyRange::new(successor(last.key.as_bytes()), rest.end().clone());
+        let behind = KeyRange::new(successor(&last.key), rest.end().clone());
         self.rest = behind.unwrap_or(KeyRange::EMPTY);
-        let size: usize = page.iter().map(|pair| pair.key.0.len() + pair.value.len()).sum();
+        let size: usize =
+            page.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, Bytes::len)).sum();
         self.limit = (PAGE_BYTES * page.len() / size.max(1)).max(1);
         job.throttle(size).await;
         match &self.source {
@@ -120,9 +149,7 @@ impl<'a> PairReader<'a> {
                 let records: Vec<_> = records.buffered(KEY_REQUESTS_AT_ONCE).try_collect().await?;
                 Ok(Some(records.into_iter().flatten().collect()))
             }
-            _ => Ok(Some(
-                page.into_iter().map(|it| BackupRecord::pair(it.key.0, it.value)).collect(),
-            )),
+            _ => Ok(Some(page)),
         }
     }
 
@@ -130,7 +157,7 @@ impl<'a> PairReader<'a> {
     async fn with_expiry(
         &self,
         raw: &Raw,
-        pair: KvPair,
+        pair: BackupRecord,
     ) -> Result<Option<BackupRecord>, BackupError> {
         let ttl = self.job.retry(|| raw.get_ttl(pair.key.clone())).await?;
         Ok(ttl.map(|ttl| BackupRecord {
@@ -138,7 +165,7 @@ impl<'a> PairReader<'a> {
                 Ttl::Never => None,
                 Ttl::Left(left) => Some(runtime::wall_s().saturating_add(left.as_secs())),
             },
-            ..BackupRecord::pair(pair.key.0, pair.value)
+            ..pair
         }))
     }
 }

@@ -42,10 +42,6 @@
 //! Every operation is a `tracing` span at debug level. Within it, each attempt is a span with the
 //! command, region, store and outcome. No span contains keys or values.
 //!
-//! ## Limitations
-//!
-//! TLS is not supported.
-//!
 //! ## Getting started
 //!
 //! ```no_run
@@ -82,6 +78,7 @@ pub mod feed;
 mod gc;
 mod gc_barrier;
 pub mod raw;
+mod raw_snapshot;
 pub mod snapshot;
 
 mod multi_region;
@@ -133,6 +130,7 @@ pub use kiva_net::{TlsCredentials, TlsFileError, TlsFiles};
 pub use large_txn::LargeTransaction;
 pub use options::{CommitModes, Options, ReadFrom, Wire};
 pub use raw::{Checksum, KvPair, Raw, Swap, Ttl};
+pub use raw_snapshot::{ExpiringPair, RawSnapshot, RawSnapshotError};
 pub use scheduler::SchedulerClient;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;

@@ -127,3 +127,9 @@ const _: () = assert!(HEARTBEAT_INTERVAL.as_millis() * 3 <= LOCK_TTL.as_millis()
 const _: () = assert!(CALL_TIMEOUT.as_millis() < OPERATION_TIMEOUT.as_millis());
 const _: () = assert!(REPLICA_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
 const _: () = assert!(TIMESTAMPS_PER_CALL < kiva_base::Timestamp::PER_MS as usize);
+
+/// Timeout of the steps that take a raw snapshot. A store spends at most half a second on each.
+pub(crate) const RAW_SNAPSHOT_STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause after a failed attempt at a raw snapshot, so that writes go on most of the time.
+pub(crate) const RAW_SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -60,6 +60,17 @@ pub trait StorePort: Send + Sync {
         Box::pin(std::future::ready(Err(CallError::Unserved("ScanChanges"))))
     }
 
+    /// Executes a step of a raw snapshot, like [`StorePort::send`]. Optional, because stores of
+    /// other vendors do not support it.
+    fn raw_snapshot(
+        &self,
+        _store: &Arc<StoreInfo>,
+        _call: store::RawSnapshotCall,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<store::RawSnapshotReply, CallError>> {
+        Box::pin(std::future::ready(Err(CallError::Unserved("RawSnapshots"))))
+    }
+
     /// Returns the checksums of a replica for a consistency check; `None` if it has no data.
     /// Optional, because stores of other vendors do not support it.
     fn digest(

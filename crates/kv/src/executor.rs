@@ -8,6 +8,7 @@
 //! for the metrics and the slow query log.
 
 mod lock;
+mod raw_snapshot;
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -92,6 +93,7 @@ struct Shared {
     response_size_max: usize,
     replicates_pessimistic_locks: bool,
     replicates_sql_locks: bool,
+    raw_snapshots: Arc<raw_snapshot::RawSnapshots>,
 }
 
 /// Statistics of the executor.
@@ -136,6 +138,7 @@ impl Executor {
             response_size_max: options.response_size_max,
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             replicates_sql_locks: options.replicates_sql_locks,
+            raw_snapshots: Arc::default(),
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);

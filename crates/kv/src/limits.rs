@@ -131,6 +131,22 @@ pub(crate) const IMPORT_CHUNK_PAIRS: usize = 4 * 1024;
 /// Bytes of keys and values at which such an entry ends as well. An upload buffers this much.
 pub(crate) const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 
+/// Longest pause of writes for a raw snapshot. It has to cover two round trips of the client.
+pub(crate) const RAW_SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Time without a request after which a raw snapshot is dropped, and with it the space of the data
+/// that was overwritten since.
+pub(crate) const RAW_SNAPSHOT_TTL: Duration = Duration::from_secs(120);
+
+/// Most raw snapshots of a store, including those of killed backups.
+pub(crate) const RAW_SNAPSHOTS_MAX: usize = 32;
+
+/// Size at which a page of a raw snapshot ends. It keeps a thread busy for milliseconds only.
+pub(crate) const RAW_SNAPSHOT_PAGE_SIZE: usize = 1024 * 1024;
+
+/// Number of regions without a lease whose leadership a raw snapshot confirms in parallel.
+pub(crate) const LEADER_CHECKS_AT_ONCE: usize = 256;
+
 /// Most uploads of a store, each with an open file. TiDB has two for each thread of an import.
 pub const UPLOADS_MAX: usize = 256;
 

@@ -21,7 +21,7 @@ pub(crate) fn class(path: &str) -> Option<AdmissionClass> {
     match path.strip_suffix("Get") {
         Some(path) if path.ends_with("Batch") => Some(AdmissionClass::LongRead),
         Some(_) => Some(AdmissionClass::PointRead),
-        None => ["Scan", "/Coprocessor", "/ScanChanges"]
+        None => ["Scan", "/Coprocessor", "/ScanChanges", "RawSnapshots/Step"]
             .iter()
             .any(|method| path.ends_with(method))
             .then_some(AdmissionClass::LongRead),

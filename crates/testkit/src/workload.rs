@@ -9,6 +9,7 @@
 //! | [`register`] | read, write and compare-and-swap a few keys | every key is linearizable |
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
+//! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
 //! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
 //! | [`append`] | write lists and read them back | each list is complete and in order |
@@ -33,6 +34,8 @@ pub mod etcd;
 pub mod lists;
 #[cfg(feature = "rpc")]
 pub mod manual_large_txn;
+#[cfg(feature = "rpc")]
+pub mod raw_snapshots;
 pub mod register;
 pub mod scheduler;
 

@@ -135,6 +135,15 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
     }
 }
 
+#[test]
+fn a_raw_snapshot_is_of_one_moment() {
+    let runs = pass(0..seeds().div_ceil(8), WorkloadKind::RawSnapshots);
+    if runs.len() >= 10 {
+        assert!(sum_of_verdicts(&runs, "snapshots") > 5 * runs.len() as u64, "too few snapshots");
+        assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
+    }
+}
+
 /// Lists and inserted keys, checked by observed dependencies. Snapshot isolation allows write skew,
 /// so it must occur: a test that never sees it would not see worse anomalies.
 #[test]

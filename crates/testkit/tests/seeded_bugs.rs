@@ -93,6 +93,7 @@ fn every_seeded_bug_of_transactions_is_found() {
         plant(Some(flaw));
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
+            TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
             _ => WorkloadKind::Bank,
         };
         let found = failure(seed, workload, Duration::from_secs(12), |_| {});

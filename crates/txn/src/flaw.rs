@@ -53,6 +53,8 @@ pub enum TxnFlaw {
     FeedIgnoresElection,
     /// A leader takes its recent commits for complete after it has evicted some.
     FeedIgnoresEviction,
+    /// A store takes its part of a raw snapshot without a pause of its writes.
+    RawSnapshotWithoutPause,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -81,7 +83,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -102,5 +104,6 @@ impl TxnFlaw {
         Self::SafePointIgnoresLocks,
         Self::FeedIgnoresElection,
         Self::FeedIgnoresEviction,
+        Self::RawSnapshotWithoutPause,
     ];
 }

@@ -96,6 +96,9 @@ struct BackupCreateArgs {
     /// Keep old versions this long afterwards, for an incremental backup or the start of the log
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
     hold: Duration,
+    /// Read each raw key as it is, without a snapshot and its short pause of all writes
+    #[arg(long, conflicts_with = "txn")]
+    no_raw_snapshot: bool,
     /// Most bytes of keys and values per second; 0 for no limit
     #[arg(long, value_name = "SIZE", value_parser = parse_rate, default_value = "64MiB")]
     rate_limit: u64,
@@ -165,10 +168,16 @@ async fn create(
         true => BackupBase::Latest,
         false => BackupBase::None(args.selection.scope()?),
     };
+    let request = BackupRequest {
+        base,
+        at: args.at,
+        hold: args.hold,
+        skips_raw_snapshot: args.no_raw_snapshot,
+    };
     let (location, bar) = (args.location.open()?, StageBar::new());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let created = job.create(&BackupRequest { base, at: args.at, hold: args.hold }).await;
+    let created = job.create(&request).await;
     bar.finish();
     let backup = created.map_err(|error| match error {
         BackupError::Collected(_) if args.incremental => CliError::from(error).with_hint(
@@ -187,8 +196,8 @@ async fn create(
             format_time(Timestamp(backup.timestamp)),
         )
     })?;
-    if backup.has_unversioned_keys {
-        note("raw keys have no versions: a write during the backup may be included or not");
+    if backup.has_unversioned_keys && backup.raw_timestamp.is_none() {
+        note("raw keys were read without a snapshot: a write meanwhile may be included or not");
     }
     Ok(())
 }

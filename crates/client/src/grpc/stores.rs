@@ -6,13 +6,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use kiva_api::store::{
-    BroadcastStatus, ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, ScanChanges,
+    BroadcastStatus, ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall,
+    RawSnapshotReply, ScanChanges,
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
 use kiva_proto::kivapb::DigestRequest;
 use kiva_proto::kivapb::changes_client::ChangesClient;
+use kiva_proto::kivapb::raw_snapshots_client::RawSnapshotsClient;
 use kiva_proto::kivapb::replicas_client::ReplicasClient;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
@@ -45,8 +47,8 @@ pub(crate) struct GrpcStores {
 struct StoreConnections {
     address: String,
     clients: Vec<TikvClient<Channel>>,
-    /// Clients of the same connections for change feeds.
-    changes: Vec<ChangesClient<Channel>>,
+    /// The same connections, for other services.
+    channels: Vec<Channel>,
     /// Batch streams, one per connection; empty with [`Wire::Unary`].
     streams: Vec<BatchStream>,
     next: AtomicUsize,
@@ -84,14 +86,20 @@ impl GrpcStores {
         Ok(connections)
     }
 
+    /// Returns the next connection to a store.
+    fn channel_to(&self, store: &StoreInfo) -> Result<Channel, CallError> {
+        let connections = self.connections_to(store)?;
+        let channel = connections.round_robin(&connections.channels).cloned();
+        channel.ok_or_else(|| CallError::Unsent("no connection".into()))
+    }
+
     fn connect(&self, store: &StoreInfo) -> Result<StoreConnections, CallError> {
         let mut clients = Vec::with_capacity(self.connections_per_store);
-        let mut changes = Vec::with_capacity(self.connections_per_store);
+        let mut channels = Vec::with_capacity(self.connections_per_store);
         for _ in 0..self.connections_per_store {
             let channel = channel(&self.dialer, &store.address)
                 .map_err(|error| CallError::Unsent(format!("store {}: {error}", store.id)))?;
-            let for_feeds = ChangesClient::new(channel.clone());
-            changes.push(for_feeds.max_decoding_message_size(MESSAGE_SIZE_MAX));
+            channels.push(channel.clone());
             clients.push(TikvClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX));
         }
         let stream = |client: &TikvClient<Channel>| {
@@ -104,7 +112,7 @@ impl GrpcStores {
         Ok(StoreConnections {
             address: store.address.clone(),
             clients,
-            changes,
+            channels,
             streams,
             next: AtomicUsize::new(0),
         })
@@ -163,17 +171,31 @@ impl StorePort for GrpcStores {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
         let request = request.encode(encode_context(context, timeout));
-        let client = self.connections_to(store).map(|it| it.round_robin(&it.changes).cloned());
+        let channel = self.channel_to(store);
         let called = async move {
-            let mut client = client?.ok_or_else(|| CallError::Unsent("no connection".into()))?;
+            let mut client =
+                ChangesClient::new(channel?).max_decoding_message_size(MESSAGE_SIZE_MAX);
             let answer = client.scan_changes(request).await;
             let answer = answer.map_err(|status| call_error(&status, "ScanChanges"))?;
             Ok(decode_response(answer.into_inner())?)
         };
-        Box::pin(async move {
-            let waited = tokio::time::timeout(timeout, called).await;
-            waited.unwrap_or_else(|_| Err(CallError::Lost("no answer in time".to_owned())))
-        })
+        Box::pin(within(timeout, called))
+    }
+
+    fn raw_snapshot(
+        &self,
+        store: &Arc<StoreInfo>,
+        call: RawSnapshotCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
+        let channel = self.channel_to(store);
+        Box::pin(within(timeout, async move {
+            let client = RawSnapshotsClient::new(channel?);
+            let answer =
+                client.max_decoding_message_size(MESSAGE_SIZE_MAX).step(call.encode()).await;
+            let answer = answer.map_err(|status| call_error(&status, "RawSnapshots"))?;
+            Ok(RawSnapshotReply::decode(answer.into_inner())?)
+        }))
     }
 
     /// Uses a separate connection, because consistency checks are rare.
@@ -194,10 +216,7 @@ impl StorePort for GrpcStores {
             let answer = answer.map_err(|status| call_error(&status, "Digest"))?.into_inner();
             Ok(answer.replica.map(ReplicaDigest::decode).transpose()?)
         };
-        Box::pin(async move {
-            let waited = tokio::time::timeout(timeout, called).await;
-            waited.unwrap_or_else(|_| Err(CallError::Lost("no answer in time".to_owned())))
-        })
+        Box::pin(within(timeout, called))
     }
 
     fn tell(
@@ -230,6 +249,15 @@ impl StorePort for GrpcStores {
             }
         })
     }
+}
+
+/// Waits for the answer to a call, which counts as lost after `timeout`.
+async fn within<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
+    let waited = tokio::time::timeout(timeout, call).await;
+    waited.unwrap_or_else(|_| Err(CallError::Lost("no answer in time".to_owned())))
 }
 
 /// Sends a command by a call of its own.

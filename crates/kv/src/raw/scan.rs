@@ -5,7 +5,7 @@
 //! pairs than the limit mean that the region has no more.
 
 use bytes::Bytes;
-use kiva_api::store::{RawBatchScan, RawPair, RawScan};
+use kiva_api::store::{ExpiringPair, RawBatchScan, RawPair, RawScan};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{Key, KeyRange};
 use kiva_engine::{Cf, Order};
@@ -15,6 +15,7 @@ use super::pair_stats;
 use super::value::RawValue;
 use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
+use crate::limits::RAW_SNAPSHOT_PAGE_SIZE;
 use crate::metrics::CommandKind;
 
 impl Command for RawScan {
@@ -128,6 +129,34 @@ impl ReadCommand for RawBatchScan {
         }
         Ok(pairs)
     }
+}
+
+/// Returns the first unexpired pairs of a range within the region, up to the size of a page.
+pub(crate) fn scan_page(
+    view: &RegionView<'_>,
+    cf: &str,
+    start: &Key,
+    end: &Key,
+) -> Result<Vec<ExpiringPair>, Error> {
+    let range = view.api.stored_range(KeyMode::Raw, start, end).unwrap_or(KeyRange::EMPTY);
+    let (range, cf) = (range.intersect(view.range), family(view.api, cf)?);
+    let (mut pairs, mut size) = (Vec::new(), 0);
+    if range.is_empty() {
+        return Ok(pairs);
+    }
+    let mut stored = view.raw_pairs(cf, &range, Order::Forward);
+    while size < RAW_SNAPSHOT_PAGE_SIZE
+        && let Some((key, bytes)) = stored.next()?
+    {
+        let record = RawValue::decode(view.api, &bytes)?;
+        if !record.is_expired(view.now_s) {
+            size += size_of::<ExpiringPair>() + key.len() + bytes.len();
+            let expires_at_s = (record.expiry_s > 0).then_some(record.expiry_s);
+            let key = view.api.raw_user_key(&key)?;
+            pairs.push(ExpiringPair { key, value: record.value, expires_at_s });
+        }
+    }
+    Ok(pairs)
 }
 
 /// Visits up to `limit` unexpired values of `range`, with their stored keys.

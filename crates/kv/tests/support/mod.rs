@@ -182,9 +182,9 @@ impl Store {
                 .expect("threads");
         let router = assembly.router;
         // A single replica leads as soon as its vote is durable. After a restart it must first wait
-        // until a lease from before has expired.
+        // until a lease from before has expired, and beside a learner for its election timeout.
         while !router.regions()[0].is_serving {
-            if is_restart {
+            if is_restart || router.regions()[0].region.peers.len() > 1 {
                 clock.advance(Duration::from_secs(1));
             }
             block_on(router.inspect(RegionId::new(2).expect("not zero")));

@@ -96,6 +96,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ),
     ("kivapb.Cluster", Node, "Enrol ReportLog ReportWaits ReportActivity ReportVersion"),
     ("kivapb.Changes", Client, "ScanChanges"),
+    ("kivapb.RawSnapshots", Client, "Step"),
     ("kivapb.Replicas", Operate, "Digest"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
     ("kivapb.Meeting", Node, "Introduce"),
@@ -162,6 +163,7 @@ const ROUTES: &[(&str, CallClass)] = &[
 /// checked. Once users are enabled, they are for administrators.
 const FOR_ADMINS: &[&str] = &[
     "/import_sstpb.ImportSST/",
+    "/kivapb.RawSnapshots/",
     "/meta_storagepb.MetaStorage/",
     "/pdpb.PD/Split",
     "/pdpb.PD/ScatterRegion",

@@ -31,6 +31,7 @@ mod import;
 mod large_txn;
 mod permissions;
 mod raw;
+mod raw_snapshot;
 mod region;
 mod txn;
 mod value_limit;

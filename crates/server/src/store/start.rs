@@ -345,10 +345,12 @@ impl<'a> StoreStart<'a> {
             drop(reporter);
             let import = service.import_server(importer.clone());
             let changes = service.changes_server();
+            let raw_snapshots = service.raw_snapshots_server();
             let tinykv = tinykv::store_server(service.clone());
             let grpc = Routes::new(service.into_server())
                 .add_service(import)
                 .add_service(changes)
+                .add_service(raw_snapshots)
                 .add_service(tinykv)
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())

@@ -588,8 +588,12 @@ impl SimCluster {
         sim: &mut SimContext,
     ) {
         self.trace(sim, host, format_args!("receives a request of {client}: {:?}", request.body));
-        let is_command =
-            matches!(request.body, RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_));
+        let is_command = matches!(
+            request.body,
+            RequestBody::ClientCommand(_)
+                | RequestBody::ScanChanges(_)
+                | RequestBody::RawSnapshot(_)
+        );
         let machine = &self.machines[Self::position(host).expect("requests go to stores")];
         if let RequestBody::IsRunning(command) = request.body {
             if machine.running().is_some() {
@@ -610,11 +614,16 @@ impl SimCluster {
         if is_command {
             self.running_commands.insert(call, (host, client));
         }
-        let replies = Arc::clone(&self.replies);
+        let (replies, spawner) = (Arc::clone(&self.replies), sim.executor.spawner(host));
         let task = sim.executor.start(host, "request", async move {
             let reply = match (request, etcd) {
                 (StoreRequest { body: RequestBody::Etcd(call), .. }, Some(etcd)) => {
                     StoreReply::Etcd(Box::new(etcd.serve(*call).await))
+                }
+                (StoreRequest { body: RequestBody::RawSnapshot(call), .. }, _) => {
+                    let spawn = |expiry| spawner.start("snapshot expiry", expiry);
+                    let reply = executor.raw_snapshot(*call, spawn).await;
+                    StoreReply::RawSnapshot(Box::new(reply.map_err(client_ports::call_error)))
                 }
                 (request, _) => serve(&executor, &scheduler, request).await,
             };

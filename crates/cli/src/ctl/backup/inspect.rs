@@ -99,8 +99,12 @@ pub(super) async fn show(
         return Ok(out.object(&object)?);
     }
     let time = format_time(Timestamp(backup.timestamp));
-    let raw = "; raw keys as of the moments at which they were read";
-    let raw = if backup.has_unversioned_keys { raw } else { "" };
+    let raw = match backup.raw_timestamp {
+        _ if !backup.has_unversioned_keys => String::new(),
+        Some(raw) if raw == backup.timestamp => String::new(),
+        Some(raw) => format!("; raw keys as of {}", format_time(Timestamp(raw))),
+        None => "; raw keys as of the moments at which they were read".to_owned(),
+    };
     let base = backup.base().map(|base| format!(", on {base}")).unwrap_or_default();
     let key = backup.key_id.as_ref().map(|id| format!("AES-256-GCM, key {}", id.escape_debug()));
     for (label, value) in [

@@ -70,7 +70,7 @@ impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         let status = match &error {
             BackupError::InvalidLocation(_) => ExitStatus::Usage,
-            BackupError::Unavailable(_) => ExitStatus::Unreachable,
+            BackupError::Unavailable(_) | BackupError::SnapshotLost(_) => ExitStatus::Unreachable,
             BackupError::Interrupted(_) => ExitStatus::Unknown,
             _ => ExitStatus::Refused,
         };
@@ -87,6 +87,9 @@ fn hint(error: &BackupError) -> Option<String> {
         | BackupError::NotCovered { .. }
         | BackupError::MissingBase { .. } => {
             "`kiva ctl backup list` shows the backups, and the moments that the log covers"
+        }
+        BackupError::SnapshotLost(_) => {
+            "`kiva ctl status` shows why stores restart; --no-raw-snapshot does without them"
         }
         BackupError::NoBackup(_) => "check the location, or run `kiva ctl backup create` first",
         BackupError::OtherApiVersion { backup, .. } => {

@@ -1,11 +1,13 @@
 //! Every kind of key comes back, and every damaged file is found.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kiva_client::{ApiVersion, Timestamp, Ttl};
 
 use super::{Site, commit, files_below, folder, raw_pairs, timestamp_of, txn_pairs};
+use crate::etcd::eventually;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -118,4 +120,29 @@ async fn keyspaces_ttls_and_the_keys_of_a_database_are_restored_with_the_right_k
     with_ttl.fails(&format!("backup log {url}"), 1, "only raw keys");
     with_ttl.ctl(&format!("restore {url} --prefix a/ --to-prefix b/")).done();
     assert!(matches!(with_ttl.client.raw().get_ttl("b/key").await, Ok(Some(Ttl::Left(_)))));
+}
+
+#[tokio::test]
+async fn raw_keys_are_as_of_the_moment_of_the_backup() {
+    let (site, (_folder, url)) = (Site::start("2", "1").await, folder());
+    site.ctl("region split --mode raw a/2 a/3").done();
+    let raw = site.client.raw();
+    for (key, size) in [("a/1", 1), ("a/2", 300), ("a/3", 1)] {
+        raw.put(key, vec![1; size]).await.expect("ready");
+    }
+    // The second region takes three seconds, in which the third one changes.
+    let mut backup = site.spawn(&format!("backup create {url} --rate-limit 100B --concurrency 1"));
+    let is_data = |path: &PathBuf| path.extension().is_some_and(|it| it == "data");
+    eventually(async || files_below(&url).into_iter().find(is_data)).await;
+    raw.put("a/3", "changed").await.expect("the pause is over");
+    raw.put("a/4", "added").await.expect("ready");
+    assert!(backup.wait().await.expect("it runs").success());
+
+    let shown = site.json(&format!("backup show {url}"));
+    assert_eq!(shown["raw_timestamp"], shown["timestamp"]);
+    assert_eq!(site.json(&format!("restore {url} --prefix a/ --to-prefix b/"))["keys"], 3);
+    assert_eq!(raw.get("b/3").await, Ok(Some(vec![1].into())));
+
+    let loose = site.ctl(&format!("backup create {url} --no-raw-snapshot"));
+    assert!(loose.stderr.contains("without a snapshot"), "{loose:?}");
 }

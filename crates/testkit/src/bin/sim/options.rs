@@ -16,6 +16,7 @@ usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--
   --workload  WORKLOADS, or all of these in turn;
               bank, large-bank, lists: transactions;
               feed: change feed;
+              raw-snapshots: snapshots of raw keys;
               schedule (or scheduler): scheduler members;
               etcd: etcd's API;
               place (or placement): placement policies

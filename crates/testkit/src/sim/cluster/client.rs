@@ -330,7 +330,9 @@ pub(super) async fn serve(
         RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")
         }
-        RequestBody::IsRunning(_) | RequestBody::Etcd(_) => unreachable!("handled by the cluster"),
+        RequestBody::IsRunning(_) | RequestBody::Etcd(_) | RequestBody::RawSnapshot(_) => {
+            unreachable!("handled by the cluster")
+        }
         RequestBody::Scheduler(request) => return member.serve(request).await,
     };
     result.unwrap_or_else(|error| match error {

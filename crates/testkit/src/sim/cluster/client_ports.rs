@@ -4,7 +4,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::{ChangePage, KeyResult, KvRequest, LargeTxnStatus, ScanChanges};
+use kiva_api::store::{
+    ChangePage, KeyResult, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
+    ScanChanges,
+};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
@@ -170,6 +173,22 @@ impl StorePort for SimPorts {
         })
     }
 
+    fn raw_snapshot(
+        &self,
+        store: &Arc<StoreInfo>,
+        call: RawSnapshotCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
+        let (target, body) = (CommandContext::default(), RequestBody::RawSnapshot(Box::new(call)));
+        let reply = self.call_store(store, StoreRequest { target, body }, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::RawSnapshot(reply) => *reply,
+                reply => panic!("unexpected reply to a step of a raw snapshot: {reply:?}"),
+            }
+        })
+    }
+
     fn broadcast_status(
         &self,
         store: &Arc<StoreInfo>,
@@ -211,7 +230,7 @@ pub(super) async fn execute_command(
     Some(StoreReply::ClientCommand(Box::new(reply.map_err(call_error))))
 }
 
-fn call_error(error: Error) -> CallError {
+pub(super) fn call_error(error: Error) -> CallError {
     match error {
         Error::Region(refusal) => CallError::Region(refusal),
         Error::Refused(refusal) => CallError::TurnedAway(refusal.to_string()),

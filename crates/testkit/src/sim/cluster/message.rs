@@ -1,7 +1,7 @@
 //! Messages between the simulated hosts.
 
 use bytes::Bytes;
-use kiva_api::store::{ChangePage, KeyResult, ScanChanges};
+use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
 use kiva_base::{EncodedKey, Key, KeyError, Moment, Peer, Region, Timestamp};
 use kiva_kv::CommandContext;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
@@ -81,6 +81,8 @@ pub(super) enum RequestBody {
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
     /// Request of a change feed of the real client.
     ScanChanges(Box<ScanChanges>),
+    /// Step of a raw snapshot of the real client.
+    RawSnapshot(Box<RawSnapshotCall>),
     /// Request to the scheduler.
     Scheduler(SchedulerCall),
     /// Request to a member of etcd's group.
@@ -98,7 +100,7 @@ impl RequestBody {
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
             Self::LargeTxn(key, _) => key.as_bytes(),
             Self::Txn(_) | Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
-            Self::Etcd(_) | Self::ScanChanges(_) => &[],
+            Self::Etcd(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => &[],
         }
     }
 
@@ -136,6 +138,7 @@ pub(super) enum StoreReply {
     LargeTxn(manual_large_txn::LargeTxnResult),
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),
+    RawSnapshot(Box<Result<RawSnapshotReply, kiva_client::rpc::CallError>>),
     Scheduler(SchedulerReply),
     Etcd(Box<kiva_etcd::EtcdResult<EtcdReply>>),
     /// Rejected, with the presumed leader.

@@ -12,10 +12,13 @@ use crate::sim::{
     SimContext, StopMode,
 };
 use crate::workload::bank::account;
+use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
 /// Time that the cluster has to recover after the last fault.
 const RECOVERY_TIME: Duration = Duration::from_secs(40);
+/// Time after which the stores drop a raw snapshot whose release was lost.
+const SNAPSHOT_TTL: Duration = Duration::from_secs(120);
 
 /// Workload, with the cluster and the faults that go with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -40,6 +43,8 @@ pub enum WorkloadKind {
     LargeBank,
     /// Bank transfers, and consumers of their change feed.
     Feed,
+    /// Sequences of raw keys, and snapshots of them, with splits and merges.
+    RawSnapshots,
     /// Transactions on lists by the real client, with splits and merges.
     Lists,
     /// Lists, with splits, placed by the real scheduler.
@@ -74,7 +79,7 @@ impl WorkloadKind {
         Self::ALL
             .into_iter()
             .chain([Self::Bank, Self::LargeBank, Self::Lists, Self::Placement, Self::Scheduler])
-            .chain([Self::Feed, Self::Etcd])
+            .chain([Self::Feed, Self::RawSnapshots, Self::Etcd])
             .find(|kind| kind.name() == name)
     }
 
@@ -91,6 +96,7 @@ impl WorkloadKind {
             Self::Bank => "bank",
             Self::LargeBank => "large-bank",
             Self::Feed => "feed",
+            Self::RawSnapshots => "raw-snapshots",
             Self::Lists => "lists",
             Self::Placement => "place",
             Self::Scheduler => "schedule",
@@ -117,6 +123,7 @@ impl WorkloadKind {
                     workload::bank::Options { clients: 5, consumers: 3, ..Default::default() };
                 Box::new(Bank::new(options))
             }
+            Self::RawSnapshots => Box::new(RawSnapshotWorkload::default()),
             Self::Lists => Box::new(Lists::default()),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
@@ -174,6 +181,7 @@ impl WorkloadKind {
             | Self::Bank
             | Self::LargeBank
             | Self::Feed
+            | Self::RawSnapshots
             | Self::Lists => {
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
                 if !profile.stop_modes.is_empty() {
@@ -242,6 +250,13 @@ pub fn simulate(
             config.merge_probability = Probability::percent(80);
             config.recent_commits_size_max = [1_000, 1 << 20][sim.rng.stream("feed").index(2)];
         }
+        if kind == WorkloadKind::RawSnapshots {
+            (config.changes_members, config.spares_majority) = (true, true);
+            config.enable_splits(&sim.rng);
+            config.merge_probability = Probability::percent(30);
+            config.split_keys = (1..raw_snapshots::LANES).map(raw_snapshots::lane).collect();
+            config.options.region_bounds = Options::new(0).region_bounds;
+        }
         if kind == WorkloadKind::Scheduler {
             config.host_scheduler();
         }
@@ -262,6 +277,7 @@ pub fn simulate(
             Probability::percent([0, 10, 30][sim.rng.stream("ambushes").index(3)]);
         adjust(&mut config);
         let mut cluster = SimCluster::new(&sim, config);
-        run_workload(&mut cluster, &mut sim, &*workload, &profile, RECOVERY_TIME)
+        let expiry = if kind == WorkloadKind::RawSnapshots { SNAPSHOT_TTL } else { Duration::ZERO };
+        run_workload(&mut cluster, &mut sim, &*workload, &profile, RECOVERY_TIME + expiry)
     })
 }
