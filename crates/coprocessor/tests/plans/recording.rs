@@ -98,9 +98,16 @@ impl Record {
 /// Calls a function for each record with the pairs of its time. `KIVA_RECORDING` names another
 /// file than the committed one.
 pub(crate) fn for_each(mut visit: impl FnMut(&Table, &Record)) {
-    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans/recording.gz");
-    let path = std::env::var_os("KIVA_RECORDING").map_or(committed, Into::into);
-    let (mut file, mut records) = (File::open(&path).unwrap(), Vec::new());
+    if let Some(path) = std::env::var_os("KIVA_RECORDING") {
+        return read(Path::new(&path), &mut visit);
+    }
+    for name in ["recording.gz", "corner_cases.gz"] {
+        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plans").join(name), &mut visit);
+    }
+}
+
+fn read(path: &Path, visit: &mut impl FnMut(&Table, &Record)) {
+    let (mut file, mut records) = (File::open(path).unwrap(), Vec::new());
     match path.extension().is_some_and(|it| it == "gz") {
         true => GzDecoder::new(file).read_to_end(&mut records).unwrap(),
         false => file.read_to_end(&mut records).unwrap(),

@@ -81,7 +81,7 @@ pub(super) fn check_header(
     }
 }
 
-/// Repeats a call of a starting store while the scheduler has no leader, for up to [`JOIN_TIMEOUT`].
+/// Repeats a call of a starting store while the scheduler has no leader, up to [`JOIN_TIMEOUT`].
 pub(crate) async fn retry_during_election<
     T,
     F: Future<Output = Result<T, SchedulerClientError>>,

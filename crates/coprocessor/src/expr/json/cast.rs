@@ -115,8 +115,8 @@ fn from_json(to: FieldType) -> Result<Kernel> {
     })
 }
 
-/// Returns the cast of JSON to a type of `TIME`, followed by another cast. As in TiDB, a duration of
-/// a document has six digits in between, and a time is not rounded to those of its own type.
+/// Returns the cast of JSON to a type of `TIME`, followed by another cast. As in TiDB, a duration
+/// of a document has six digits in between, and a time is not rounded to those of its own type.
 pub(in crate::expr) fn through_duration(time: FieldType, to: FieldType) -> Result<Kernel> {
     let (first, declared) = (from_json(time.clone())?, cast::kernel(&time, &to, false)?);
     let exact = cast::kernel(&FieldType { scale: Some(6), ..time.clone() }, &to, false)?;
