@@ -3,7 +3,7 @@
 //! 1. Transfers between accounts run at a fixed rate, without and with a backup. Their p99 may
 //!    double at most.
 //! 2. A backup is killed, and must not exist. The next one outlives a store and the scheduler.
-//! 3. Its restore into a larger cluster is killed, and must be shown as unfinished. The same
+//! 3. Its restore into a cluster of another size is killed, and must be shown as unfinished. The same
 //!    command then outlives a store and the scheduler.
 //! 4. The accounts of the backups under load must have their total, and the exports of both
 //!    clusters must have the same checksum.
@@ -40,6 +40,8 @@ pub(crate) struct Plan {
     rate: String,
     /// Rate limit of the measured backup; the default of the command if there is none.
     rate_limit: Option<String>,
+    /// Number of stores of the cluster that is restored into.
+    stores: usize,
     binary: Option<PathBuf>,
     data_dir: PathBuf,
 }
@@ -47,19 +49,21 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
         let (rate, data_dir) = ("200".to_owned(), std::env::temp_dir());
-        let mut plan = Self { mib: 10 * 1024, rate, rate_limit: None, binary: None, data_dir };
+        let mut plan =
+            Self { mib: 10 * 1024, rate, rate_limit: None, stores: 4, binary: None, data_dir };
         for pair in crate::pairs(flags) {
             let (flag, value) = pair?;
             match flag {
                 "--mib" => plan.mib = value.parse().context("--mib")?,
                 "--rate" => plan.rate = value.clone(),
                 "--rate-limit" => plan.rate_limit = Some(value.clone()),
+                "--stores" => plan.stores = value.parse().context("--stores")?,
                 "--binary" => plan.binary = Some(value.into()),
                 "--data-dir" => plan.data_dir = value.into(),
                 _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
             }
         }
-        ensure!(plan.mib > 0, "--mib must be at least 1");
+        ensure!(plan.mib > 0 && plan.stores > 0, "--mib and --stores must be at least 1");
         Ok(plan)
     }
 }
@@ -77,8 +81,11 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         let exported = check.export_checksums(&source)?;
         drop(source);
         fs::remove_dir_all(folder.join("source"))?;
-        let mut target = Cluster::start(&binary, 3, &folder.join("target"))?;
-        target.stores.push(servers::store(&binary, &target.scheduler, 3, &folder.join("target"))?);
+        let data_dir = folder.join("target");
+        let mut target = Cluster::start(&binary, plan.stores.min(3), &data_dir)?;
+        for number in 3..plan.stores {
+            target.stores.push(servers::store(&binary, &target.scheduler, number, &data_dir)?);
+        }
         check.restore_with_kills(&mut target)?;
         ensure!(check.export_checksums(&target)? == exported, "the exports differ");
         println!("the exports are equal");

@@ -80,9 +80,9 @@ cargo xtask endure [--keys N] [--value-size BYTES] [--data-dir DIR]
     becomes dozens, a store is killed and replaced, and regions move; every key is
     read back and all replicas are compared; takes 30 GB of disk
 cargo xtask backup [--mib N] [--rate N] [--rate-limit SIZE] [--binary KIVA]
-                   [--data-dir DIR]
+                   [--stores N] [--data-dir DIR]
     the p99 of 200 transfers a second with and without a backup of 10,240 MiB;
-    then a backup and a restore into four stores while the command, a store and
+    then a backup and a restore into 4 stores while the command, a store and
     the scheduler are killed; every key and sum is compared; takes five times
     the size of disk
 cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official]
