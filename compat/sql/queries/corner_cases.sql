@@ -14,6 +14,7 @@ select /*+ limit_to_cop(), set_var(tidb_opt_projection_push_down = 0) */ /* proj
 select /*+ limit_to_cop(), set_var(tidb_opt_projection_push_down = 0) */ /* project */ id from t order by elt(1, ci, cast(b as char character set ascii)), id limit 9
 select /*+ limit_to_cop(), set_var(tidb_opt_projection_push_down = 0) */ /* project */ id from t order by round(sin(vec_l2_distance(v, '[-3e38]')) * 2), id limit 9
 select /*+ limit_to_cop(), set_var(tidb_opt_projection_push_down = 0) */ /* project */ id from t order by pow(vec_l1_distance(v, '[-3e38]'), 2), id limit 9
+select /*+ limit_to_cop(), set_var(tidb_opt_projection_push_down = 0) */ /* project */ id from t order by pow(id - 2, 18446744073709551615), id limit 9
 select id from t where nothing regexp 'a**'
 select id from t where blank
 replace into sink select id from t where blank

@@ -164,7 +164,8 @@ fn power(call: &mut Call<'_>) -> Result<Kernel> {
 /// the result far from the limits of the type.
 fn whole_power(base: f64, exponent: f64) -> Option<f64> {
     let count = exponent.abs() as u64;
-    if count as f64 != exponent.abs() {
+    // The conversion saturates, and would make 2⁶⁴ odd.
+    if count as f64 != exponent.abs() || count == u64::MAX {
         return None;
     }
     let squares = std::iter::successors(Some(base), |square| Some(square * square));
