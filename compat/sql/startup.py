@@ -1,6 +1,7 @@
 """Starts TiDB twice on a new cluster, and fails if it logs a warning or an error about Kiva.
 
-Needs `mysql`. The messages that no store can prevent are listed here, each with its cause.
+Needs `mysql`, and an idle machine: TiDB also warns of slow calls. The messages that no store can
+prevent are listed here, each with its cause.
 """
 
 import collections
@@ -11,7 +12,6 @@ import time
 
 from cluster import argument_parser, running_cluster
 
-CANCELLED = "rpc error: code = Canceled desc = context canceled"
 # Causes by text of the message.
 OF_TIDB_ITSELF = {
     "Automatic TLS Certificate creation is disabled": "a default of TiDB",
@@ -19,7 +19,7 @@ OF_TIDB_ITSELF = {
     "GetCgroupCPU": "the machine has no CPU quota",
     "should be greater than @@tidb_ddl_disk_quota": "its --temp-dir has less than 100 GiB",
     "resource group name does not exist": "it looks only in its own cache, which a user's first request fills",
-    CANCELLED: "it closes streams that it has just opened",
+    "context canceled": "it cancels calls and streams that it has just begun",
     '["[router] failed to create the leader router stream connection"]\n': "the same, without the error",
 }
 # Time for the background tasks of TiDB to make their first calls.
