@@ -40,8 +40,8 @@ pub(crate) struct Plan {
     rate: String,
     /// Rate limit of the measured backup; the default of the command if there is none.
     rate_limit: Option<String>,
-    /// Number of stores of the cluster that is restored into.
-    stores: usize,
+    /// Number of stores of the source, and of the cluster that is restored into.
+    stores: [usize; 2],
     binary: Option<PathBuf>,
     data_dir: PathBuf,
 }
@@ -50,20 +50,24 @@ impl Plan {
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
         let (rate, data_dir) = ("200".to_owned(), std::env::temp_dir());
         let mut plan =
-            Self { mib: 10 * 1024, rate, rate_limit: None, stores: 4, binary: None, data_dir };
+            Self { mib: 10 * 1024, rate, rate_limit: None, stores: [3, 4], binary: None, data_dir };
         for pair in crate::pairs(flags) {
             let (flag, value) = pair?;
             match flag {
                 "--mib" => plan.mib = value.parse().context("--mib")?,
                 "--rate" => plan.rate = value.clone(),
                 "--rate-limit" => plan.rate_limit = Some(value.clone()),
-                "--stores" => plan.stores = value.parse().context("--stores")?,
+                "--stores" => {
+                    let (from, to) = value.split_once(',').context("--stores takes two numbers")?;
+                    plan.stores =
+                        [from.parse().context("--stores")?, to.parse().context("--stores")?];
+                }
                 "--binary" => plan.binary = Some(value.into()),
                 "--data-dir" => plan.data_dir = value.into(),
                 _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
             }
         }
-        ensure!(plan.mib > 0 && plan.stores > 0, "--mib and --stores must be at least 1");
+        ensure!(plan.mib > 0 && !plan.stores.contains(&0), "--mib and --stores must be at least 1");
         Ok(plan)
     }
 }
@@ -74,18 +78,14 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     servers::in_folder(&plan.data_dir, "backup", |folder| {
         let location = folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
         let check = BackupCheck { binary: &binary, plan, folder, location };
-        let mut source = Cluster::start(&binary, 3, &folder.join("source"))?;
+        let mut source = check.start_cluster("source", plan.stores[0])?;
         check.load(&source)?;
         let is_fast = check.measure(&source)?;
         check.back_up_with_kills(&mut source)?;
         let exported = check.export_checksums(&source)?;
         drop(source);
         fs::remove_dir_all(folder.join("source"))?;
-        let data_dir = folder.join("target");
-        let mut target = Cluster::start(&binary, plan.stores.min(3), &data_dir)?;
-        for number in 3..plan.stores {
-            target.stores.push(servers::store(&binary, &target.scheduler, number, &data_dir)?);
-        }
+        let mut target = check.start_cluster("target", plan.stores[1])?;
         check.restore_with_kills(&mut target)?;
         ensure!(check.export_checksums(&target)? == exported, "the exports differ");
         println!("the exports are equal");
@@ -102,10 +102,25 @@ struct BackupCheck<'a> {
 }
 
 impl BackupCheck<'_> {
-    /// Writes the data, a tenth of it as raw keys.
+    fn start_cluster(&self, name: &str, stores: usize) -> Result<Cluster> {
+        let data_dir = self.folder.join(name);
+        let mut cluster = Cluster::start(self.binary, stores.min(3), &data_dir)?;
+        for number in 3..stores {
+            cluster.stores.push(servers::store(
+                self.binary,
+                &cluster.scheduler,
+                number,
+                &data_dir,
+            )?);
+        }
+        Ok(cluster)
+    }
+
+    /// Writes the data, a tenth of it as raw keys. Those come first, because a raw write that times
+    /// out in a write stall is not repeated.
     fn load(&self, cluster: &Cluster) -> Result<()> {
         let (began, keys) = (Instant::now(), self.plan.mib * 1024 * 1024 / VALUE_SIZE);
-        for (workload, keys) in [("snapshot-scan", keys - keys / 10), ("scan", keys / 10)] {
+        for (workload, keys) in [("scan", keys / 10), ("snapshot-scan", keys - keys / 10)] {
             let flags = format!(
                 "--schedulers {} --timeout 120 --workload {workload} --keys {keys} --value-size \
                  {VALUE_SIZE} --scan-limit 1 --clients 1 --warmup 0 --seconds 1",

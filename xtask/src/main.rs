@@ -80,11 +80,11 @@ cargo xtask endure [--keys N] [--value-size BYTES] [--data-dir DIR]
     becomes dozens, a store is killed and replaced, and regions move; every key is
     read back and all replicas are compared; takes 30 GB of disk
 cargo xtask backup [--mib N] [--rate N] [--rate-limit SIZE] [--binary KIVA]
-                   [--stores N] [--data-dir DIR]
+                   [--stores N,N] [--data-dir DIR]
     the p99 of 200 transfers a second with and without a backup of 10,240 MiB;
-    then a backup and a restore into 4 stores while the command, a store and
-    the scheduler are killed; every key and sum is compared; takes five times
-    the size of disk
+    then a backup of 3 stores and a restore into 4, while the command, a store
+    and the scheduler are killed; every key and sum is compared; takes five
+    times the size of disk
 cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official]
                      [--timeout-ms N]
     kill, pause, cut, deaf, mute, apart, replace, split: 30 rounds each of the store
