@@ -106,7 +106,8 @@ impl BackupJob<'_> {
     /// Takes a snapshot of the raw keys; `None` if a store is too old for that.
     async fn raw_snapshot(&self) -> Result<Option<RawSnapshot>, RawSnapshotError> {
         match self.client().raw_snapshot().await {
-            Err(RawSnapshotError::Raw(RawError::Unserved(_))) => Ok(None),
+            // With TLS, a store refuses the calls that it does not know.
+            Err(RawSnapshotError::Raw(RawError::Unserved(_) | RawError::Refused(_))) => Ok(None),
             taken => taken.map(Some),
         }
     }

@@ -14,6 +14,7 @@
 //! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `region`, `debug` | the methods |
 //! | `import` | service for bulk imports |
 //! | `changes` | service for change feeds |
+//! | `raw_snapshot` | service for snapshots of the raw keys of all stores |
 //! | `batch`, `frames` | streams with many commands, and their decoding |
 //! | `permissions` | permissions that each request needs |
 //! | `errors` | conversion of errors to protobuf |
