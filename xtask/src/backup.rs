@@ -3,8 +3,8 @@
 //! 1. Transfers between accounts run at a fixed rate, without and with a backup. Their p99 may
 //!    double at most.
 //! 2. A backup is killed, and must not exist. The next one outlives a store and the scheduler.
-//! 3. Its restore into a cluster of another size is killed, and must be shown as unfinished. The same
-//!    command then outlives a store and the scheduler.
+//! 3. Its restore into a cluster of another size is killed, and must be shown as unfinished. The
+//!    same command then outlives a store and the scheduler.
 //! 4. The accounts of the backups under load must have their total, and the exports of both
 //!    clusters must have the same checksum.
 //!

@@ -186,7 +186,7 @@ async fn create(
         BackupError::Collected(_) => CliError::from(error)
             .with_hint("the scheduler's setting gc-life-ms limits how far back --at reaches"),
         BackupError::Unavailable(_) if !args.no_raw_snapshot => CliError::from(error).with_hint(
-            "see `kiva ctl status`; with --no-raw-snapshot only the selected keys must be available",
+            "see `kiva ctl status`; with --no-raw-snapshot only the selected keys are needed",
         ),
         error => error.into(),
     })?;
