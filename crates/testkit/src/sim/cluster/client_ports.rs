@@ -30,6 +30,9 @@ use crate::workload::manual_large_txn::LargeTxnRequest;
 const SCHEDULER_LATENCY: std::ops::Range<Duration> =
     Duration::from_micros(50)..Duration::from_millis(3);
 
+/// Delay of a step of a raw snapshot, so that writes fit between its arrivals at two stores.
+const SNAPSHOT_SKEW: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(40);
+
 /// Keep-alive of a connection: time without a reply after which a client checks whether its command
 /// is still running, and timeout of that check. The product does the same on its connections.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(700));
@@ -180,9 +183,11 @@ impl StorePort for SimPorts {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
         let (target, body) = (CommandContext::default(), RequestBody::RawSnapshot(Box::new(call)));
-        let reply = self.call_store(store, StoreRequest { target, body }, timeout);
+        let (ports, store) = (self.clone(), store.clone());
+        let skew = SimRng::from_seed(self.next_seed()).duration(&SNAPSHOT_SKEW);
         Box::pin(async move {
-            match reply.await? {
+            ports.clock.sleep(skew).await;
+            match ports.call_store(&store, StoreRequest { target, body }, timeout).await? {
                 StoreReply::RawSnapshot(reply) => *reply,
                 reply => panic!("unexpected reply to a step of a raw snapshot: {reply:?}"),
             }
