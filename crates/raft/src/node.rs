@@ -18,7 +18,8 @@ use crate::flaw::Flaw;
 use crate::id::{Index, NodeId, Term};
 use crate::log::RaftLog;
 use crate::membership::{Membership, MembershipChange, MembershipError};
-use crate::message::{Body, Message, VoteReason};
+use crate::message::{Body, Message, Round, VoteReason};
+use crate::progress::Progress;
 use crate::quorum::VoteResult;
 use crate::ready::{Ready, Receipt, RoleChange};
 use crate::rng::Rng;
@@ -264,6 +265,22 @@ impl Node {
         if let Role::Leader(leader) = &mut self.role {
             leader.announce_commit();
         }
+    }
+
+    /// Sends a heartbeat to every member with the next [`Ready`], and returns its round; `None`
+    /// unless this node is the leader. [`Node::has_answered`] then tells who is alive now.
+    pub fn request_heartbeat(&mut self) -> Option<Round> {
+        self.wake();
+        let Role::Leader(leader) = &mut self.role else { return None };
+        Some(leader.request_heartbeat())
+    }
+
+    /// True if this node is the leader, and the member has answered a message of `round` or of a
+    /// later one. The leader itself always has.
+    pub fn has_answered(&self, member: NodeId, round: Round) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let has_answered = |it: &Progress| it.id == member && it.acked_round >= round;
+        member == self.id() || leader.progress().iter().any(has_answered)
     }
 
     /// Returns the pending work, or `None`. Several may be in progress: a driver may take the next

@@ -39,6 +39,7 @@ mod size;
 mod snapshot_retry;
 mod split;
 mod storage;
+mod voter_check;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -77,6 +78,7 @@ use safe_ts::SafeTsState;
 use snapshot_retry::SnapshotRetries;
 use split::SplitState;
 use storage::{PeerStorage, SharedLogState};
+use voter_check::VoterCheck;
 
 /// State machine of one replica of a region.
 #[repr(C)]
@@ -108,6 +110,7 @@ pub(crate) struct PeerFsm {
     engine: Arc<dyn Engine>,
     merge_progress: MergeProgress,
     consistency_check: ConsistencyCheck,
+    voter_check: Option<Box<VoterCheck>>,
     /// Received snapshot, until Raft accepts it or something newer.
     incoming_snapshot: Option<(EntryId, ReceivedSnapshot)>,
     snapshot_retries: SnapshotRetries,
@@ -336,6 +339,7 @@ impl PeerFsm {
             split: SplitState::default(),
             merge_progress: MergeProgress::default(),
             consistency_check: ConsistencyCheck::default(),
+            voter_check: None,
             reads: PeerReads::new(options.seed),
             follower_reads: FollowerReads::default(),
             incoming_snapshot: None,
@@ -686,6 +690,7 @@ impl PeerFsm {
         self.hot.proposals.abandon();
         self.reads.refuse_all(&gone);
         self.fail_split(&gone);
+        self.cancel_voter_check(gone);
         let tombstone = Tombstone { peer_id_max: self.peer.id, epoch };
         out.apply.push(ApplyMsg::Remove(self.region));
         match has_no_tombstone(self.flaws, &tombstone) {

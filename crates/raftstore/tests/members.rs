@@ -5,7 +5,7 @@ mod cluster;
 use std::collections::BTreeMap;
 
 use cluster::{REGION, TestCluster, peer, peer_id, region_id};
-use kiva_base::{Epoch, KeyRange, Peer, Region, RegionError};
+use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region, RegionError};
 use kiva_raft::Body;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::SNAPSHOT_RETENTION;
@@ -79,6 +79,55 @@ fn removed_peers_lose_their_data_and_added_peers_catch_up() {
     assert!(has_all(1) && has_all(2));
     assert!(cluster.data(3).is_empty() && cluster.data(4).is_empty() && cluster.data(5).is_empty());
     assert!(cluster.peer_info(1).region.epoch.conf_ver >= before + 10);
+}
+
+/// Requests a change that has to wait for answers, and returns its result.
+fn change_slowly(cluster: &mut TestCluster, changes: Vec<PeerChange>) -> Result<(), ProposalError> {
+    let (router, epoch) = (cluster.router(1), cluster.peer_info(1).region.epoch);
+    let command = AdminCommand::ChangePeers(changes);
+    let mut answer = Box::pin(router.admin(region_id(REGION), epoch, command));
+    let mut result = cluster.poll(&mut answer);
+    for _ in 0..2 * cluster.options.election_ticks {
+        cluster.tick(1);
+        result = result.or_else(|| cluster.poll(&mut answer));
+    }
+    result.expect("an answer within an election timeout")
+}
+
+/// Store 3 has died too recently for any timer to notice, in a busy or a hibernating region.
+#[test]
+fn a_change_that_would_cost_the_majority_is_refused() {
+    let learner = |store| Peer { role: PeerRole::Learner, ..peer(store) };
+    let harmful = [
+        vec![PeerChange::Remove(peer(2))],
+        vec![PeerChange::Add(learner(2))],
+        vec![PeerChange::Add(learner(2)), PeerChange::Add(learner(4))],
+    ];
+    for (changes, hibernates) in harmful.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut cluster = TestCluster::new(3);
+        cluster.elect(1);
+        cluster.put(1, "k", "v").unwrap();
+        if hibernates {
+            cluster.tick(u32::try_from(2 * cluster.options.hibernate_ticks).unwrap());
+        }
+        assert_eq!(cluster.status(1).raft.is_quiescent, hibernates);
+        cluster.stores.remove(&3);
+        let refused = change_slowly(&mut cluster, changes.clone()).unwrap_err().to_string();
+        assert!(refused.contains("only 1 of its 2 voters would be alive"), "{refused}");
+        assert_eq!(put(&mut cluster, "k2"), [1, 2]);
+        change(&mut cluster, PeerChange::Remove(peer(3)));
+        assert_eq!(cluster.peer_info(1).region.peers, [peer(1), peer(2)]);
+    }
+}
+
+#[test]
+fn a_dead_learner_does_not_become_the_second_voter() {
+    let mut cluster = TestCluster::with(2, 1);
+    cluster.elect(1);
+    change(&mut cluster, PeerChange::Add(Peer { role: PeerRole::Learner, ..peer(2) }));
+    cluster.stores.remove(&2);
+    change_slowly(&mut cluster, vec![PeerChange::Add(peer(2))]).unwrap_err();
+    assert_eq!(put(&mut cluster, "k"), [1]);
 }
 
 /// Removes the leader: it transfers leadership first, and the request is repeated at the new

@@ -171,7 +171,7 @@ impl PeerFsm {
     }
 
     /// Proposes a membership change, a leader transfer or a merge, or refuses it.
-    pub(crate) fn admin(&mut self, admin: AdminRequest) {
+    pub(super) fn execute_admin(&mut self, admin: AdminRequest) {
         let AdminRequest { epoch, command, waiter } = admin;
         let completion = Completion::new(waiter, Box::new(()));
         if self.is_follower() {
@@ -261,7 +261,7 @@ impl PeerFsm {
         }
     }
 
-    fn removes_leader(&self, changes: &[PeerChange]) -> bool {
+    pub(super) fn removes_leader(&self, changes: &[PeerChange]) -> bool {
         changes.iter().any(|change| match change {
             PeerChange::Remove(peer) => peer.id == self.peer.id,
             PeerChange::Add(peer) => {

@@ -30,6 +30,7 @@ impl PeerFsm {
             self.advance_split(options, out);
             self.advance_merge(out);
             self.remove_divergent_peers(options, out);
+            self.advance_voter_check(options);
         }
         self.propose_pending_writes();
         if has_events {

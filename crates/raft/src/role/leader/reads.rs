@@ -202,6 +202,12 @@ impl Leader {
         self.confirm_rounds(state);
     }
 
+    /// Makes a heartbeat due, and returns the earliest round that it can have.
+    pub(crate) fn request_heartbeat(&mut self) -> Round {
+        self.is_heartbeat_due = true;
+        self.rounds.newest.next()
+    }
+
     /// Starts a round for the next appends, so that they renew the lease.
     pub(super) fn begin_round_for_lease(&mut self, state: &State) {
         let by_lease = matches!(state.config.reads, ReadMode::Lease { .. });
