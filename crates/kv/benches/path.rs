@@ -35,6 +35,7 @@ use kiva_engine::{Engine, WriteBatch};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::StoreMsg;
 use kiva_raftstore::meta;
 use kiva_raftstore::open::{self, LoopPair};
@@ -100,8 +101,9 @@ impl BenchStore {
         let opened = Log::open(disk, kiva_raftlog::Options::default()).expect("nothing is there");
         let clock = Arc::new(ManualClock::new(Moment::default(), 1_000_000));
         let options = Options::new(1);
-        let mut assembly = open::open(store, &options, &engine, opened, clock.clone(), 1, 0)
-            .expect("the initial region");
+        let mut assembly =
+            open::open(store, &options, &engine, opened, clock.clone(), 1, &LostPeers::NONE)
+                .expect("the initial region");
         let core = assembly.loops.pop().expect("one loop was asked for");
         let kv_options = kiva_kv::Options {
             // Enabled as in a server, but no command is slow.

@@ -22,6 +22,7 @@ use kiva_base::{
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
 use kiva_raftlog::Log;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::StoreMsg;
 use kiva_raftstore::meta;
 use kiva_raftstore::open::{self, LoopPair};
@@ -102,7 +103,8 @@ impl Subject {
         let opened =
             Log::open(Arc::new(NullDisk), kiva_raftlog::Options::default()).expect("it is empty");
         let options = Options::new(1);
-        let opened = open::open(store, &options, &engine, opened, Arc::new(clock), 1, 0);
+        let opened =
+            open::open(store, &options, &engine, opened, Arc::new(clock), 1, &LostPeers::NONE);
         let mut assembly = opened.expect("nothing is wrong with it");
         let core = assembly.loops.pop().expect("it has one loop");
         let mut batch = WriteBatch::new();

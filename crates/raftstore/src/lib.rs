@@ -79,6 +79,7 @@ pub mod gc_watermark;
 pub mod limits;
 pub mod load;
 pub mod log_gc;
+pub mod lost_peers;
 pub mod mailbox;
 mod membership;
 mod merge;

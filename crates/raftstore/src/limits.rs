@@ -193,4 +193,8 @@ pub const GROUP_SYNC_DELAY_DIVISOR: u32 = 4;
 /// Time for which a stopping store continues to replicate accepted writes.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
+/// Election timeouts after which an excluded replica asks again whether it was removed, ten seconds
+/// by default. Until it knows, its keys are closed to snapshots of other regions.
+pub(crate) const EXCLUDED_PEER_CHECK_TIMEOUTS: u64 = 20;
+
 const _: () = assert!(ENTRY_SIZE_MAX < LOG_BATCH_SIZE_MAX);

@@ -3,7 +3,7 @@
 //! Removals interrupted by a crash are completed first: the data of peers with a tombstone is
 //! deleted. Then a peer is created for every region with data. A region that exists only in the log
 //! never had data. Its vote stays in the log, and its peer is created by the first message from its
-//! group.
+//! group. A replica whose log has lost votes is excluded: it keeps its data, and takes no part.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use kiva_raftlog::{Damage, Log, OpenedLog};
 
 use crate::apply::ApplyLoop;
 use crate::gc_watermark::GcWatermark;
+use crate::lost_peers::LostPeers;
 use crate::mailbox::{Inbox, Mailbox, loop_of};
 use crate::meta::{self, MetaError, RegionRecord};
 use crate::observer::RegionObserver;
@@ -82,8 +83,8 @@ impl OpenedStore {
     }
 }
 
-/// Opens the replicas of store `id`, on `loop_count` loops. Peers with ids below `lost_peers_below`
-/// are excluded: the scheduler has noticed that this store lost part of its log.
+/// Opens the replicas of store `id`, on `loop_count` loops. The `lost_peers` are excluded: the
+/// scheduler has noticed that this store lost part of its log.
 pub fn open(
     id: StoreId,
     options: &Options,
@@ -91,7 +92,7 @@ pub fn open(
     opened: OpenedLog,
     clock: Arc<dyn Clock>,
     loop_count: usize,
-    lost_peers_below: u64,
+    lost_peers: &LostPeers,
 ) -> Result<OpenedStore, OpenStoreError> {
     let OpenedLog { log, tombstones, damage, unreadable, .. } = opened;
     if let Some(first) = unreadable.first() {
@@ -123,7 +124,7 @@ pub fn open(
             mailbox: mailbox.clone(),
         })
         .collect();
-    loops.iter_mut().for_each(|pair| pair.store.refuse_peers_below(lost_peers_below));
+    loops.iter_mut().for_each(|pair| pair.store.set_lost_peers(lost_peers.clone()));
     for (region, tombstone) in &tombstones {
         loops[loop_of(*region, loop_count)].store.add_tombstones([(*region, *tombstone)]);
     }
@@ -141,6 +142,7 @@ pub fn open(
         .filter(|(record, _)| has_lost_state(record.region.id))
         .filter_map(|(record, _)| Some(record.merge_target()?.id))
         .collect();
+    let mut excluded = 0_usize;
     for (record, state) in records {
         let region = record.region.id;
         let peer = record.region.peer_on(id);
@@ -153,16 +155,25 @@ pub fn open(
         }
         let store_loop = &mut loops[loop_of(region, loop_count)].store;
         match peer {
-            // The peer lost its vote. Removing it lets the scheduler add a new one.
             Some(peer)
-                if peer.id.get() < lost_peers_below
+                if lost_peers.contains(peer.id)
                     || has_lost_state(region)
                     || without_source.contains(&region) =>
             {
-                store_loop.destroy_lost_peer(&record, peer)?;
+                excluded += 1;
+                store_loop.exclude_peer(Arc::new(record), peer)?;
             }
             _ => store_loop.open_peer(Arc::new(record), state, now)?,
         }
+    }
+    if excluded > 0 {
+        tracing::error!(
+            replicas = excluded,
+            "the Raft log has lost votes and entries: the directory is an older copy, or the disk \
+             has lost data. The affected replicas do not vote or serve, and keep their data until \
+             their regions have replaced them. If regions stay unavailable, start again with the \
+             latest directory; if that is gone, see `kiva ctl recover`"
+        );
     }
     loops.iter_mut().for_each(|pair| pair.store.wake_gradually());
     let router = {

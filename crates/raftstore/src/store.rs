@@ -26,6 +26,7 @@
 
 mod consistency_check;
 mod create_peer;
+mod excluded;
 mod flaw;
 mod hibernate;
 mod merge;
@@ -43,6 +44,7 @@ use kiva_raftlog::{Log, Tombstone};
 
 use crate::flaw::StoreFlaw;
 use crate::limits::{CATCH_UP_TICKS_MAX, ELECTION_CATCH_UP_TICKS};
+use crate::lost_peers::LostPeers;
 use crate::message::{
     AdminCommand, AfterSync, ApplyMsg, ApplyResult, BackgroundTask, Outbox, RegionChange,
     SplitRequest, StoreMsg,
@@ -57,6 +59,7 @@ use crate::snapshot::subtract;
 use crate::timings::ReplicaTimings;
 use crate::transport::{Content, Envelope, Feedback, may_create};
 use create_peer::PendingPeers;
+use excluded::ExcludedPeer;
 use hibernate::Hibernation;
 use peers::Peers;
 
@@ -73,8 +76,10 @@ pub struct StoreLoop {
     regions: RegionRegistry,
     peers: Peers,
     tombstones: BTreeMap<RegionId, Tombstone>,
-    /// Peers with smaller ids may have lost log entries, and take no part any more.
-    lost_peers_below: u64,
+    /// Peers that may have lost log entries, and take no part any more.
+    lost_peers: LostPeers,
+    /// Replicas whose data is kept although they take no part.
+    excluded: BTreeMap<RegionId, ExcludedPeer>,
     dirty: Vec<RegionId>,
     /// Regions that were dirty in the last iteration.
     stepped: Vec<RegionId>,
@@ -137,7 +142,8 @@ impl StoreLoop {
             regions,
             peers: Peers::default(),
             tombstones: BTreeMap::new(),
-            lost_peers_below: 0,
+            lost_peers: LostPeers::NONE,
+            excluded: BTreeMap::new(),
             dirty: Vec::new(),
             stepped: Vec::new(),
             offered_snapshots: Vec::new(),
@@ -164,6 +170,9 @@ impl StoreLoop {
     ) -> Result<(), OpenPeerError> {
         let region = record.region.id;
         let Some(own_peer) = record.region.peer_on(self.id) else { return Ok(()) };
+        if self.lost_peers.contains(own_peer.id) {
+            return self.exclude_peer(record, own_peer);
+        }
         let held = self.regions.ranges.claim(region, std::slice::from_ref(&record.region.range));
         held.map_err(|other| OpenPeerError::Overlap { region, other })?;
         let log = self.log.region(region);
@@ -196,30 +205,6 @@ impl StoreLoop {
     /// Adds the tombstones of destroyed peers.
     pub fn add_tombstones(&mut self, tombstones: impl IntoIterator<Item = (RegionId, Tombstone)>) {
         self.tombstones.extend(tombstones);
-    }
-
-    /// Excludes peers with ids below `id`, including unknown ones. This store has lost a part of
-    /// its log, so their votes are unknown, and a message must not recreate one of them without its
-    /// vote.
-    pub fn refuse_peers_below(&mut self, id: u64) {
-        self.lost_peers_below = id;
-    }
-
-    /// Destroys a peer whose log has lost votes. Its log is removed first, so that a newer peer
-    /// does not start with it, and then its data.
-    pub fn destroy_lost_peer(
-        &mut self,
-        record: &RegionRecord,
-        peer: Peer,
-    ) -> Result<(), OpenPeerError> {
-        let (region, epoch) = (record.region.id, record.region.epoch);
-        let held = self.regions.ranges.claim(region, std::slice::from_ref(&record.region.range));
-        held.map_err(|other| OpenPeerError::Overlap { region, other })?;
-        let tombstone = Tombstone { peer_id_max: peer.id, epoch };
-        self.add_tombstones([(region, tombstone)]);
-        self.out.log.save_tombstone(region, peer.id, epoch);
-        self.out.after_sync.push(AfterSync::Tombstone { region, peer, tombstone });
-        Ok(())
     }
 
     /// Begins an iteration at `now` and advances the ticks that are due.
@@ -418,9 +403,7 @@ impl StoreLoop {
         now: Moment,
     ) -> Option<(&'a mut PeerFsm, &'b kiva_raft::Message)> {
         let Envelope { region, from, to, epoch, content, .. } = envelope;
-        let is_lost = to.id.get() < self.lost_peers_below
-            && !self.options.flaws.has(StoreFlaw::VoteAfterLogLoss);
-        if to.store != self.id || is_lost {
+        if to.store != self.id {
             return None;
         }
         let message = match content {
@@ -450,6 +433,9 @@ impl StoreLoop {
                 return None;
             }
         };
+        if self.is_excluded(*region, *to) {
+            return None;
+        }
         if self.tombstones.get(region).is_some_and(|tombstone| tombstone.covers(to.id)) {
             self.answer_for_merged_region(*region, *from, *to);
             return None;
@@ -625,7 +611,7 @@ impl StoreLoop {
                         Some(task) => self.out.tasks.push(task),
                         None => self.on_peer_destroyed(region),
                     },
-                    // The peer was destroyed when the store started.
+                    // The peer was excluded, or has merged away before it was opened.
                     None => {
                         let keeps_data = tombstone.is_merged();
                         self.out.tasks.push(BackgroundTask::DestroyPeer { region, keeps_data });
@@ -731,6 +717,7 @@ impl StoreLoop {
     /// Handles the notice that a peer of this store was removed. Valid if the epoch is newer than
     /// the peer's, or if the peer knows of the removal.
     fn on_peer_removed(&mut self, region: RegionId, removed: Peer, epoch: Epoch) {
+        self.on_excluded_removed(region, removed, epoch);
         // If the region had continued without this peer, its merge target here would get no data.
         if epoch.version == Tombstone::MERGED_VERSION && self.is_awaited_by_target(region, &removed)
         {

@@ -1,6 +1,8 @@
 //! Membership changes as administrators make them, step by step.
 
 mod cluster;
+#[path = "members/log_loss.rs"]
+mod log_loss;
 
 use std::collections::BTreeMap;
 

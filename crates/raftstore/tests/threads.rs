@@ -19,6 +19,7 @@ use kiva_engine::{Cf, Engine, Op, Size, WriteBatch};
 use kiva_raft::{Body, Index, Message, NodeId, Round, Term};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::Inbox;
 use kiva_raftstore::meta::{self, RegionRecord};
 use kiva_raftstore::open;
@@ -122,7 +123,8 @@ fn start_with(options: Options, port: Arc<dyn Engine>, disk: &MemoryDisk) -> Run
     let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
     let shared: Arc<dyn Clock> = Arc::new(clock.clone());
     let opened =
-        open::open(store_id(1), &options, &port, opened, shared.clone(), 1, 0).expect("memory");
+        open::open(store_id(1), &options, &port, opened, shared.clone(), 1, &LostPeers::NONE)
+            .expect("memory");
     let (router, inbox) = (opened.router, opened.inbox);
     let loops = opened.loops.into_iter().map(|core| LoopParts {
         store: core.store,

@@ -22,13 +22,14 @@ use std::time::Duration;
 pub use kiva_api::placement::StoreHealth;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Peer, PeerRole, Region, StoreId};
+use kiva_raftstore::lost_peers::LostPeers;
 
 use crate::config::{ScheduleConfig, Task};
 use crate::flaw::SchedulerFlaws;
 use crate::limits::{STORE_DISCONNECTED, STORE_FULL_PERCENT};
 use crate::operator::{Operator, OperatorStep};
 use crate::region_labels::RegionLabels;
-use crate::regions::RegionHeartbeat;
+use crate::regions::{RegionHeartbeat, RegionMap};
 use crate::rules::Rules;
 use crate::store::{DEFAULT_WEIGHT, LEADS_ALL, StoreState, StoreStats};
 
@@ -47,14 +48,14 @@ pub fn health_after(silence: Duration, config: &ScheduleConfig) -> StoreHealth {
 }
 
 /// Properties of a store that placement depends on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreCondition {
     /// Lifecycle state of the store.
     pub state: StoreState,
     /// Health by heartbeats.
     pub health: StoreHealth,
-    /// Bound of the peers that lost log entries: those with smaller ids. Zero if none did.
-    pub lost_below: u64,
+    /// Peers that lost log entries.
+    pub lost_peers: LostPeers,
     /// Number of peers, including arriving ones.
     pub peers: usize,
     /// Number of leaders, after running transfers.
@@ -165,11 +166,11 @@ impl ClusterView {
         let Some(store) = self.stores.get(&peer.store) else {
             return PeerHealth::Down;
         };
-        let is_removed = matches!(store.state, StoreState::Tombstone | StoreState::Lost);
+        let is_removed = matches!(store.state, StoreState::Tombstone | StoreState::Replaced);
         if is_removed || store.health == StoreHealth::Down {
             return PeerHealth::Down;
         }
-        if peer.id.get() < store.lost_below {
+        if store.lost_peers.contains(peer.id) {
             return PeerHealth::LostLog;
         }
         // A peer can be down although its store is up.
@@ -183,9 +184,31 @@ impl ClusterView {
         }
     }
 
+    /// Returns true if the store has sent a heartbeat recently.
+    pub fn is_connected(&self, store: StoreId) -> bool {
+        self.stores.get(&store).is_some_and(|store| store.health == StoreHealth::Up)
+    }
+
+    /// Returns the number of regions with a voter on `store` whose other working voters are no
+    /// majority. Without that store they cannot even change their members.
+    pub fn regions_that_need(&self, store: StoreId, regions: &RegionMap) -> usize {
+        let needs = |report: &&Arc<RegionHeartbeat>| {
+            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+            let works = |peer: &&Peer| {
+                let health = self.peer_health(report, peer);
+                self.is_connected(peer.store)
+                    && matches!(health, PeerHealth::Healthy | PeerHealth::Offline)
+            };
+            let others = voters.clone().filter(|peer| peer.store != store);
+            voters.clone().any(|peer| peer.store == store)
+                && others.filter(works).count() <= voters.count() / 2
+        };
+        regions.iter().filter(needs).count()
+    }
+
     /// Returns true if the peer can be relied on now, to lead or to be part of a majority.
     pub fn is_reliable(&self, report: &RegionHeartbeat, peer: &Peer) -> bool {
-        let is_up = self.stores.get(&peer.store).is_some_and(|s| s.health == StoreHealth::Up);
+        let is_up = self.is_connected(peer.store);
         let is_up_to_date = !report.is_pending(peer.id) && report.down_seconds(peer.id).is_none();
         let counts =
             matches!(self.peer_health(report, peer), PeerHealth::Healthy | PeerHealth::Offline);
@@ -312,7 +335,7 @@ impl ClusterView {
         let healthy = StoreCondition {
             state: StoreState::Up,
             health: StoreHealth::Up,
-            lost_below: 0,
+            lost_peers: LostPeers::NONE,
             peers: 4,
             leaders: 0,
             size_bytes: 100,
@@ -330,7 +353,7 @@ impl ClusterView {
             rules: Arc::default(),
             region_labels: Arc::default(),
             locations: Locations::default(),
-            stores: (1..=count).filter_map(StoreId::new).map(|id| (id, healthy)).collect(),
+            stores: (1..=count).filter_map(StoreId::new).map(|id| (id, healthy.clone())).collect(),
             hot_keys_per_s: u64::MAX,
             flaws: SchedulerFlaws::NONE,
         }

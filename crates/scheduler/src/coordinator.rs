@@ -285,6 +285,19 @@ impl Coordinator {
         self.operator_of(region)
     }
 
+    /// Cancels the operators of tasks that would remove a peer from this store.
+    pub fn cancel_removals(&mut self, store: StoreId, now: Moment) {
+        let removes =
+            |step: &OperatorStep| matches!(step, OperatorStep::Remove(peer) if peer.store == store);
+        let outdated = self.running.values().map(|running| &running.operator).filter(|operator| {
+            operator.origin != OperatorOrigin::Administrator
+                && operator.remaining_steps().iter().any(removes)
+        });
+        for region in Vec::from_iter(outdated.map(|operator| operator.region)) {
+            self.finish(region, OperatorStatus::Cancelled, now);
+        }
+    }
+
     /// Takes the operators that have finished since the last call.
     pub fn take_unsaved(&mut self) -> Vec<(Moment, OperatorView)> {
         std::mem::take(&mut self.unsaved)

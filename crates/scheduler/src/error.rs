@@ -4,7 +4,9 @@ use kiva_base::{ClusterVersion, FeatureDisabled, StoreId, Timestamp};
 use kiva_engine::EngineError;
 
 use crate::config::{InvalidSetting, Task};
-use crate::limits::{CHANGE_SIZE_MAX, IDS_MAX, SERVICE_NAME_MAX, TIMESTAMPS_MAX};
+use crate::limits::{
+    CHANGE_SIZE_MAX, IDS_MAX, SERVICE_NAME_MAX, STORE_DISCONNECTED, TIMESTAMPS_MAX,
+};
 use crate::operator::InvalidOperator;
 use crate::regions::StaleHeartbeat;
 use crate::settings::SettingsMismatch;
@@ -30,6 +32,24 @@ pub enum RequestError {
     /// The store was removed permanently and must not return under its id.
     #[error("store {0} is a tombstone: begin with an empty directory to join again")]
     StoreTombstone(StoreId),
+    /// Another store has taken the address of this one, which has to register again.
+    #[error(
+        "store {0} is being replaced, because another store has taken its address: start it again \
+         with its directory to keep it"
+    )]
+    StoreReplaced(StoreId),
+    /// Regions have no majority without a store that is disconnected.
+    #[error(
+        "store {store} is disconnected, and {regions} of its regions have no majority without it: \
+         start it, or their other stores. If the data of these stores is lost for good, see \
+         `kiva ctl recover`"
+    )]
+    StoreNeeded {
+        /// Store to remove.
+        store: StoreId,
+        /// Number of regions that need it.
+        regions: usize,
+    },
     /// The remaining stores could not hold all replicas.
     #[error(
         "without store {store} there are {remaining} stores, and every region has {replicas} \
@@ -43,8 +63,28 @@ pub enum RequestError {
         /// Number of replicas per region.
         replicas: u32,
     },
-    /// Another store already has this address.
-    #[error("address {address} is that of store {other}")]
+    /// A store without data has the address of one that regions cannot do without.
+    #[error(
+        "address {address} is that of store {other}, but this directory does not have its data, \
+         without which {regions} of its regions have no majority. Is the disk mounted, and is \
+         --data-dir right? Start store {other} with its own directory, or the other stores of its \
+         regions first. If the data of these stores is lost for good, see `kiva ctl recover`"
+    )]
+    AddressOfNeededStore {
+        /// Requested address.
+        address: String,
+        /// Store with this address.
+        other: StoreId,
+        /// Number of regions that need it.
+        regions: usize,
+    },
+    /// A connected store already has this address.
+    #[error(
+        "address {address} is that of store {other}, which was running in the last {} seconds. If \
+         this is meant to be store {other}, check that its disk is mounted and --data-dir is \
+         right. Otherwise choose another address, or try again when store {other} is disconnected",
+        STORE_DISCONNECTED.as_secs()
+    )]
     AddressTaken {
         /// Requested address.
         address: String,

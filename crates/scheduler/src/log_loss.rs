@@ -12,75 +12,142 @@
 //!
 //! All ids come from one sequence ([`id`](crate::id)). An id allocated at the start that found a
 //! shorter log therefore separates the peers that were on the store from all peers placed there
-//! later. The bound only rises.
+//! later.
+//!
+//! **The mistake can be undone.** The shorter log saves that id as its own, which tells it from the
+//! log that it has displaced, however far it grows. When the displaced log is back, its peers are
+//! intact again, and the peers placed on the store in between are the lost ones.
 //!
 //! Entries lost after the last report go unnoticed. Reports arrive every ten seconds, and later
 //! votes and acknowledgements have usually superseded those of the last seconds.
 
-use kiva_base::StoreId;
+use kiva_raftstore::lost_peers::LostPeers;
 
 /// Known state of a store's log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoreLog {
     /// Position up to which the log is synced. It only grows unless entries are lost.
     pub position: u64,
-    /// Bound of the peers that lost log entries: all peers of the store with smaller ids.
-    pub lost_below: u64,
+    /// Peers whose votes and entries the log lacks.
+    pub lost_peers: LostPeers,
+    /// Id that the log has saved; zero for the first log of a store.
+    pub id: u64,
+    /// Longest log that the store had before it was started from another copy.
+    pub displaced: Option<Box<Self>>,
 }
 
 /// Log position that a store reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogReport {
-    /// The reporting store.
-    pub store: StoreId,
     /// Position up to which its log is synced.
     pub position: u64,
     /// True for the first report after a start.
     pub is_start: bool,
+    /// Id in the log of a starting store; `None` if its binary cannot save one.
+    pub log_id: Option<u64>,
 }
 
 impl StoreLog {
-    /// Returns true if the store lost log entries since its last report.
-    pub fn has_lost_entries(self, report: LogReport) -> bool {
-        report.is_start && report.position < self.position
+    /// Returns true if the store has started with another log than that of its last report.
+    pub fn is_displaced_by(&self, report: LogReport) -> bool {
+        // Without a displaced log the id is not reliable: older schedulers drop both.
+        let has_other_id =
+            self.displaced.is_some() && report.log_id.is_some_and(|id| id != self.id);
+        report.is_start && (report.position < self.position || has_other_id)
     }
 
-    /// Returns the state after a report. `new_id` is a newly allocated id, used only if entries
-    /// were lost.
-    pub fn updated_by(self, report: LogReport, new_id: u64) -> Self {
-        if self.has_lost_entries(report) {
-            return Self { position: report.position, lost_below: new_id.max(self.lost_below) };
-        }
+    /// Returns the state after a report of the same log.
+    pub fn advanced_by(&self, report: LogReport) -> Self {
+        let id = report.log_id.filter(|_| report.is_start).unwrap_or(self.id);
         // Reports may arrive out of order.
-        Self { position: self.position.max(report.position), ..self }
+        Self { position: self.position.max(report.position), id, ..self.clone() }
+    }
+
+    /// Returns the state after the start with another log. `new_id` is a newly allocated id.
+    pub fn displaced_by(&self, report: LogReport, new_id: u64) -> Self {
+        let LogReport { position, log_id, .. } = report;
+        let lost_peers = LostPeers::below(new_id);
+        if log_id.is_none() {
+            // This log could not be told from the displaced one later.
+            return Self { position, lost_peers, id: 0, displaced: None };
+        }
+        let mut current = Box::new(Self { displaced: None, ..self.clone() });
+        current.lost_peers.intact.push(self.lost_peers.below..new_id);
+        match self.displaced.clone() {
+            Some(back) if log_id == Some(back.id) && position >= back.position => {
+                let lost_peers = LostPeers { below: new_id, ..back.lost_peers };
+                Self { position, lost_peers, id: back.id, displaced: Some(current) }
+            }
+            earlier => {
+                let longest = earlier.filter(|it| it.position > self.position).unwrap_or(current);
+                Self { position, lost_peers, id: new_id, displaced: Some(longest) }
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kiva_base::PeerId;
+
     use super::*;
 
-    fn report(position: u64, is_start: bool) -> LogReport {
-        LogReport { store: StoreId::new(1).unwrap(), position, is_start }
+    fn grown(log: &StoreLog, position: u64) -> StoreLog {
+        log.advanced_by(LogReport { position, is_start: false, log_id: None })
+    }
+
+    fn started(log: &StoreLog, position: u64, log_id: Option<u64>, new_id: u64) -> StoreLog {
+        let report = LogReport { position, is_start: true, log_id };
+        if log.is_displaced_by(report) {
+            log.displaced_by(report, new_id)
+        } else {
+            log.advanced_by(report)
+        }
+    }
+
+    /// Returns the lost ones among the peers 5, 15, 25 and so on.
+    fn lost(log: &StoreLog) -> Vec<u64> {
+        let is_lost = |id: &u64| log.lost_peers.contains(PeerId::new(*id).unwrap());
+        (5..100).step_by(10).filter(is_lost).collect()
     }
 
     #[test]
     fn a_log_that_grows_has_lost_nothing() {
-        let mut log = StoreLog::default();
-        for (position, is_start) in [(0, true), (7, false), (9, false), (8, false), (9, true)] {
-            log = log.updated_by(report(position, is_start), 99);
-        }
-        assert_eq!(log, StoreLog { position: 9, lost_below: 0 });
+        let log = grown(&grown(&StoreLog::default(), 9), 8);
+        assert_eq!(started(&log, 9, Some(0), 99), StoreLog { position: 9, ..StoreLog::default() });
     }
 
     #[test]
-    fn a_start_with_a_shorter_log_bounds_the_affected_peers() {
-        let log = StoreLog { position: 9, lost_below: 0 }.updated_by(report(4, true), 31);
-        assert_eq!(log, StoreLog { position: 4, lost_below: 31 });
-        // A loss is permanent, however far the log grows.
-        let log = log.updated_by(report(50, false), 77).updated_by(report(50, true), 78);
-        assert_eq!(log, StoreLog { position: 50, lost_below: 31 });
-        // An empty directory under a known id is another loss.
-        assert_eq!(log.updated_by(report(0, true), 90), StoreLog { position: 0, lost_below: 90 });
+    fn a_shorter_log_has_lost_the_earlier_peers_however_far_it_grows() {
+        for (first_id, saved_id) in [(Some(0), Some(20)), (None, None)] {
+            let copy = started(&grown(&StoreLog::default(), 900), 400, first_id, 20);
+            assert_eq!((copy.position, lost(&copy)), (400, vec![5, 15]));
+            // It has passed the displaced log, with or without a report.
+            assert_eq!(lost(&started(&copy, 950, saved_id, 30)), [5, 15]);
+            assert_eq!(lost(&started(&grown(&copy, 950), 950, saved_id, 30)), [5, 15]);
+            // An empty directory under a known id is another loss.
+            assert_eq!(lost(&started(&copy, 0, first_id, 30)), [5, 15, 25]);
+        }
+    }
+
+    #[test]
+    fn the_displaced_log_lacks_only_the_peers_of_its_absence() {
+        let copy = started(&grown(&StoreLog::default(), 900), 400, Some(0), 20);
+        let back = started(&grown(&copy, 2_000), 900, Some(0), 30);
+        assert_eq!((back.position, back.id, lost(&back)), (900, 0, vec![25]));
+        assert_eq!(started(&back, 900, Some(0), 40), back, "a repeated report changes nothing");
+        // The same mistake again.
+        let copy = started(&back, 2_000, Some(20), 50);
+        assert_eq!(lost(&copy), [5, 15, 35, 45]);
+        let back = started(&copy, 900, Some(0), 60);
+        assert_eq!(lost(&back), [25, 55]);
+    }
+
+    #[test]
+    fn a_second_copy_is_not_taken_for_the_displaced_log() {
+        let first = started(&grown(&StoreLog::default(), 900), 400, Some(0), 20);
+        let second = started(&first, 899, Some(0), 30);
+        assert_eq!(lost(&second), [5, 15, 25]);
+        assert_eq!(lost(&started(&second, 900, Some(0), 40)), [25, 35]);
     }
 }

@@ -1,10 +1,10 @@
 //! Handle of a scheduler: allocation of timestamps and ids, stores, regions, and saving of all
 //! changes.
 //!
-//! The other methods are in submodules: `placement` for heartbeats, operators and store logs,
-//! `config` for settings and rules, `rule_groups` for the rules and labels of clients, `members`
-//! for the scheduler's own members, `gc` for safe points, `quotas` for resource groups, `upgrade`
-//! for the cluster version and drains.
+//! The other methods are in submodules: `registration` for starting stores, `placement` for
+//! heartbeats, operators and store logs, `config` for settings and rules, `rule_groups` for the
+//! rules and labels of clients, `members` for the scheduler's own members, `gc` for safe points,
+//! `quotas` for resource groups, `upgrade` for the cluster version and drains.
 
 mod auth;
 mod config;
@@ -13,6 +13,7 @@ mod members;
 pub(crate) mod metrics;
 mod placement;
 mod quotas;
+mod registration;
 mod rule_groups;
 mod upgrade;
 
@@ -27,7 +28,6 @@ use kiva_base::error::WaitFor;
 use kiva_base::{Clock, ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
 use kiva_engine::{Engine, EngineSnapshot};
 
-use crate::cluster::StoreHealth;
 use crate::coordinator::Coordinator;
 use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
@@ -39,7 +39,7 @@ use crate::regions::RegionHeartbeat;
 use crate::settings::{ClusterSettings, RequestedSettings};
 use crate::state::{self, ClusterMeta, State, StateCommand};
 use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
-use crate::store::{Store, StoreState, StoreView};
+use crate::store::{Store, StoreView};
 use crate::tso::TimestampOracle;
 
 pub use gc::SafePointAdvance;
@@ -368,50 +368,6 @@ impl Scheduler {
     }
 
     // Stores.
-
-    /// Registers a store or updates its properties. Saves. The state is not the store's to change:
-    /// an offline store stays offline.
-    ///
-    /// A store with the address of another one is rejected while the other is up. Once the other is
-    /// disconnected, it becomes lost: the process at this address now evidently does not have its
-    /// directory.
-    pub async fn put_store(&self, store: Store) -> Result<(), Error> {
-        self.check_bootstrapped()?;
-        let mut writer = self.writer().await?;
-        self.check_allocated("store", store.id.get())?;
-        let now = self.shared.clock.now();
-        let (state, lost) = {
-            let state = self.shared.state();
-            let own = match state.stores().get(&store.id).map(|view| view.store.state) {
-                Some(StoreState::Tombstone | StoreState::Lost) => {
-                    return Err(RequestError::StoreTombstone(store.id).into());
-                }
-                Some(known) => known,
-                None => StoreState::Up,
-            };
-            let is_present = |view: &&StoreView| {
-                let is_removed =
-                    matches!(view.store.state, StoreState::Tombstone | StoreState::Lost);
-                !is_removed && view.store.id != store.id && view.store.address == store.address
-            };
-            let other = state.stores().values().find(is_present);
-            if let Some(other) = other
-                && self.store_health_at(other, &state.config_at(now), now) == StoreHealth::Up
-            {
-                let (address, other) = (store.address, other.store.id);
-                return Err(RequestError::AddressTaken { address, other }.into());
-            }
-            (own, other.map(|other| other.store.clone()))
-        };
-        if let Some(lost) = lost {
-            let lost = Store { state: StoreState::Lost, ..lost };
-            self.save(&mut writer, StateCommand::PutStore(lost)).await?;
-        }
-        let id = store.id;
-        self.save(&mut writer, StateCommand::PutStore(Store { state, ..store })).await?;
-        self.shared.state_mut().on_store_contact(id, now);
-        Ok(())
-    }
 
     /// Returns the store with this id, which may be a tombstone.
     pub fn store(&self, id: u64) -> Result<StoreView, RequestError> {

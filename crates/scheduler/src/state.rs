@@ -297,7 +297,7 @@ impl State {
 
     /// Returns the log state of a store.
     pub fn store_log(&self, store: StoreId) -> StoreLog {
-        self.logs.get(&store).copied().unwrap_or_default()
+        self.logs.get(&store).cloned().unwrap_or_default()
     }
 
     /// Returns the saved configuration.
@@ -370,7 +370,7 @@ impl State {
             StoreCondition {
                 state: view.store.state,
                 health: view.health(started, now, &config),
-                lost_below: self.store_log(view.store.id).lost_below,
+                lost_peers: self.store_log(view.store.id).lost_peers,
                 peers: tally.peers,
                 leaders: tally.leaders,
                 size_bytes: tally.size_bytes,
@@ -522,7 +522,7 @@ impl StateCommand {
                 put(&key_with_id(STORE, store.id.get()), &wire::encode_store(store))
             }
             Self::PutStoreLog(store, log) => {
-                put(&key_with_id(LOG, store.get()), &wire::encode_log(*log))
+                put(&key_with_id(LOG, store.get()), &wire::encode_log(log))
             }
             Self::PutStoreSettings(store, settings) => put(
                 &key_with_id(STORE_SETTINGS, store.get()),

@@ -38,10 +38,12 @@ pub enum StoreState {
     Up,
     /// Being emptied, and still in service.
     Offline,
-    /// Replaced by another store at the same address while it was disconnected, so its directory is
-    /// gone. It must not come back, and becomes a tombstone once its last peer is replaced.
-    Lost,
-    /// Removed permanently. Its id is never reused.
+    /// Replaced automatically: another store took its address while its regions could do without
+    /// it. Its peers count as down, and it becomes a tombstone when the last one is gone. Until then
+    /// it is up again as soon as it starts with its directory.
+    Replaced,
+    /// Removed permanently: it cannot start again, even if it still has peers. Its id is never
+    /// reused.
     Tombstone,
 }
 
@@ -51,7 +53,7 @@ impl StoreState {
         match self {
             Self::Up => "Up",
             Self::Offline => "Offline",
-            Self::Lost => "Lost",
+            Self::Replaced => "Replaced",
             Self::Tombstone => "Tombstone",
         }
     }

@@ -169,7 +169,7 @@ fn store_info(store: &Store) -> StoreInfo {
         state: match store.state {
             StoreState::Up => StoreStatus::Up,
             // Clients do not distinguish these states.
-            StoreState::Offline | StoreState::Lost => StoreStatus::Offline,
+            StoreState::Offline | StoreState::Replaced => StoreStatus::Offline,
             StoreState::Tombstone => StoreStatus::Tombstone,
         },
         version: store.version.clone(),
@@ -183,7 +183,7 @@ pub fn store_to_wire(store: &Store) -> metapb::Store {
     metapb::Store {
         peer_address: store.peer_address.clone(),
         start_timestamp: store.start_timestamp,
-        physically_destroyed: store.state == StoreState::Lost,
+        physically_destroyed: store.state == StoreState::Replaced,
         ..store_info(store).encode()
     }
 }
@@ -210,7 +210,7 @@ pub fn store_from_wire(store: &metapb::Store) -> Result<Store, WireError> {
         status_address: store.status_address.clone(),
         state: match metapb::StoreState::try_from(store.state) {
             Ok(metapb::StoreState::Up) => StoreState::Up,
-            Ok(metapb::StoreState::Offline) if store.physically_destroyed => StoreState::Lost,
+            Ok(metapb::StoreState::Offline) if store.physically_destroyed => StoreState::Replaced,
             Ok(metapb::StoreState::Offline) => StoreState::Offline,
             Ok(metapb::StoreState::Tombstone) => StoreState::Tombstone,
             Err(_) => return Err(invalid("store.state", UNKNOWN)),
@@ -374,14 +374,13 @@ pub fn decode_region(body: &[u8]) -> Result<RegionHeartbeat, RecordError> {
 }
 
 /// Encodes the record of a store's log state.
-pub fn encode_log(log: StoreLog) -> Vec<u8> {
+pub fn encode_log(log: &StoreLog) -> Vec<u8> {
     log_to_wire(log).encode_to_vec()
 }
 
 /// Decodes the record of a store's log state.
 pub fn decode_log(body: &[u8]) -> Result<StoreLog, RecordError> {
-    let log = kivapb::StoreLog::decode(body)?;
-    Ok(StoreLog { position: log.position, lost_below: log.lost_below })
+    Ok(log_from_wire(kivapb::StoreLog::decode(body)?))
 }
 
 /// Decodes the record of a metadata entry; `None` if it is too short.
@@ -486,7 +485,7 @@ mod tests {
         assert_eq!(back.state, 2);
         assert_eq!(back.node_state, 3);
         // Clients see a lost store as offline; the record keeps the difference.
-        let lost = Store { state: StoreState::Lost, ..store_from_wire(&wire).unwrap() };
+        let lost = Store { state: StoreState::Replaced, ..store_from_wire(&wire).unwrap() };
         let back = store_to_wire(&lost);
         assert_eq!((back.state, back.node_state), (1, 2));
         assert_eq!(store_from_wire(&back).unwrap(), lost);

@@ -16,6 +16,7 @@ use kiva_base::{
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
+use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind};
 use kiva_scheduler::regions::DownPeer;
 use kiva_scheduler::{
@@ -208,7 +209,8 @@ impl TestCluster {
             self.scheduler.on_store_heartbeat(store, StoreStats::default()).unwrap();
             let log = self.logs.entry(store).or_default();
             *log += 10;
-            done(self.scheduler.on_log_report(store, *log, false)).unwrap();
+            let report = LogReport { position: *log, is_start: false, log_id: None };
+            done(self.scheduler.on_log_report(store, report)).unwrap();
         }
     }
 
@@ -219,10 +221,11 @@ impl TestCluster {
             && self.leaders.values().all(|report| self.has_majority(report));
         let log = self.logs.get(&store).copied().unwrap_or(0);
         if has_majorities && log > 0 {
-            let found = done(self.scheduler.on_log_report(store, log - 1, true)).unwrap();
-            assert!(found.lost_below > 0);
+            let report = LogReport { position: log - 1, is_start: true, log_id: None };
+            let found = done(self.scheduler.on_log_report(store, report)).unwrap();
+            assert!(found.lost_peers.below > 0);
             self.logs.insert(store, log - 1);
-            self.lost_below.insert(store, found.lost_below);
+            self.lost_below.insert(store, found.lost_peers.below);
         } else {
             self.lost_below.insert(store, before.unwrap_or(0));
         }

@@ -108,7 +108,7 @@ impl StatusSource {
         let has_hung_up = view.stream_ended > view.last_contact;
         let state = match (view.store.state, self.scheduler.store_health(view)) {
             (StoreState::Tombstone, _) => return None,
-            (StoreState::Lost, _) | (_, StoreHealth::Down) => StoreLiveness::Down,
+            (StoreState::Replaced, _) | (_, StoreHealth::Down) => StoreLiveness::Down,
             (_, StoreHealth::Disconnected) => StoreLiveness::Disconnected,
             _ if has_hung_up => StoreLiveness::Disconnected,
             (StoreState::Offline, _) => StoreLiveness::Offline,

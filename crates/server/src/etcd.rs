@@ -27,6 +27,7 @@ use kiva_etcd::{EtcdMember, REGION, backup};
 use kiva_net::Listener;
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident, save_initial_region};
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
@@ -344,7 +345,8 @@ impl EtcdPlace {
         let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
         let log =
             Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: ETCD_SEGMENT_BYTES })?;
-        let mut opened = open::open(store, &options, &engine, log, clock.clone(), 1, 0)?;
+        let mut opened =
+            open::open(store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
         let member = EtcdMember::open(
             cluster,
             opened.router.clone(),

@@ -10,6 +10,7 @@ mod connect;
 mod deadlocks;
 mod error;
 mod gc;
+mod log_report;
 mod metrics;
 mod orphan_locks;
 mod probe;
@@ -25,21 +26,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
-    Clock, ClusterId, ClusterVersion, Epoch, KeyRange, Moment, Peer, PeerId, PeerRole, Region,
-    RegionId, StoreId, Timestamp,
+    Clock, ClusterId, Epoch, KeyRange, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
+    Timestamp,
 };
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::{ApiVersion, Executor};
-use kiva_proto::kivapb::ReportLogRequest;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::metapb;
 use kiva_proto::metapb::StoreLabel;
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::*;
 use kiva_raft::NodeId;
+use kiva_raftlog::Log;
 use kiva_raftlog::disk::Space;
-use kiva_raftlog::{Log, Position};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::{
     self, RegionRecord, StoreIdent, load_regions, save_ident, save_initial_region,
@@ -70,6 +70,7 @@ pub use error::SchedulerClientError;
 pub(crate) use error::retry_during_election;
 use error::{check_header, rpc_error};
 pub(crate) use gc::run_gc;
+pub(crate) use log_report::LogVerdict;
 pub(crate) use metrics::SchedulerCallMetrics;
 pub(crate) use orphan_locks::resolve_orphan_locks;
 pub(crate) use probe::{EndpointProbe, probe};
@@ -167,28 +168,6 @@ impl SchedulerConnection {
         let answer = self.pd.get_members(request).await?.into_inner();
         self.channel.add_members(answer.members.into_iter().flat_map(|member| member.client_urls));
         Ok(())
-    }
-
-    /// Reports the position at which the store's log ends. Returns `lost_below`: peers of this
-    /// store with smaller ids may have lost votes and acknowledged entries. The cluster version
-    /// follows, unless the scheduler is too old to have one.
-    pub async fn report_log(
-        &mut self,
-        store: StoreId,
-        position: Position,
-        is_start: bool,
-    ) -> Result<(u64, Option<ClusterVersion>), SchedulerClientError> {
-        let request = ReportLogRequest {
-            header: self.header(),
-            store_id: store.get(),
-            position: position.0,
-            is_start,
-            binary_version: ClusterVersion::CURRENT.0,
-        };
-        let response = self.cluster_service.report_log(request).await;
-        let response = response.map_err(rpc_error("ReportLog"))?.into_inner();
-        check_header("ReportLog", &response.header)?;
-        Ok((response.lost_below, ClusterVersion::new(response.cluster_version)))
     }
 
     /// Region as the scheduler knows it; `None` for an unknown id.
@@ -618,7 +597,7 @@ impl HeartbeatTask {
                 tracing::warn!(%error, "failed to remove old snapshots");
             }
             let position = self.log.position();
-            let reported = self.scheduler.report_log(self.ident.store, position, false).await;
+            let reported = self.scheduler.report_log(self.ident.store, position, None).await;
             reported.map_err(|error| Status::unavailable(error.to_string()))?;
             let pause = sleep(STORE_HEARTBEAT_INTERVAL);
             tokio::pin!(pause);

@@ -21,7 +21,7 @@ use kiva_base::{ClusterId, StoreId};
 use kiva_engine::EngineError;
 use kiva_kv::ApiVersion;
 use kiva_net::Listener;
-use kiva_raftlog::LogOpenError;
+use kiva_raftlog::{LogOpenError, LogWriteError};
 use kiva_raftstore::meta::MetaError;
 use kiva_raftstore::open;
 
@@ -52,6 +52,9 @@ pub enum StoreStartError {
     /// Failure to open the Raft log.
     #[error(transparent)]
     Log(#[from] LogOpenError),
+    /// Failure to write the Raft log.
+    #[error(transparent)]
+    LogWrite(#[from] LogWriteError),
     /// Failure to load the replicas.
     #[error(transparent)]
     Replicas(#[from] open::OpenStoreError),

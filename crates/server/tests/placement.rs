@@ -140,6 +140,7 @@ impl TestScheduler {
             store_id,
             position,
             is_start,
+            log_id: None,
             binary_version: kiva_base::ClusterVersion::CURRENT.0,
         };
         self.ours.report_log(request).await.unwrap().into_inner()

@@ -97,6 +97,7 @@ impl StoreDetail {
             log: Some(kivapb::StoreLog {
                 position: self.log_position,
                 lost_below: self.lost_below,
+                ..Default::default()
             }),
             ways: Some(self.ways.encode()),
         }

@@ -1,6 +1,7 @@
 //! Schedulers and stores as separate processes.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::{fs, thread};
 
 use kiva_client::{Client, Options, RawError};
@@ -83,6 +84,36 @@ fn a_store_does_not_start_on_the_directory_of_another_cluster() {
     assert_eq!(result.stdout, "");
     // The directory is unchanged, so the store starts in its own cluster.
     drop(dir.store("store", &one));
+}
+
+#[test]
+fn the_only_store_keeps_the_data_of_an_older_copy_and_serves_from_its_directory_again() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let put = |key| {
+        let store = dir.store("store", &scheduler);
+        scheduler.ctl(&["raw", "put", key, "v"]).done();
+        store.signal(Signal::TERM);
+    };
+    put("old");
+    let copied = Command::new("cp").args(["-R", &dir.path("store"), &dir.path("copy")]).status();
+    assert!(copied.expect("cp is installed").success());
+    put("new");
+    // This start tells the scheduler how far the log has grown.
+    dir.store("store", &scheduler).signal(Signal::TERM);
+
+    for _ in 0..2 {
+        let log = dir.store("copy", &scheduler).signal(Signal::TERM).stderr;
+        assert!(log.contains("the directory is an older copy"), "{log}");
+    }
+    let copy = dir.path("copy");
+    let keys = ["--region", "2", "--cf", "default", "--keys", "9"];
+    let found =
+        kiva(&[&["ctl", "data", "inspect", "--data-dir", &copy][..], &keys].concat()).done();
+    assert!(found.contains("old"), "{found}");
+
+    let _store = dir.store("store", &scheduler);
+    assert_eq!(scheduler.ctl(&["raw", "get", "new"]).done(), "v\n");
 }
 
 /// Covers 2B-double-bootstrap.

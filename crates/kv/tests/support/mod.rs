@@ -19,6 +19,7 @@ use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedI
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{self, RegionRecord};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
@@ -162,9 +163,16 @@ impl Store {
         let log_options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
         let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
         let is_restart = !opened.regions.is_empty();
-        let mut assembly =
-            open::open(store, &Options::new(1), &shared_engine, opened, clock.clone(), 1, 0)
-                .expect("the initial region");
+        let mut assembly = open::open(
+            store,
+            &Options::new(1),
+            &shared_engine,
+            opened,
+            clock.clone(),
+            1,
+            &LostPeers::NONE,
+        )
+        .expect("the initial region");
         let router = assembly.router.clone();
         let executor = Executor::new(api, router, clock.clone(), Arc::new(InlinePool), options);
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());

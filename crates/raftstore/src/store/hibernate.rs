@@ -179,6 +179,7 @@ impl StoreLoop {
         });
         self.hibernation.idle = idle;
         (self.hibernation.elections, self.hibernation.leaderless) = (open, leaderless);
+        self.check_excluded(self.hibernation.ticks);
         self.hibernation.ticks += 1;
         self.last_tick = nominal;
     }

@@ -19,6 +19,7 @@ use kiva_engine::{Cf, Engine, EngineError, Order, WriteBatch};
 use kiva_raftlog::Log;
 #[cfg(feature = "seeded-bugs")]
 use kiva_raftstore::flaw::StoreFlaws;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::route_result;
 use kiva_raftstore::message::{
     AdminCommand, ApplyMsg, BackgroundTask, Outbox, PeerStatus, StoreMsg,
@@ -95,6 +96,8 @@ pub(crate) struct TestCluster {
     pub(crate) stores: BTreeMap<u64, TestStore>,
     /// Machines of crashed stores.
     pub(crate) dead_machines: BTreeMap<u64, Machine>,
+    /// Peers that a store is told to exclude when it starts.
+    pub(crate) lost_peers: BTreeMap<u64, LostPeers>,
     /// True while snapshots are held back in transit.
     pub(crate) delays_snapshots: bool,
     delayed_snapshots: Vec<(u64, StoreId, OutgoingSnapshot)>,
@@ -162,6 +165,7 @@ impl TestCluster {
             syncs_first: false,
             stores: BTreeMap::new(),
             dead_machines: BTreeMap::new(),
+            lost_peers: BTreeMap::new(),
             delays_snapshots: false,
             delayed_snapshots: Vec::new(),
             fails_snapshot_reads: false,
@@ -202,7 +206,8 @@ impl TestCluster {
         let engine = machine.engine.clone();
         let port = (self.wrap_engine)(engine.clone());
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
-        let mut opened = open::open(id, &self.options, &port, opened, clock.clone(), 1, 0)
+        let lost = self.lost_peers.get(&id.get()).cloned().unwrap_or_default();
+        let mut opened = open::open(id, &self.options, &port, opened, clock.clone(), 1, &lost)
             .map_err(|error| error.to_string())?;
         self.observer.iter().for_each(|observer| opened.set_observer(observer));
         let snapshot_dir = SnapshotDir::open(Arc::new(machine.snapshots.clone()), clock.now())

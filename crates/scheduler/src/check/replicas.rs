@@ -34,8 +34,9 @@ use crate::store::StoreState;
 pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<OperatorPlan> {
     let leader = report.leader?;
     let condition = cluster.stores.get(&leader.store)?;
-    // A lost store is not monitored any more, and may still lead.
-    let is_leader_up = condition.health == StoreHealth::Up || condition.state == StoreState::Lost;
+    // A replaced store is not monitored any more, and may still lead.
+    let is_leader_up =
+        condition.health == StoreHealth::Up || condition.state == StoreState::Replaced;
     if !report.is_reported() || report.is_joint || !is_leader_up {
         return None;
     }

@@ -91,7 +91,7 @@ fn reason_without_peer(
 ) -> String {
     let cluster = &context.cluster;
     let reason = match store {
-        StoreCondition { state: StoreState::Offline | StoreState::Lost, .. } => {
+        StoreCondition { state: StoreState::Offline | StoreState::Replaced, .. } => {
             "it is being emptied"
         }
         StoreCondition { health: StoreHealth::Down, .. } => "it is down",

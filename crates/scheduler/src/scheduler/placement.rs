@@ -10,7 +10,6 @@ use tracing::{error, info, warn};
 
 use super::{Scheduler, StateWriter};
 use crate::cluster::{ClusterView, StoreHealth};
-use crate::config::ScheduleConfig;
 use crate::coordinator::{Coordinator, Event, OperatorView, PlacementProgress, SchedulingContext};
 use crate::error::{Error, RequestError};
 use crate::flaw::SchedulerFlaw;
@@ -95,35 +94,40 @@ impl Scheduler {
     /// store's peers lost log entries.
     ///
     /// An unknown store that starts gets a reply as well: it has no peers yet.
-    pub async fn on_log_report(
-        &self,
-        store: u64,
-        position: u64,
-        is_start: bool,
-    ) -> Result<StoreLog, Error> {
+    pub async fn on_log_report(&self, store: u64, report: LogReport) -> Result<StoreLog, Error> {
         let store = match self.active_store(store) {
             Ok(store) => store,
-            Err(RequestError::NotBootstrapped | RequestError::StoreNotFound(_)) if is_start => {
-                return Ok(StoreLog { position, lost_below: 0 });
+            Err(RequestError::NotBootstrapped | RequestError::StoreNotFound(_))
+                if report.is_start =>
+            {
+                return Ok(StoreLog::default().advanced_by(report));
             }
             Err(refusal) => return Err(refusal.into()),
         };
-        let report = LogReport { store, position, is_start };
         let mut writer = self.writer().await?;
         let known = self.shared.state().store_log(store);
-        let is_lost = known.has_lost_entries(report);
-        let new_id = if is_lost { self.allocate_ids(&mut writer, 1).await? } else { 0 };
-        let log = known.updated_by(report, new_id);
-        if log.lost_below != known.lost_below {
+        let is_displaced = known.is_displaced_by(report);
+        let log = if is_displaced {
+            known.displaced_by(report, self.allocate_ids(&mut writer, 1).await?)
+        } else {
+            known.advanced_by(report)
+        };
+        if log != known {
+            self.save(&mut writer, StateCommand::PutStoreLog(store, log.clone())).await?;
+        }
+        if is_displaced && log.lost_peers.intact.is_empty() {
             warn!(
                 store_id = store.get(),
-                found = position,
+                found = report.position,
                 known = known.position,
                 "store lost part of its Raft log: replacing its peers"
             );
-        }
-        if log != known {
-            self.save(&mut writer, StateCommand::PutStoreLog(store, log)).await?;
+        } else if is_displaced {
+            info!(
+                store_id = store.get(),
+                "store has its earlier Raft log again: keeping its peers"
+            );
+            self.shared.coordinator().cancel_removals(store, self.shared.clock.now());
         }
         Ok(log)
     }
@@ -335,6 +339,12 @@ impl Scheduler {
             return Ok(());
         }
         if !is_cancelled {
+            // A connected store helps to move its peers.
+            let cluster = self.cluster_view();
+            let regions = cluster.regions_that_need(store.id, self.shared.state().regions());
+            if regions > 0 && !cluster.is_connected(store.id) {
+                return Err(RequestError::StoreNeeded { store: store.id, regions }.into());
+            }
             let stores = self.stores();
             let stays =
                 |it: &&StoreView| it.store.id != store.id && it.store.state == StoreState::Up;
@@ -352,16 +362,20 @@ impl Scheduler {
         self.save(&mut writer, StateCommand::PutStore(Store { state, ..store })).await
     }
 
-    /// Turns lost and offline stores without peers into tombstones.
+    /// Turns replaced and offline stores without peers into tombstones.
     pub(super) async fn tombstone_empty_stores(
         &self,
         writer: &mut StateWriter,
     ) -> Result<(), LeadershipLost> {
         let empty: Vec<Store> = {
             let state = self.shared.state();
+            // The saved regions may lack the last peers that were added.
+            if !state.regions().are_reported(100) {
+                return Ok(());
+            }
             let is_empty = |view: &&StoreView| {
                 let peers = state.regions().store_regions(view.store.id).peers;
-                matches!(view.store.state, StoreState::Lost | StoreState::Offline) && peers == 0
+                matches!(view.store.state, StoreState::Replaced | StoreState::Offline) && peers == 0
             };
             state.stores().values().filter(is_empty).map(|view| view.store.clone()).collect()
         };
@@ -373,21 +387,13 @@ impl Scheduler {
         Ok(())
     }
 
-    pub(super) fn store_health_at(
-        &self,
-        view: &StoreView,
-        config: &ScheduleConfig,
-        now: Moment,
-    ) -> StoreHealth {
-        view.health(self.shared.started, now, config)
-    }
-
     /// Returns the id of a store that is up or offline.
     fn active_store(&self, id: u64) -> Result<StoreId, RequestError> {
         let store = self.store(id)?.store;
         match store.state {
             StoreState::Up | StoreState::Offline => Ok(store.id),
-            StoreState::Lost | StoreState::Tombstone => Err(RequestError::StoreTombstone(store.id)),
+            StoreState::Replaced => Err(RequestError::StoreReplaced(store.id)),
+            StoreState::Tombstone => Err(RequestError::StoreTombstone(store.id)),
         }
     }
 

@@ -76,7 +76,7 @@ impl Scheduler {
             let (id, config) = (view.store.id, state.config());
             id != store
                 && view.stream_ended.is_none()
-                && self.store_health_at(view, config, now) == StoreHealth::Up
+                && view.health(self.shared.started, now, config) == StoreHealth::Up
                 && state.upgrade().report(ClusterNode::Store(id), now).is_some() != binary.is_some()
         };
         if let Some(other) = state.stores().values().find(runs_other_binary) {

@@ -8,6 +8,7 @@ use kiva_engine::memory::MemoryEngine;
 
 use super::*;
 use crate::config::Task;
+use crate::log_loss::LogReport;
 use crate::operator::OperatorStatus;
 use crate::region_labels::{LabelRule, RegionLabel};
 use crate::rules::{GroupRule, RuleRole};
@@ -126,8 +127,8 @@ fn saved_state_is_loaded() {
         StateCommand::PutMember(member(false)),
         StateCommand::PutMember(member(true)),
         StateCommand::PutStore(store(3)),
-        StateCommand::PutStore(Store { state: StoreState::Lost, ..store(4) }),
-        StateCommand::PutStoreLog(store(3).id, StoreLog { position: 70, lost_below: 9 }),
+        StateCommand::PutStore(Store { state: StoreState::Replaced, ..store(4) }),
+        StateCommand::PutStoreLog(store(3).id, displaced_log()),
         StateCommand::PutConfig(ScheduleConfig {
             store_down: Duration::from_millis(1_500),
             location_labels: ["zone".to_owned(), "rack".to_owned()].into(),
@@ -158,7 +159,7 @@ fn saved_state_is_loaded() {
     assert_eq!(loaded.members(), state.members());
     assert_eq!(loaded.members().present().count(), 1);
     assert_eq!(loaded.stores(), state.stores());
-    assert_eq!(loaded.store_log(store(3).id), StoreLog { position: 70, lost_below: 9 });
+    assert_eq!(loaded.store_log(store(3).id), displaced_log());
     assert_eq!(loaded.config(), state.config());
     assert_eq!(loaded.rules(), state.rules());
     assert_eq!(loaded.rules().groups().iter().collect::<Vec<_>>(), [("two", &group("two").1)]);
@@ -226,4 +227,10 @@ fn a_damaged_record_is_named() {
         let error = load(&*engine.snapshot()).unwrap_err().to_string();
         assert!(error.contains("`s/window` is damaged"), "{error}");
     }
+}
+
+/// Returns the state of a log with all fields in use.
+fn displaced_log() -> StoreLog {
+    let start = |position| LogReport { position, is_start: true, log_id: Some(0) };
+    StoreLog::default().advanced_by(start(70)).displaced_by(start(50), 9)
 }

@@ -1,11 +1,13 @@
 //! Protobuf conversions of instructions, operators, and descriptions of stores and regions.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use kiva_api::placement::{OperatorInfo, RegionDetail, RegionInfo, StoreDetail};
 use kiva_base::PeerRole;
 use kiva_proto::kivapb::{self, OperatorKind};
 use kiva_proto::pdpb::{self, ConfChangeType};
+use kiva_raftstore::lost_peers::LostPeers;
 
 use super::{
     WireError, epoch_to_wire, invalid, peer_to_wire, region_to_wire, stats_to_wire, store_info,
@@ -120,7 +122,7 @@ pub fn describe_store_to_wire(found: &StoreDescription) -> kivapb::DescribeStore
         pending: tally.pending as u64,
         size_bytes: tally.size_bytes,
         log_position: log.position,
-        lost_below: log.lost_below,
+        lost_below: log.lost_peers.below,
         ways: view.settings.clone(),
     };
     // With all fields of the heartbeat, of which a client decodes a part.
@@ -132,8 +134,30 @@ pub fn describe_store_to_wire(found: &StoreDescription) -> kivapb::DescribeStore
 }
 
 /// Encodes the log state of a store.
-pub fn log_to_wire(log: StoreLog) -> kivapb::StoreLog {
-    kivapb::StoreLog { position: log.position, lost_below: log.lost_below }
+pub fn log_to_wire(log: &StoreLog) -> kivapb::StoreLog {
+    let range = |ids: &Range<u64>| kivapb::PeerIdRange { start: ids.start, end: ids.end };
+    kivapb::StoreLog {
+        position: log.position,
+        lost_below: log.lost_peers.below,
+        intact: log.lost_peers.intact.iter().map(range).collect(),
+        log_id: log.id,
+        displaced: log.displaced.as_deref().map(log_to_wire).map(Box::new),
+    }
+}
+
+/// Decodes the log state of a store.
+pub fn log_from_wire(log: kivapb::StoreLog) -> StoreLog {
+    StoreLog {
+        position: log.position,
+        lost_peers: lost_peers_from_wire(log.lost_below, &log.intact),
+        id: log.log_id,
+        displaced: log.displaced.map(|displaced| Box::new(log_from_wire(*displaced))),
+    }
+}
+
+/// Decodes the peers of a store that lost log entries.
+pub fn lost_peers_from_wire(below: u64, intact: &[kivapb::PeerIdRange]) -> LostPeers {
+    LostPeers { below, intact: intact.iter().map(|ids| ids.start..ids.end).collect() }
 }
 
 #[cfg(test)]

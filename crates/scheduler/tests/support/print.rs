@@ -2,6 +2,7 @@
 
 use kiva_base::{KeyRange, Peer, PeerRole};
 use kiva_scheduler::coordinator::OperatorView;
+use kiva_scheduler::log_loss::StoreLog;
 use kiva_scheduler::operator::{Action, ChangePeer};
 use kiva_scheduler::operator_history::OperatorOutcome;
 use kiva_scheduler::{Instruction, RegionHeartbeat, StoreDescription};
@@ -91,8 +92,16 @@ pub(crate) fn store(found: &StoreDescription) -> String {
         tally.pending,
         tally.size_bytes,
     );
-    if log.position > 0 || log.lost_below > 0 {
-        text += &format!(" log={} lost_below={}", log.position, log.lost_below);
+    if log.position > 0 || log.lost_peers.below > 0 {
+        text += &format!(" log={} lost_below={}", log.position, log.lost_peers.below);
+    }
+    text
+}
+
+pub(crate) fn log(log: &StoreLog) -> String {
+    let mut text = format!("position={} lost_below={}", log.position, log.lost_peers.below);
+    if log.displaced.is_some() {
+        text += &format!(" intact={:?} id={}", log.lost_peers.intact, log.id);
     }
     text
 }

@@ -18,6 +18,7 @@ use kiva_base::{
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
+use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind};
 use kiva_scheduler::region_labels::{LabelPatch, LabelRule, RegionLabel};
 use kiva_scheduler::regions::DownPeer;
@@ -164,14 +165,17 @@ impl Runner {
         Ok(Vec::new())
     }
 
-    /// `log STORE POSITION [start=true]`: a store reports its log position.
+    /// `log STORE POSITION [start=true] [id=N]`: a store reports its log position, and the id in
+    /// its log.
     fn log(&mut self, mut args: Arguments<'_>) -> Result<Vec<String>, ScriptError> {
         let is_start = args.flag("start")?;
+        let log_id = args.text("id").map(str::parse).transpose()?;
         let store: StoreId = parse(args.next("a store")?)?;
         let position = args.next("a position")?.parse()?;
         args.finish()?;
-        Ok(match done(self.scheduler.on_log_report(store.get(), position, is_start)) {
-            Ok(log) => vec![format!("position={} lost_below={}", log.position, log.lost_below)],
+        let report = LogReport { position, is_start, log_id };
+        Ok(match done(self.scheduler.on_log_report(store.get(), report)) {
+            Ok(log) => vec![print::log(&log)],
             Err(refusal) => vec![refusal.to_string()],
         })
     }

@@ -136,7 +136,7 @@ fn store(view: &StoreView, scheduler: &Scheduler) -> Value {
             "last_heartbeat": view.last_heartbeat_ms.saturating_mul(1_000_000),
             "state": match store.state {
                 StoreState::Up => 0,
-                StoreState::Offline | StoreState::Lost => 1,
+                StoreState::Offline | StoreState::Replaced => 1,
                 StoreState::Tombstone => 2,
             },
             "state_name": state,

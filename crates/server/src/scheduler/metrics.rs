@@ -107,7 +107,7 @@ fn state_of(store: &StoreDescription) -> &'static str {
     let [up, slow, disconnected, down, offline, tombstone] = STORE_STATES;
     match (store.view.store.state, store.health) {
         (StoreState::Tombstone, _) => tombstone,
-        (StoreState::Offline | StoreState::Lost, _) => offline,
+        (StoreState::Offline | StoreState::Replaced, _) => offline,
         (StoreState::Up, StoreHealth::Down) => down,
         (StoreState::Up, StoreHealth::Disconnected) => disconnected,
         (StoreState::Up, StoreHealth::Up) if store.view.stats.is_slow => slow,

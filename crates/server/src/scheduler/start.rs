@@ -15,6 +15,7 @@ use kiva_engine::tree::{self, TreeEngine};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version};
 use kiva_raftstore::open;
 
@@ -174,7 +175,8 @@ impl<'a> MemberStart<'a> {
             let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
             Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?
         };
-        let opened = open::open(ident.store, &options, &engine, log, clock.clone(), 1, 0)?;
+        let opened =
+            open::open(ident.store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
         let configured = match self.config.bootstrap_mode()? {
             BootstrapMode::InitialCluster(other_members) => other_members,
             BootstrapMode::NewCluster | BootstrapMode::Join(_) => BTreeMap::new(),

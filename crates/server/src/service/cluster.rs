@@ -8,6 +8,7 @@ use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
 use kiva_proto::kivapb::{self, *};
 use kiva_scheduler::coordinator::OperatorView;
+use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::OperatorStatus as Progress;
 use kiva_scheduler::{Error, JoinRequest, RegionOrder, RequestError, wire};
 use tonic::{Request, Response, Status};
@@ -38,16 +39,22 @@ impl Cluster for SchedulerService {
     ) -> Result<Response<ReportLogResponse>, Status> {
         let request = request.into_inner();
         self.check(&request.header)?;
-        let ReportLogRequest { store_id, position, is_start, .. } = request;
+        let ReportLogRequest { store_id, position, is_start, log_id, .. } = request;
+        let report = LogReport { position, is_start, log_id };
         let reported = match self.admit_store(&request).await {
-            Ok(()) => self.scheduler.on_log_report(store_id, position, is_start).await,
+            Ok(()) => self.scheduler.on_log_report(store_id, report).await,
             Err(refusal) => Err(refusal),
         };
         let (header, log) = self.respond(reported)?;
-        let log = log.unwrap_or_default();
-        let (position, lost_below) = (log.position, log.lost_below);
-        let cluster_version = self.scheduler.cluster_version().0;
-        Ok(Response::new(ReportLogResponse { header, position, lost_below, cluster_version }))
+        let log = wire::log_to_wire(&log.unwrap_or_default());
+        Ok(Response::new(ReportLogResponse {
+            header,
+            position: log.position,
+            lost_below: log.lost_below,
+            cluster_version: self.scheduler.cluster_version().0,
+            intact: log.intact,
+            log_id: log.log_id,
+        }))
     }
 
     async fn report_version(

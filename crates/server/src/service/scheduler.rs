@@ -21,15 +21,14 @@
 //!
 //! # Protocol of a store
 //!
-//! 1. *Start.* A store with an id first calls `kivapb.Cluster/ReportLog` with `is_start` and the
-//!    end position of its log, before any of its peers votes. Peers with ids below `lost_below` of
-//!    the response may have lost votes and acknowledged entries: they must not vote, campaign, lead
-//!    or acknowledge. They are replaced; new peers have larger ids. A store without an id allocates
-//!    one (`AllocID`) and has no log to report yet.
-//! 2. *Registration* with `PutStore`, at every start. A new store may take the address of another
-//!    one that is disconnected; the old store counts as lost then, and its peers are replaced.
-//!    Until then the error is `DUPLICATED_ENTRY`, and the new store tries again. `STORE_TOMBSTONE`
-//!    means that this id was removed permanently.
+//! 1. *Registration* with `PutStore`, at every start. A store without an id allocates one first
+//!    (`AllocID`). It may take the address of a disconnected store that no region needs for its
+//!    majority, whose peers are then replaced; otherwise the error is `DUPLICATED_ENTRY`.
+//!    `STORE_TOMBSTONE` means that this id was removed permanently.
+//! 2. *Log check* with `kivapb.Cluster/ReportLog`, `is_start` and the end position of the log,
+//!    before any peer votes. The response names the peers that may have lost votes and acknowledged
+//!    entries: they must not vote, campaign, lead or acknowledge. They keep their data until they
+//!    are replaced.
 //! 3. *Store heartbeats*: `StoreHeartbeat` and `ReportLog` every ten seconds; the latter also right
 //!    after the first write of a new log, so that a loss is detected from then on.
 //! 4. *Region heartbeats* on one stream of `RegionHeartbeat` per store: at once when leader, epoch,

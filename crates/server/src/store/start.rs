@@ -16,8 +16,8 @@ use kiva_kv::import::Importer;
 use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
 use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
-use kiva_raftlog::Log;
 use kiva_raftlog::disk::{FileDisk, FileDiskOptions};
+use kiva_raftlog::{Log, LogBatch};
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, raise_cluster_version};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
@@ -41,7 +41,7 @@ use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
 };
 use crate::scheduler_client::{
-    self, ActivityTask, HeartbeatTask, PolicyPoller, ReportReceiver, ReportSender,
+    self, ActivityTask, HeartbeatTask, LogVerdict, PolicyPoller, ReportReceiver, ReportSender,
     SchedulerConnection, StoreRegistration, VersionTask, retry_during_election,
 };
 use crate::service::health::StoreHealthReporter;
@@ -226,17 +226,9 @@ impl<'a> StoreStart<'a> {
         let (engine, clock): (Arc<dyn Engine>, _) = (engine, self.clock.clone());
         let StoreIdent { cluster, store: id, api } = store.ident;
         let log = self.open_log()?;
-        let (lost_below, version) = {
-            let (scheduler, position) = (store.scheduler.clone(), log.position);
-            let (clock, shutdown) = (clock.clone(), self.shutdown.clone());
-            background.block_on(async move {
-                let report = || async {
-                    scheduler.clone().report_log(id, position, saved_ident.is_some()).await
-                };
-                retry_during_election(&*clock, || shutdown.is_requested(), report).await
-            })?
-        };
-        let version = raise_cluster_version(&*engine, version.unwrap_or(ClusterVersion::OLDEST))?;
+        let verdict = self.report_log(background, store, &log, saved_ident)?;
+        let version = verdict.cluster_version.unwrap_or(ClusterVersion::OLDEST);
+        let version = raise_cluster_version(&*engine, version)?;
         let loops = kiva_raftstore::runtime::loops(self.config.cores());
         let options = Options {
             region_bounds: self.config.region_bounds(),
@@ -246,7 +238,8 @@ impl<'a> StoreStart<'a> {
             proposal_bytes_max: as_usize(self.memory.writes),
             ..Options::new(random_seed()).with_tick(store.tick)
         };
-        let mut opened = open::open(id, &options, &engine, log, clock.clone(), loops, lost_below)?;
+        let mut opened =
+            open::open(id, &options, &engine, log, clock.clone(), loops, &verdict.lost_peers)?;
         gc_filter.set_gc_watermark(opened.router.gc_watermark());
         let executor = self.executor(api, version, opened.router.clone())?;
         executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
@@ -277,6 +270,34 @@ impl<'a> StoreStart<'a> {
         let disk = FileDisk::open_with(&path, FileDiskOptions { sync_delay })
             .map_err(io_error("open", path.display()))?;
         Ok(Log::open(Arc::new(disk), kiva_raftlog::Options::default())?)
+    }
+
+    /// Asks the scheduler whether this is the log that the store has used last, and saves the id
+    /// that another log gets.
+    fn report_log(
+        &self,
+        background: &BackgroundRuntime,
+        store: &RegisteredStore,
+        opened: &kiva_raftlog::OpenedLog,
+        saved_ident: Option<StoreIdent>,
+    ) -> Result<LogVerdict, StoreStartError> {
+        let saved_id = opened.ident.as_deref().and_then(|bytes| bytes.try_into().ok());
+        let saved_id = saved_id.map_or(0, u64::from_be_bytes);
+        let found_id = saved_ident.map(|_| saved_id);
+        let (scheduler, id, position) =
+            (store.scheduler.clone(), store.ident.store, opened.position);
+        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        let verdict = background.block_on(async move {
+            let report = || async { scheduler.clone().report_log(id, position, found_id).await };
+            retry_during_election(&*clock, || shutdown.is_requested(), report).await
+        })?;
+        if verdict.log_id != saved_id && verdict.log_id != 0 {
+            let mut batch = LogBatch::new();
+            batch.save_ident(&verdict.log_id.to_be_bytes());
+            let written = opened.log.write(&batch)?;
+            opened.log.sync(&written)?;
+        }
+        Ok(verdict)
     }
 
     fn executor(

@@ -18,6 +18,7 @@ use kiva_engine::{
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::{Disk, FileDisk, MemoryDisk};
 use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::{AdminCommand, PeerStatus};
 use kiva_raftstore::meta::{self, RegionRecord};
 use kiva_raftstore::open::{self, OpenedStore};
@@ -144,7 +145,8 @@ impl RunningStore {
             Log::open(Arc::new(MemoryDisk::new()), kiva_raftlog::Options::default()).unwrap();
         let options = Options::new(id);
         let assembly =
-            open::open(store(id), &options, &engine, opened, clock.clone(), 1, 0).unwrap();
+            open::open(store(id), &options, &engine, opened, clock.clone(), 1, &LostPeers::NONE)
+                .unwrap();
         let OpenedStore { router, inbox, loops: cores, log } = assembly;
         let me = LocalStore { cluster: ClusterId::new(CLUSTER).unwrap(), store: store(id) };
         let mut options = TransportOptions::new(id);

@@ -25,7 +25,7 @@ fn stores<const N: usize>(sizes: [(u64, u64); N], replicas: usize) -> ClusterVie
 }
 
 fn set(cluster: &mut ClusterView, id: u64, size: u64) {
-    let healthy = *ClusterView::healthy(1, 3).stores.values().next().unwrap();
+    let healthy = ClusterView::healthy(1, 3).stores.into_values().next().unwrap();
     cluster.stores.entry(store(id)).or_insert(healthy).weight_bytes = size * SIZE;
 }
 

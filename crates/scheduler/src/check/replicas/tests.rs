@@ -137,7 +137,7 @@ fn a_peer_can_be_down_although_its_store_is_up() {
 #[test]
 fn a_peer_that_lost_its_log_is_removed_only_if_the_rest_has_a_majority() {
     let mut cluster = ClusterView::healthy(3, 3);
-    set(&mut cluster, 3, |store| store.lost_below = 14);
+    set(&mut cluster, 3, |store| store.lost_peers.below = 14);
     let report = RegionHeartbeat::healthy(&[1, 2, 3]);
     assert_eq!(steps(&report, &cluster), ["remove 13@3"]);
     // One of the two remaining peers is disconnected: the region must not shrink now.
@@ -145,7 +145,7 @@ fn a_peer_that_lost_its_log_is_removed_only_if_the_rest_has_a_majority() {
     assert_eq!(replicas(&report, &cluster), None);
     // A peer that was placed later did not lose anything.
     set(&mut cluster, 2, |store| store.health = StoreHealth::Up);
-    set(&mut cluster, 3, |store| store.lost_below = 13);
+    set(&mut cluster, 3, |store| store.lost_peers.below = 13);
     assert_eq!(replicas(&report, &cluster), None);
 }
 

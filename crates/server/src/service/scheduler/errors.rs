@@ -11,15 +11,17 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         RequestError::NotBootstrapped => ErrorType::NotBootstrapped,
         RequestError::AlreadyBootstrapped => ErrorType::AlreadyBootstrapped,
         RequestError::StoreTombstone(_) => ErrorType::StoreTombstone,
-        RequestError::AddressTaken { .. } | RequestError::MemberNameTaken { .. } => {
-            ErrorType::DuplicatedEntry
-        }
+        RequestError::AddressTaken { .. }
+        | RequestError::AddressOfNeededStore { .. }
+        | RequestError::MemberNameTaken { .. } => ErrorType::DuplicatedEntry,
         RequestError::InvalidOperator(InvalidOperator::RegionNotFound(_)) => {
             ErrorType::RegionNotFound
         }
         RequestError::InvalidFirstRegion(_)
         | RequestError::IdNotAllocated { .. }
         | RequestError::TooFewStores { .. }
+        | RequestError::StoreNeeded { .. }
+        | RequestError::StoreReplaced(_)
         | RequestError::MemberNotFound(_)
         | RequestError::MemberRequired { .. }
         | RequestError::TimestampCount { .. }

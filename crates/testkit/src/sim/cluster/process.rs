@@ -26,6 +26,7 @@ use kiva_raft::{Entry, Payload};
 use kiva_raftlog::{Log, LogBatch, OpenedLog, UnsyncedWrite};
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
     AfterSync, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
@@ -163,9 +164,9 @@ impl StoreProcess {
     pub(super) fn start(process_options: ProcessOptions) -> Result<Self, open::OpenStoreError> {
         let ProcessOptions { id, options, engine, opened, snapshot_dir, clock, .. } =
             process_options;
-        let lost_below = process_options.lost_below;
+        let lost = LostPeers::below(process_options.lost_below);
         let port: Arc<dyn Engine> = Arc::new(engine.clone());
-        let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, lost_below)?;
+        let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
         let (seed, router) = (options.seed, assembly.router.clone());
         let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
         let etcd = process_options.etcd.map(open_member);

@@ -1,0 +1,94 @@
+//! Registration of a starting store.
+//!
+//! **A store is identified by its directory, not by its address.** An empty store at the address of
+//! a silent one may have a new disk, or a disk that is not mounted. The scheduler cannot tell, so
+//! it does nothing that it could not take back:
+//!
+//! | store that starts | silent store at its address |
+//! |---|---|
+//! | has no peers, and a region needs the silent store | stays; the start is refused |
+//! | has no peers, or was replaced itself | is replaced, if no region needs it |
+//! | has peers | stays: it may start at another address |
+//!
+//! A replaced store is accepted again as long as it has a peer.
+
+use tracing::{info, warn};
+
+use super::Scheduler;
+use crate::cluster::ClusterView;
+use crate::error::{Error, RequestError};
+use crate::state::{State, StateCommand};
+use crate::store::{Store, StoreState};
+
+impl Scheduler {
+    /// Registers a store or updates its properties. Saves. The state is not the store's to change:
+    /// an offline store stays offline.
+    pub async fn put_store(&self, store: Store) -> Result<(), Error> {
+        self.check_bootstrapped()?;
+        let mut writer = self.writer().await?;
+        self.check_allocated("store", store.id.get())?;
+        let cluster = self.cluster_view();
+        let state = match cluster.stores.get(&store.id).map(|known| known.state) {
+            Some(StoreState::Tombstone) => {
+                return Err(RequestError::StoreTombstone(store.id).into());
+            }
+            Some(StoreState::Offline) => StoreState::Offline,
+            Some(StoreState::Up | StoreState::Replaced) | None => StoreState::Up,
+        };
+        let replaced = replaced_stores(&store, &self.shared.state(), &cluster)?;
+        let id = store.id;
+        for other in replaced {
+            warn!(
+                store_id = other.id.get(),
+                by = id.get(),
+                address = other.address,
+                "another store has taken the address of a store: replacing its peers"
+            );
+            let other = Store { state: StoreState::Replaced, ..other };
+            self.save(&mut writer, StateCommand::PutStore(other)).await?;
+        }
+        if cluster.stores.get(&id).is_some_and(|known| known.state == StoreState::Replaced) {
+            info!(store_id = id.get(), "a replaced store is back with its directory");
+        }
+        self.save(&mut writer, StateCommand::PutStore(Store { state, ..store })).await?;
+        self.shared.state_mut().on_store_contact(id, self.shared.clock.now());
+        Ok(())
+    }
+}
+
+/// Returns the stores that `store` replaces, or the reason why it cannot have its address.
+fn replaced_stores(
+    store: &Store,
+    state: &State,
+    cluster: &ClusterView,
+) -> Result<Vec<Store>, RequestError> {
+    let known = state.stores().get(&store.id).map(|view| &view.store);
+    let is_empty = state.regions().store_regions(store.id).peers == 0;
+    let was_replaced = known.is_some_and(|known| known.state == StoreState::Replaced);
+    // The other store has run here in between, perhaps until a moment ago.
+    let is_back =
+        (!is_empty || was_replaced) && known.is_some_and(|known| known.address == store.address);
+    let mut replaced = Vec::new();
+    for other in state.stores().values().map(|view| &view.store) {
+        let is_present = matches!(other.state, StoreState::Up | StoreState::Offline);
+        if !is_present || other.id == store.id || other.address != store.address {
+            continue;
+        }
+        let address = store.address.clone();
+        if cluster.is_connected(other.id) && !is_back {
+            return Err(RequestError::AddressTaken { address, other: other.id });
+        }
+        match cluster.regions_that_need(other.id, state.regions()) {
+            0 if is_empty || was_replaced => replaced.push(other.clone()),
+            regions if is_empty => {
+                return Err(RequestError::AddressOfNeededStore {
+                    address,
+                    other: other.id,
+                    regions,
+                });
+            }
+            _ => {}
+        }
+    }
+    Ok(replaced)
+}
