@@ -199,17 +199,25 @@ pub enum RequestError {
         /// Member with this name.
         other: StoreId,
     },
-    /// The remaining members would have no majority.
+    /// A further voter would raise the majority of a group that has already lost one.
+    #[error("member {id} ({name}) is down: start it or remove it before adding another member")]
+    VoterDown {
+        /// Voter that is down.
+        id: StoreId,
+        /// Its name.
+        name: String,
+    },
+    /// The remaining voters would have no majority.
     #[error(
         "without member {id} only {active} of {others} members are active, which is no majority: \
-         add a member first, or start those that are down"
+         learners do not count. Add or promote a member first, or start those that are down"
     )]
     MemberRequired {
         /// Member to remove.
         id: StoreId,
-        /// Number of active members among the others.
+        /// Number of active voters among the others.
         active: usize,
-        /// Number of other members.
+        /// Number of other voters.
         others: usize,
     },
     /// The requested operator is not possible.

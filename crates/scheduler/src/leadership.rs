@@ -48,6 +48,11 @@ pub trait LeaderObserver: Send + Sync {
     /// Sends an instruction to the leader of a region. It may be dropped, because it will be
     /// repeated.
     fn send_instruction(&self, instruction: Instruction);
+
+    /// Returns false while a member has to stay a learner even if it has caught up.
+    fn may_vote(&self, _member: StoreId) -> bool {
+        true
+    }
 }
 
 /// Runs the scheduler on a member whenever it is the leader.
@@ -164,7 +169,7 @@ impl LeaderLoop {
                 .into_iter()
                 .for_each(|instruction| observer.send_instruction(instruction));
             // Membership changes follow each other quickly; otherwise there is no hurry.
-            let interval = if self.update_members(scheduler).await {
+            let interval = if self.update_members(scheduler, observer).await {
                 LEADERSHIP_POLL_INTERVAL
             } else {
                 MAINTENANCE_INTERVAL
@@ -175,13 +180,14 @@ impl LeaderLoop {
 
     /// Updates the progress of the members, and makes the region's peers match the list. Returns
     /// true if a peer has changed.
-    async fn update_members(&self, scheduler: &Scheduler) -> bool {
+    async fn update_members(&self, scheduler: &Scheduler, observer: &dyn LeaderObserver) -> bool {
         let Some(status) = self.router.inspect(REGION).await else { return false };
         let Some(record) = status.record.as_ref().filter(|it| !it.membership.is_joint()) else {
             return false;
         };
-        let change =
-            scheduler.on_member_progress(&record.region, &MemberProgress::from_status(&status));
+        let mut progress = MemberProgress::from_status(&status);
+        progress.caught_up.retain(|id| progress.voters.contains(id) || observer.may_vote(*id));
+        let change = scheduler.on_member_progress(&record.region, &progress);
         let Some(change) = change else { return false };
         info!(?change, "changing the peers of the scheduler's region");
         let changed = self.router.admin(REGION, record.region.epoch, change).await;

@@ -9,6 +9,9 @@
 //!   removed from it ─────▶ (transfers leadership) ──▶ no peer
 //! ```
 //!
+//! Neither step may cost the group its majority. A learner has caught up only once it has
+//! acknowledged entries, and a voter is removed only while a majority of the other voters is active.
+//!
 //! **A member is identified by its disk.** A lost disk loses votes and acknowledgements with it, so
 //! a member that comes without an id gets a new one, and cannot vote again under the old id. The
 //! old member is removed. Ids are never reused.
@@ -16,6 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::{Peer, PeerId, PeerRole, Region, StoreId};
+use kiva_raft::{Index, ProgressStatus};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::{AdminCommand, PeerStatus};
 use kiva_raftstore::meta::peer_id;
@@ -93,12 +97,13 @@ impl Members {
     }
 
     /// Decides a join request. Returns the resulting member, and the records to save in this order.
-    /// `is_active` tells whether a member is active.
+    /// `progress` is `None` in the first moments of a term.
     pub fn join(
         &self,
         request: JoinRequest,
-        is_active: impl Fn(StoreId) -> bool,
+        progress: Option<&MemberProgress>,
     ) -> Result<(Member, Vec<Member>), RequestError> {
+        let is_active = |id| progress.is_none_or(|progress| progress.active.contains(&id));
         let JoinRequest { id, name, peer_address, client_address } = request;
         let same_name = self.present().find(|member| member.name == name);
         // etcd's clients announce a member without a name, for which its address stands in.
@@ -131,23 +136,29 @@ impl Members {
                 Ok((member.clone(), vec![gone, member]))
             }
             None => {
+                if let Some(down) = self.voters(progress).find(|voter| !is_active(voter.id)) {
+                    return Err(RequestError::VoterDown { id: down.id, name: down.name.clone() });
+                }
                 let member = become_member(next);
                 Ok((member.clone(), vec![member]))
             }
         }
     }
 
-    /// Returns the record that removes a member, if a majority of the others is active.
+    /// Returns the record that removes a member: a learner, or a voter if a majority of the other
+    /// voters is active.
     pub fn check_removal(
         &self,
         id: u64,
-        is_active: impl Fn(StoreId) -> bool,
+        progress: Option<&MemberProgress>,
     ) -> Result<Member, RequestError> {
         let member = StoreId::new(id).and_then(|id| self.get(id));
         let member = member.ok_or(RequestError::MemberNotFound(id))?;
-        let others: Vec<_> = self.present().filter(|other| other.id != member.id).collect();
+        let is_voter = self.voters(progress).any(|voter| voter.id == member.id);
+        let others: Vec<_> = self.voters(progress).filter(|other| other.id != member.id).collect();
+        let is_active = |id| progress.is_some_and(|progress| progress.active.contains(&id));
         let active = others.iter().filter(|other| is_active(other.id)).count();
-        if active * 2 <= others.len() {
+        if is_voter && active * 2 <= others.len() {
             return Err(RequestError::MemberRequired {
                 id: member.id,
                 active,
@@ -157,11 +168,19 @@ impl Members {
         Ok(Member { is_removed: true, ..member.clone() })
     }
 
+    /// Returns the present members that vote; all of them while the progress is unknown.
+    fn voters(&self, progress: Option<&MemberProgress>) -> impl Iterator<Item = &Member> {
+        self.present()
+            .filter(move |member| progress.is_none_or(|it| it.voters.contains(&member.id)))
+    }
+
     /// Returns the next change that makes the peers match the list of members.
     pub fn next_change(&self, region: &Region, progress: &MemberProgress) -> Option<AdminCommand> {
         let change = |change| Some(AdminCommand::ChangePeers(vec![change]));
         let is_listed = |peer: &Peer| self.get(peer.store).is_some();
-        if let Some(gone) = region.peers.iter().find(|peer| !is_listed(peer)) {
+        // Dead peers go first: their removal may need the votes of the others.
+        let unlisted = region.peers.iter().filter(|peer| !is_listed(peer));
+        if let Some(gone) = unlisted.min_by_key(|peer| progress.active.contains(&peer.store)) {
             if gone.store != progress.leader {
                 return change(PeerChange::Remove(*gone));
             }
@@ -191,7 +210,7 @@ pub struct MemberProgress {
     pub leader: StoreId,
     /// Members that responded recently, including the leader.
     pub active: BTreeSet<StoreId>,
-    /// Active members that have nearly all entries.
+    /// Active members that have acknowledged nearly all entries.
     pub caught_up: BTreeSet<StoreId>,
     /// Members that vote.
     pub voters: BTreeSet<StoreId>,
@@ -200,10 +219,13 @@ pub struct MemberProgress {
 impl MemberProgress {
     /// Reads the progress from the status of the leader's peer.
     pub fn from_status(status: &PeerStatus) -> Self {
-        let last = status.raft.last.0;
+        Self::new(status.peer.store, status.raft.last, &status.raft.progress)
+    }
+
+    fn new(leader: StoreId, last: Index, members: &[ProgressStatus]) -> Self {
         let mut active = BTreeSet::new();
         let (mut caught_up, mut voters) = (active.clone(), active.clone());
-        for progress in &status.raft.progress {
+        for progress in members {
             // Peers have the ids of their members.
             let Some(member) = StoreId::new(peer_id(progress.id).get()) else { continue };
             if !progress.is_learner {
@@ -213,17 +235,19 @@ impl MemberProgress {
                 continue;
             }
             active.insert(member);
-            if progress.matched.0 + LAG_MAX >= last {
+            // A new member counts as active for an election timeout, even if it never starts.
+            if progress.matched > Index::ZERO && progress.matched.0 + LAG_MAX >= last.0 {
                 caught_up.insert(member);
             }
         }
-        Self { leader: status.peer.store, active, caught_up, voters }
+        Self { leader, active, caught_up, voters }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use kiva_base::{Epoch, KeyRange, RegionId};
+    use kiva_raft::{NodeId, ProgressState};
 
     use super::*;
 
@@ -241,13 +265,19 @@ mod tests {
         }
     }
 
+    fn progress(voters: &[u64], active: &[u64]) -> MemberProgress {
+        let set = |ids: &[u64]| ids.iter().copied().map(id).collect::<BTreeSet<_>>();
+        let (active, caught_up) = (set(active), set(active));
+        MemberProgress { leader: id(1), active, caught_up, voters: set(voters) }
+    }
+
     /// Handles a join request; returns the ids of the saved members, negative for removed ones.
     fn join(
         members: &mut Members,
         request: JoinRequest,
         active: &[u64],
     ) -> Result<Vec<i64>, RequestError> {
-        let (member, changes) = members.join(request, |id| active.contains(&id.get()))?;
+        let (member, changes) = members.join(request, Some(&progress(active, active)))?;
         let sign = |member: &Member| if member.is_removed { -1 } else { 1 };
         let saved = changes.iter().map(|it| sign(it) * it.id.get() as i64).collect();
         changes.into_iter().for_each(|member| members.put(member));
@@ -297,13 +327,55 @@ mod tests {
     fn a_member_required_for_the_majority_is_not_removed() {
         let members = three();
         let remove = |id, active: &[u64]| {
-            members.check_removal(id, |id| active.contains(&id.get())).map(|gone| gone.is_removed)
+            members.check_removal(id, Some(&progress(&[1, 2, 3], active))).map(|it| it.is_removed)
         };
         assert_eq!(remove(3, &[1, 2, 3]), Ok(true));
         assert_eq!(remove(3, &[1, 2]), Ok(true));
         let needed = RequestError::MemberRequired { id: id(2), active: 1, others: 2 };
         assert_eq!(remove(2, &[1, 2]), Err(needed), "the other one is down");
         assert_eq!(remove(9, &[1, 2, 3]), Err(RequestError::MemberNotFound(9)));
+    }
+
+    #[test]
+    fn learners_neither_replace_a_voter_nor_block_a_removal() {
+        let members = three();
+        let only_voter = RequestError::MemberRequired { id: id(1), active: 0, others: 0 };
+        assert_eq!(members.check_removal(1, Some(&progress(&[1], &[1, 2, 3]))), Err(only_voter));
+        assert!(members.check_removal(2, Some(&progress(&[1], &[1]))).is_ok());
+        assert!(members.check_removal(2, Some(&progress(&[1, 2], &[1, 2]))).is_ok());
+        assert!(members.check_removal(2, None).is_err(), "a new leader knows no member yet");
+    }
+
+    #[test]
+    fn no_member_is_added_while_a_voter_is_down() {
+        let members = three();
+        let add = |name, voters: &[u64]| {
+            members
+                .join(request(None, name, 50), Some(&progress(voters, &[1, 2])))
+                .map(|it| it.0.id)
+        };
+        let down = RequestError::VoterDown { id: id(3), name: "c".to_owned() };
+        assert_eq!(add("d", &[1, 2, 3]), Err(down));
+        assert_eq!(add("c", &[1, 2, 3]), Ok(id(4)), "it replaces the one that is down");
+        assert_eq!(add("d", &[1, 2]), Ok(id(4)), "only a learner is down");
+    }
+
+    #[test]
+    fn a_learner_has_not_caught_up_before_it_acknowledges_an_entry() {
+        let caught_up = |matched| {
+            let learner = ProgressStatus {
+                id: NodeId::new(2).unwrap(),
+                matched: Index(matched),
+                next: Index(10),
+                state: ProgressState::Probe,
+                is_learner: true,
+                is_active: true,
+                silence: 0,
+                inflight: 0,
+            };
+            MemberProgress::new(id(1), Index(9), &[learner]).caught_up.len()
+        };
+        assert_eq!((caught_up(0), caught_up(9)), (0, 1));
     }
 
     /// Applies changes until the peers match the list, and returns them.
@@ -359,5 +431,10 @@ mod tests {
         join(&mut members, request(None, "a", 10), &[]).unwrap();
         let done = follow(&members, &mut region, &mut leader, &[2, 3, 4]);
         assert_eq!(done, ["+4 Learner", "+4 Voter"]);
+        // Two are removed at once, and the second of them is dead.
+        for gone in [3, 4] {
+            members.put(Member { is_removed: true, ..members.get(id(gone)).unwrap().clone() });
+        }
+        assert_eq!(follow(&members, &mut region, &mut leader, &[2, 3]), ["-4", "-3"]);
     }
 }

@@ -219,6 +219,11 @@ impl State {
         self.member_progress.as_ref().is_some_and(|progress| progress.voters.contains(&member))
     }
 
+    /// Returns the progress of the members; `None` until the leader has looked at it.
+    pub fn member_progress(&self) -> Option<&MemberProgress> {
+        self.member_progress.as_ref()
+    }
+
     /// Updates the progress of the members.
     pub fn on_member_progress(&mut self, progress: MemberProgress) {
         self.member_progress = Some(progress);

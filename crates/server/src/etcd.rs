@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{
     Clock, ClusterId, Epoch, Feature, FeatureDisabled, KeyRange, Peer, PeerId, PeerRole, Region,
+    StoreId,
 };
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_engine::{Engine, WriteBatch};
@@ -186,6 +187,15 @@ impl EtcdHost {
     /// Returns the reason while the group waits for the end of an upgrade.
     pub(crate) fn awaits_upgrade(&self) -> Option<FeatureDisabled> {
         self.phase.borrow().disabled
+    }
+
+    /// Returns the voters of the group as known here; none until the replica is open.
+    pub(crate) fn voters(&self) -> Vec<StoreId> {
+        let Some(info) = self.group.get().and_then(|it| it.member.peer()) else {
+            return Vec::new();
+        };
+        let voters = info.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+        voters.map(|peer| peer.store).collect()
     }
 
     /// Waits until the cluster version allows the group.

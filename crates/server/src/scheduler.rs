@@ -2,8 +2,8 @@
 //!
 //! Start-up order:
 //!
-//! 1. open the engine, and answer probes and other members that discover this one
-//! 2. load the member's id, or join or bootstrap a cluster ([`bootstrap`])
+//! 1. open the engine, load the member's id, and answer probes and members that discover this one
+//! 2. without an id, join or bootstrap a cluster ([`bootstrap`])
 //! 3. open the replica of the scheduler's region, and take part in its Raft group
 //! 4. serve requests while this member leads, otherwise forward them to the leader
 //!    ([`crate::leader_proxy`])

@@ -9,12 +9,20 @@ use std::path::Path;
 use std::thread;
 
 use axum::body::Body;
+use kiva_base::api_version::ApiVersion;
+use kiva_base::{ClusterId, StoreId};
+use kiva_engine::tree::{self, TreeEngine};
+use kiva_engine::{Engine, WriteBatch};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
-use kiva_proto::kivapb::{EnrolRequest, ListMembersRequest, MemberDetail, RemoveMemberRequest};
+use kiva_proto::kivapb::meeting_client::MeetingClient;
+use kiva_proto::kivapb::{
+    EnrolRequest, IntroduceRequest, ListMembersRequest, MemberDetail, RemoveMemberRequest,
+};
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{
     AllocIdRequest, ErrorType, GetMembersRequest, QueryRegionRequest, RequestHeader, TsoRequest,
 };
+use kiva_raftstore::meta::{StoreIdent, save_ident};
 use kiva_server::config::SchedulerConfig;
 use kiva_server::runtime::{ShutdownTrigger, shutdown};
 use kiva_server::scheduler::{self, RunningScheduler, SchedulerStartError};
@@ -291,6 +299,44 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
     }
     cluster.timestamp("b").await.unwrap();
     cluster.stop_all().await;
+}
+
+/// The directory has an id and no records, so the start stays in its first step, which other members
+/// must not take for the lack of a cluster.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_an_id_neither_denies_its_cluster_nor_creates_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, store) = (ClusterId::new(77).unwrap(), StoreId::new(2).unwrap());
+    let mut batch = WriteBatch::new();
+    save_ident(&StoreIdent { cluster, store, api: ApiVersion::V1 }, &mut batch);
+    for name in ["b", "alone"] {
+        let data = dir.path().join(name).join("data");
+        std::fs::create_dir_all(&data).unwrap();
+        let engine = TreeEngine::open(data, tree::Options::default()).unwrap();
+        engine.write(&batch).and_then(|()| engine.flush()).unwrap();
+    }
+
+    let (peers, absent) = (listen(), listen());
+    let address = peers.local_addr().unwrap();
+    let config = SchedulerConfig {
+        name: "b".to_owned(),
+        data_dir: dir.path().join("b"),
+        peer_addr: address.to_string(),
+        initial_cluster: Some(format!("a={},b={address}", absent.local_addr().unwrap())),
+        ..SchedulerConfig::default()
+    };
+    let (trigger, shutdown) = shutdown();
+    let start = move || scheduler::run(&config, listen(), peers, shutdown).is_ok();
+    let starting = tokio::task::spawn_blocking(start);
+    let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await;
+    let answer = MeetingClient::new(channel.unwrap()).introduce(IntroduceRequest::default()).await;
+    assert_eq!(answer.unwrap().into_inner().cluster_id, 77);
+    trigger.request();
+    assert!(!starting.await.unwrap(), "the other member never answers");
+
+    let alone =
+        try_start(dir.path(), "alone", listen(), listen(), |_| ()).err().unwrap().to_string();
+    assert!(alone.contains("belongs to member 2 of cluster 77"), "{alone}");
 }
 
 /// The cluster grows from one member to three and shrinks again. A member without which there is no

@@ -31,7 +31,7 @@ impl Scheduler {
         let mut writer = self.writer().await?;
         let (member, changes) = {
             let state = self.shared.state();
-            state.members().join(request, |id| state.is_active_member(id))?
+            state.members().join(request, state.member_progress())?
         };
         for change in changes {
             let (member, name) = (change.id.get(), &change.name);
@@ -51,7 +51,7 @@ impl Scheduler {
         let mut writer = self.writer().await?;
         let removed = {
             let state = self.shared.state();
-            state.members().check_removal(id, |id| state.is_active_member(id))?
+            state.members().check_removal(id, state.member_progress())?
         };
         self.save(&mut writer, StateCommand::PutMember(removed)).await
     }

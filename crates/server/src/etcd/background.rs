@@ -12,7 +12,9 @@ use kiva_etcd::REGION;
 use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::limits::{RETRY_INTERVAL, TICK};
 use kiva_etcd::pb::{Member, Op};
+use kiva_raftstore::router::Router;
 use kiva_scheduler::members::MemberProgress;
+use kiva_scheduler::replica;
 use kiva_scheduler::state::load_members;
 use tokio::time::sleep;
 
@@ -50,12 +52,12 @@ async fn publish(host: &EtcdHost, group: &EtcdGroup) {
     {
         sleep(TICK).await;
     }
+    let votes_in = |router: &Router, region| {
+        let peer = router.read_delegate(region).and_then(|it| it.info().region.peer_on(id));
+        peer.is_some_and(|peer| peer.role == PeerRole::Voter)
+    };
     let votes = || {
-        group
-            .member
-            .peer()
-            .and_then(|it| it.region.peer_on(id))
-            .is_some_and(|it| it.role == PeerRole::Voter)
+        votes_in(group.member.router(), REGION) && votes_in(&group.place.scheduler, replica::REGION)
     };
     while !votes() && !group.stays_learner(id.get()) {
         sleep(RETRY_INTERVAL).await;

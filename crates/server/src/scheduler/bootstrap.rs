@@ -7,7 +7,7 @@
 //! disk.
 //!
 //! ```text
-//!   directory with an id ─────────────────────────────▶ continues under that id
+//!   directory with an id ─────────────────────────────▶ continues under that id, never creates
 //!   --join, or an initial member has a cluster ───────▶ joins through the leader
 //!   alone, or first by name of the initial members ───▶ creates the cluster
 //! ```
@@ -85,9 +85,17 @@ pub(super) async fn bootstrap_member(
             wait_for_initial_members(&member_config, others).await
         }
     };
-    match addresses {
-        Some(addresses) => join_cluster(&member_config, ident, &addresses, &*engine, &*clock).await,
-        None => bootstrap_cluster(&member_config, &*engine, &*clock),
+    match (addresses, ident) {
+        (Some(addresses), _) => {
+            join_cluster(&member_config, ident, &addresses, &*engine, &*clock).await
+        }
+        (None, Some(StoreIdent { cluster, store, .. })) => Err(SchedulerStartError::JoinRefused {
+            reason: format!(
+                "the directory belongs to member {store} of cluster {cluster}, which was removed or \
+                 has not finished joining: name a running member with --join or --initial-cluster"
+            ),
+        }),
+        (None, None) => bootstrap_cluster(&member_config, &*engine, &*clock),
     }
 }
 

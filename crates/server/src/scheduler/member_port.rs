@@ -188,4 +188,11 @@ impl LeaderObserver for MemberPort {
             service.send_instruction(instruction);
         }
     }
+
+    /// Lets a member vote once it does in etcd's group. A learner of that group then neither counts
+    /// as a successor, nor blocks the scheduler when it dies.
+    fn may_vote(&self, member: StoreId) -> bool {
+        let etcd = &self.shared.etcd;
+        etcd.awaits_upgrade().is_some() || etcd.voters().contains(&member)
+    }
 }

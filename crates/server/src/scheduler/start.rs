@@ -16,7 +16,7 @@ use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{StoreIdent, load_cluster_version};
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident};
 use kiva_raftstore::open;
 
 use kiva_scheduler::LeadershipLost;
@@ -120,6 +120,11 @@ impl<'a> MemberStart<'a> {
     ) -> Result<MemberMeeting, SchedulerStartError> {
         let MemberConfig { name, client_address, .. } = &self.member_config;
         let discovery = DiscoveryService::new(name, client_address);
+        // Before the first answer: a member that has lost its disk creates a second cluster if all
+        // others say that they have none.
+        if let Some(ident) = load_ident(&*self.engine.snapshot())? {
+            discovery.joined(ident.cluster);
+        }
         let routes = Routes::new(discovery.clone().into_server());
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
         let route = watch::Sender::new(route);
@@ -139,8 +144,7 @@ impl<'a> MemberStart<'a> {
         Ok(MemberMeeting { serving, route, discovery })
     }
 
-    /// Loads the identity of the member, or joins or creates a cluster. Other members hear of it at
-    /// once: one that has lost its disk would otherwise create a second cluster.
+    /// Loads the identity of the member, or joins or creates a cluster.
     pub(super) fn bootstrap(
         &self,
         background: &BackgroundRuntime,

@@ -174,7 +174,14 @@ impl Cluster for SchedulerService {
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let RemoveMemberRequest { header, member_id } = request.into_inner();
         self.check(&header)?;
-        let (header, _) = self.respond(self.scheduler.remove_member(member_id).await)?;
+        // Earlier versions have let learners of etcd's group vote in the scheduler's.
+        let removed = match self.etcd.voters()[..] {
+            [id] if id.get() == member_id => {
+                Err(RequestError::MemberRequired { id, active: 0, others: 0 }.into())
+            }
+            _ => self.scheduler.remove_member(member_id).await,
+        };
+        let (header, _) = self.respond(removed)?;
         Ok(Response::new(RemoveMemberResponse { header }))
     }
 

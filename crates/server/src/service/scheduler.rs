@@ -108,7 +108,7 @@ pub struct SchedulerService {
     leader_id: StoreId,
     leader_streams: LeaderStreams,
     /// Keeps the pairs that clients share.
-    etcd: EtcdHandle,
+    pub(super) etcd: EtcdHandle,
     dialer: Dialer,
     shutdown: Shutdown,
 }

@@ -174,6 +174,29 @@ async fn a_learner_joins_is_promoted_and_replaces_the_founder() {
 }
 
 #[tokio::test]
+async fn learners_neither_replace_the_only_voter_nor_block_it() {
+    let (mut members, etcd) = Members::one("").await;
+    let mut ids = Vec::new();
+    // The second one never starts.
+    for (at, is_learner) in [(1, true), (2, false)] {
+        let peer_ur_ls = vec![format!("http://{}", members.peer_address(at))];
+        let added = etcd.cluster().member_add(MemberAddRequest { peer_ur_ls, is_learner }).await;
+        ids.push(added.unwrap().into_inner().member.unwrap().id);
+    }
+    members.join();
+    let voter = MemberRemoveRequest { id: etcd.status().await.header.unwrap().member_id };
+    let refused = error(etcd.cluster().member_remove(voter).await);
+    assert!(refused.1.ends_with("not enough started members"), "{refused:?}");
+    members.kill(1);
+    etcd.put("k", "v").await;
+    for id in ids {
+        etcd.cluster().member_remove(MemberRemoveRequest { id }).await.unwrap();
+    }
+    let listed = etcd.cluster().member_list(MemberListRequest { linearizable: true }).await;
+    assert_eq!(listed.unwrap().into_inner().members.len(), 1);
+}
+
+#[tokio::test]
 async fn an_added_member_waits_for_a_leader_and_keeps_its_id() {
     let mut members = Members::start(3, "");
     let peer_ur_ls = vec![format!("http://{}", members.peer_address(3))];

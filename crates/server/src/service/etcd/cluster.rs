@@ -2,7 +2,7 @@
 
 use kiva_etcd::EtcdError;
 use kiva_etcd::auth::INTERNAL;
-use kiva_etcd::limits::RETRY_INTERVAL;
+use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use kiva_etcd::pb::*;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::{kivapb, pdpb};
@@ -13,7 +13,6 @@ use tonic::transport::{Channel, Uri};
 use tonic::{Request, Status};
 
 use super::{EtcdService, Served, respond, status};
-use crate::limits::LEADER_WAIT_MAX;
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for EtcdService {
@@ -71,12 +70,12 @@ impl cluster_server::Cluster for EtcdService {
                 .peer()
                 .is_some_and(|it| it.region.peers.iter().any(|peer| peer.store.get() == member_id))
         };
-        let _ = timeout(LEADER_WAIT_MAX, async {
+        let left = async {
             while is_peer() {
                 sleep(RETRY_INTERVAL).await;
             }
-        })
-        .await;
+        };
+        timeout(REQUEST_TIMEOUT, left).await.map_err(|_| status(EtcdError::TIMEOUT))?;
         respond(Ok(MemberRemoveResponse { header: self.header(&view), members }))
     }
 

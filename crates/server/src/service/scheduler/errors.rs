@@ -24,6 +24,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::StoreReplaced(_)
         | RequestError::MemberNotFound(_)
         | RequestError::MemberRequired { .. }
+        | RequestError::VoterDown { .. }
         | RequestError::TimestampCount { .. }
         | RequestError::IdCount { .. }
         | RequestError::GcWorkerIsPermanent
