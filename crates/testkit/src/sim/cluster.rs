@@ -645,6 +645,7 @@ impl SimCluster {
         self.snapshot_net.heal();
         self.set_links(&LinkConditions::GOOD);
         self.scheduler.drop_goals();
+        self.end_exclusions(sim);
         for machine in &mut self.machines {
             if machine.is_paused {
                 sim.executor.resume(machine.host);
@@ -734,6 +735,8 @@ impl SystemUnderTest for SimCluster {
         match fault {
             Fault::StopProcess(host, StopMode::DiskLoss) if !self.tolerates_lost_disk() => {
                 self.trace(sim, *host, format_args!("keeps its disk: a region cannot lose it"));
+                // Log loss instead, on any number of stores, until the start after the next one.
+                self.machine(*host).will_be_excluded = !self.config.spares_majority;
                 self.inject(&Fault::StopProcess(*host, StopMode::PowerLoss), sim);
             }
             Fault::StopProcess(host, StopMode::DiskLoss) => self.lose_disk(*host, sim),

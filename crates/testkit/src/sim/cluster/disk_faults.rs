@@ -1,4 +1,4 @@
-//! Lost disks and damaged logs.
+//! Lost disks, damaged logs, and stores that exclude their replicas for a while.
 
 use super::SimCluster;
 use super::machine::Machine;
@@ -32,6 +32,17 @@ impl SimCluster {
         self.disconnect(host, sim);
     }
 
+    /// Stops the stores that have excluded their replicas, so that they start as they were. If one
+    /// has deleted a replica that its region still needs, the run does not recover.
+    pub(super) fn end_exclusions(&mut self, sim: &mut SimContext) {
+        for host in self.hosts() {
+            self.machine(host).will_be_excluded = false;
+            if self.machine(host).is_excluded {
+                self.inject(&Fault::StopProcess(host, StopMode::Killed), sim);
+            }
+        }
+    }
+
     /// Returns true when every region certainly survives the loss of one disk: all peers are up and
     /// know the same members, and no membership change is pending.
     pub(super) fn tolerates_lost_disk(&self) -> bool {
@@ -46,7 +57,7 @@ impl SimCluster {
                 })
             })
         };
-        self.machines.iter().all(is_stable)
+        self.machines.iter().all(|machine| !machine.is_excluded && is_stable(machine))
             && !self.scheduler.has_goals()
             && self.covers_all()
             && self.scheduler.records().all(|it| self.scheduler.tolerates_lost_disk(it.region.id))

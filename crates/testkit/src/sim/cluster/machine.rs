@@ -71,6 +71,10 @@ pub(super) struct Machine {
     has_damaged_snapshot: bool,
     /// Peers with ids below this were on an earlier disk.
     lost_below: u64,
+    /// True if the next start is taken for one from an older copy of the directory.
+    pub(super) will_be_excluded: bool,
+    /// True if the last start was: the process has excluded all its replicas.
+    pub(super) is_excluded: bool,
 }
 
 impl Machine {
@@ -107,6 +111,8 @@ impl Machine {
             fails_next_sync: false,
             has_damaged_snapshot: false,
             lost_below: 0,
+            will_be_excluded: false,
+            is_excluded: false,
         }
     }
 
@@ -149,6 +155,7 @@ impl Machine {
         }
         self.failure = None;
         (self.is_paused, self.has_lost_power) = (false, false);
+        self.is_excluded = std::mem::take(&mut self.will_be_excluded);
         self.apply_crash();
         match self.open(config, now) {
             Ok(mut process) => {
@@ -200,7 +207,7 @@ impl Machine {
             opened,
             snapshot_dir,
             clock: Arc::new(self.clock.clone()),
-            lost_below: self.lost_below,
+            lost_below: if self.is_excluded { u64::MAX } else { self.lost_below },
             etcd: config.etcd.clone(),
             recent_commits_size_max: config.recent_commits_size_max,
             applies_separately: config.applies_separately,
