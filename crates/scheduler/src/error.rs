@@ -204,7 +204,7 @@ pub enum RequestError {
     VoterDown {
         /// Voter that is down.
         id: StoreId,
-        /// Its name.
+        /// Name of the voter.
         name: String,
     },
     /// The remaining voters would have no majority.

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Neither step may cost the group its majority. A learner has caught up only once it has
-//! acknowledged entries, and a voter is removed only while a majority of the other voters is active.
+//! acknowledged entries, and a voter is removed only while most of the other voters are active.
 //!
 //! **A member is identified by its disk.** A lost disk loses votes and acknowledgements with it, so
 //! a member that comes without an id gets a new one, and cannot vote again under the old id. The
@@ -19,7 +19,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::{Peer, PeerId, PeerRole, Region, StoreId};
-use kiva_raft::{Index, ProgressStatus};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::{AdminCommand, PeerStatus};
 use kiva_raftstore::meta::peer_id;
@@ -219,13 +218,10 @@ pub struct MemberProgress {
 impl MemberProgress {
     /// Reads the progress from the status of the leader's peer.
     pub fn from_status(status: &PeerStatus) -> Self {
-        Self::new(status.peer.store, status.raft.last, &status.raft.progress)
-    }
-
-    fn new(leader: StoreId, last: Index, members: &[ProgressStatus]) -> Self {
+        let last = status.raft.last.0;
         let mut active = BTreeSet::new();
         let (mut caught_up, mut voters) = (active.clone(), active.clone());
-        for progress in members {
+        for progress in &status.raft.progress {
             // Peers have the ids of their members.
             let Some(member) = StoreId::new(peer_id(progress.id).get()) else { continue };
             if !progress.is_learner {
@@ -235,19 +231,23 @@ impl MemberProgress {
                 continue;
             }
             active.insert(member);
-            // A new member counts as active for an election timeout, even if it never starts.
-            if progress.matched > Index::ZERO && progress.matched.0 + LAG_MAX >= last.0 {
+            if has_caught_up(progress.matched.0, last) {
                 caught_up.insert(member);
             }
         }
-        Self { leader, active, caught_up, voters }
+        Self { leader: status.peer.store, active, caught_up, voters }
     }
+}
+
+/// Returns true if a member has acknowledged nearly all entries up to `last`, and at least one: a
+/// new member counts as active for an election timeout, even if it never starts.
+fn has_caught_up(matched: u64, last: u64) -> bool {
+    matched > 0 && matched + LAG_MAX >= last
 }
 
 #[cfg(test)]
 mod tests {
     use kiva_base::{Epoch, KeyRange, RegionId};
-    use kiva_raft::{NodeId, ProgressState};
 
     use super::*;
 
@@ -362,20 +362,9 @@ mod tests {
 
     #[test]
     fn a_learner_has_not_caught_up_before_it_acknowledges_an_entry() {
-        let caught_up = |matched| {
-            let learner = ProgressStatus {
-                id: NodeId::new(2).unwrap(),
-                matched: Index(matched),
-                next: Index(10),
-                state: ProgressState::Probe,
-                is_learner: true,
-                is_active: true,
-                silence: 0,
-                inflight: 0,
-            };
-            MemberProgress::new(id(1), Index(9), &[learner]).caught_up.len()
-        };
-        assert_eq!((caught_up(0), caught_up(9)), (0, 1));
+        assert!(!has_caught_up(0, 9), "although the log is short");
+        assert!(has_caught_up(9, 9) && has_caught_up(9, 9 + LAG_MAX));
+        assert!(!has_caught_up(9, 10 + LAG_MAX));
     }
 
     /// Applies changes until the peers match the list, and returns them.

@@ -39,8 +39,8 @@ pub enum StoreState {
     /// Being emptied, and still in service.
     Offline,
     /// Replaced automatically: another store took its address while its regions could do without
-    /// it. Its peers count as down, and it becomes a tombstone when the last one is gone. Until then
-    /// it is up again as soon as it starts with its directory.
+    /// it. Its peers count as down, and it becomes a tombstone when the last one is gone. Until
+    /// then it is up again as soon as it starts with its directory.
     Replaced,
     /// Removed permanently: it cannot start again, even if it still has peers. Its id is never
     /// reused.

@@ -301,8 +301,8 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
     cluster.stop_all().await;
 }
 
-/// The directory has an id and no records, so the start stays in its first step, which other members
-/// must not take for the lack of a cluster.
+/// The directory has an id and no records, so the start stays in its first step, which other
+/// members must not take for the lack of a cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_an_id_neither_denies_its_cluster_nor_creates_another() {
     let dir = tempfile::tempdir().unwrap();

@@ -7,7 +7,7 @@
 //! disk.
 //!
 //! ```text
-//!   directory with an id ─────────────────────────────▶ continues under that id, never creates
+//!   directory with an id ─────────────────────────────▶ continues under that id
 //!   --join, or an initial member has a cluster ───────▶ joins through the leader
 //!   alone, or first by name of the initial members ───▶ creates the cluster
 //! ```
@@ -91,8 +91,9 @@ pub(super) async fn bootstrap_member(
         }
         (None, Some(StoreIdent { cluster, store, .. })) => Err(SchedulerStartError::JoinRefused {
             reason: format!(
-                "the directory belongs to member {store} of cluster {cluster}, which was removed or \
-                 has not finished joining: name a running member with --join or --initial-cluster"
+                "the directory belongs to member {store} of cluster {cluster}, which was removed \
+                 or has not finished joining: name a running member with --join or \
+                 --initial-cluster"
             ),
         }),
         (None, None) => bootstrap_cluster(&member_config, &*engine, &*clock),

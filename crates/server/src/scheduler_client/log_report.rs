@@ -1,4 +1,5 @@
-//! Reports of a store's Raft log, by which the scheduler detects a [loss](kiva_scheduler::log_loss).
+//! Reports of a store's Raft log, by which the scheduler detects a loss: see
+//! [`kiva_scheduler::log_loss`].
 
 use kiva_base::{ClusterVersion, StoreId};
 use kiva_proto::kivapb::ReportLogRequest;
