@@ -40,8 +40,8 @@ pub enum OpenStoreError {
     /// Parts of the log are unreadable, and votes of unknown peers may be lost.
     #[error(
         "{count} ranges of the log are unreadable, the first in segment {segment}: votes of any \
-         peer may be lost; restart this store on an empty directory, and its replicas are restored \
-         from other stores"
+         peer may be lost; keep this directory and start the store on an empty one, and its \
+         replicas are restored from other stores"
     )]
     UnreadableLog {
         /// Number of unreadable ranges.

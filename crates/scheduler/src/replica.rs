@@ -20,6 +20,12 @@ use crate::storage::{LeadershipLost, RecordStorage};
 /// Id of the region. It cannot conflict with data regions, which are on other stores.
 pub const REGION: RegionId = RegionId::new(1).expect("not zero");
 
+/// Returns true for a replica of this region, false for one of a store. The ids of stores and their
+/// peers come from one sequence, so only a member's peer has the id of its host.
+pub fn is_member_region(region: &Region) -> bool {
+    region.id == REGION && region.peers.iter().all(|peer| peer.id.get() == peer.store.get())
+}
+
 /// Adds the initial data of a new cluster to `batch`, for the disk of its first member: the region
 /// and its first records.
 pub fn create_cluster(meta: ClusterMeta, first: &Member, batch: &mut WriteBatch) {

@@ -22,6 +22,7 @@ mod upgrade;
 mod users;
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -85,6 +86,15 @@ pub enum SchedulerStartError {
     /// Failure to load a backup of etcd.
     #[error("cannot restore: {0}")]
     Restore(#[from] kiva_etcd::backup::EtcdBackupError),
+    /// The directory belongs to a store, whose id a member may have as well.
+    #[error(
+        "{path} belongs to a store: give the scheduler its own --data-dir",
+        path = path.display()
+    )]
+    StoreDirectory {
+        /// Data directory.
+        path: PathBuf,
+    },
     /// The existing members refuse this one.
     #[error("cannot join the scheduler: {reason}")]
     JoinRefused {

@@ -74,6 +74,15 @@ pub enum StoreStartError {
         /// Cluster of the scheduler.
         wanted: ClusterId,
     },
+    /// The directory belongs to a member of the scheduler, whose id a store may have as well.
+    #[error(
+        "{path} belongs to a member of the scheduler: give the store its own --data-dir",
+        path = path.display()
+    )]
+    MemberDirectory {
+        /// Data directory.
+        path: PathBuf,
+    },
     /// The directory was written with another API version.
     #[error(
         "{path} was written with API version {found}, the cluster's is {wanted}",

@@ -315,7 +315,7 @@ fn describe(found: &StoreDetail, out: &mut Output) -> Result<ExitStatus, CliErro
     });
     let lost_peers = match found.lost_below {
         0 => "complete".to_owned(),
-        id => format!("incomplete: peers with ids below {id} are being replaced"),
+        id => format!("was incomplete: the affected peers, with ids below {id}, get replaced"),
     };
     let late =
         found.late.map(slowness).map(|late| format!(", {late}: leaders move to other stores"));

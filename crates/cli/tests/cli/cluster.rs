@@ -26,6 +26,12 @@ impl TestDir {
         self.0.path().join(name).to_str().expect("UTF-8 paths").to_owned()
     }
 
+    /// Copies the directory of a stopped process.
+    fn copy(&self, from: &str, to: &str) {
+        let copied = Command::new("cp").args(["-R", &self.path(from), &self.path(to)]).status();
+        assert!(copied.expect("cp is installed").success());
+    }
+
     pub(crate) fn scheduler(&self, name: &str) -> Server {
         let address = ["--addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
         let named = ["scheduler", "--name", name, "--data-dir", &self.path(name)];
@@ -86,6 +92,25 @@ fn a_store_does_not_start_on_the_directory_of_another_cluster() {
     drop(dir.store("store", &one));
 }
 
+/// Both have the id 1 in the same cluster.
+#[test]
+fn a_store_and_a_scheduler_member_refuse_the_directory_of_each_other() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    dir.store("store", &scheduler).signal(Signal::TERM);
+    let free = ["--addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
+    let named = ["scheduler", "--name", "one", "--data-dir", &dir.path("store")];
+    let result = kiva(&[&named[..], &free].concat());
+    assert!(result.stderr.contains("store belongs to a store"), "{result:?}");
+
+    scheduler.signal(Signal::TERM);
+    dir.copy("one", "member");
+    let scheduler = dir.scheduler("one");
+    let result = dir.start_refused("member", &scheduler);
+    assert!(result.stderr.contains("belongs to a member of the scheduler"), "{result:?}");
+    drop(dir.store("store", &scheduler));
+}
+
 #[test]
 fn the_only_store_keeps_the_data_of_an_older_copy_and_serves_from_its_directory_again() {
     let dir = TestDir::new();
@@ -96,8 +121,7 @@ fn the_only_store_keeps_the_data_of_an_older_copy_and_serves_from_its_directory_
         store.signal(Signal::TERM);
     };
     put("old");
-    let copied = Command::new("cp").args(["-R", &dir.path("store"), &dir.path("copy")]).status();
-    assert!(copied.expect("cp is installed").success());
+    dir.copy("store", "copy");
     put("new");
     // This start tells the scheduler how far the log has grown.
     dir.store("store", &scheduler).signal(Signal::TERM);

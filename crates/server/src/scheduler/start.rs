@@ -16,11 +16,12 @@ use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident};
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
 use kiva_raftstore::open;
 
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::leadership::LeaderLoop;
+use kiva_scheduler::replica::is_member_region;
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -104,6 +105,10 @@ impl<'a> MemberStart<'a> {
         let engine = open_engine(config)?;
         // Refuses the directory of a later version before its records are read.
         load_cluster_version(&*engine.snapshot())?;
+        let regions = load_regions(&*engine.snapshot())?;
+        if regions.iter().any(|(record, _)| !is_member_region(&record.region)) {
+            return Err(SchedulerStartError::StoreDirectory { path: config.data_dir.clone() });
+        }
         let mut etcd = config.etcd.clone();
         let has_users = !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
         let users = has_users.then(|| MemberUsers::load(engine.clone()));

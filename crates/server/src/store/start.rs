@@ -18,12 +18,15 @@ use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::disk::{FileDisk, FileDiskOptions};
 use kiva_raftlog::{Log, LogBatch};
-use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, raise_cluster_version};
+use kiva_raftstore::meta::{
+    StoreIdent, load_cluster_version, load_ident, load_region, raise_cluster_version,
+};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
+use kiva_scheduler::replica;
 use tonic::service::Routes;
 
 use super::metrics::StoreMetrics;
@@ -150,6 +153,10 @@ impl<'a> StoreStart<'a> {
         let engine = Arc::new(TreeEngine::open(path, options)?);
         // Refuses the directory of a later version before its records are read.
         load_cluster_version(&*engine.snapshot())?;
+        let first = load_region(&*engine.snapshot(), replica::REGION)?;
+        if first.is_some_and(|record| replica::is_member_region(&record.region)) {
+            return Err(StoreStartError::MemberDirectory { path: self.config.data_dir.clone() });
+        }
         let saved_ident = load_ident(&*engine.snapshot())?;
         if let Some(ident) = saved_ident {
             self.check_ident(ident, cluster)?;
