@@ -1,12 +1,13 @@
 //! Compiles `proto/` to Rust: `protox` parses and `prost-build` generates the code, so no
 //! `protoc` has to be installed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::PathBuf;
 
 use prost_build::{Method, Service, ServiceGenerator};
-use prost_types::MethodDescriptorProto;
+use prost_types::field_descriptor_proto::{Label, Type};
+use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Root files of the compilation. They import all other files.
 const ROOTS: &[&str] = &[
@@ -175,6 +176,67 @@ fn module(name: &str) -> String {
     module
 }
 
+/// Messages by their full names. The position of a message is the number of its shape.
+type MessagesByName<'a> = BTreeMap<String, &'a DescriptorProto>;
+
+fn collect_messages<'a>(scope: &str, found: &'a [DescriptorProto], all: &mut MessagesByName<'a>) {
+    for message in found {
+        let name = format!("{scope}.{}", message.name());
+        collect_messages(&name, &message.nested_type, all);
+        all.insert(name, message);
+    }
+}
+
+fn shape_of(name: &str, messages: &MessagesByName<'_>) -> String {
+    let position = messages.keys().position(|known| known == name);
+    format!("MessageShape({})", position.expect("the compiler has resolved the name"))
+}
+
+/// Generates the table of the module `shape`.
+fn shape_table(messages: &MessagesByName<'_>) -> String {
+    let mut code = "&[".to_owned();
+    for message in messages.values() {
+        code += "&[";
+        for field in &message.field {
+            let nested = || shape_of(field.type_name(), messages);
+            let shape = match (field.r#type(), field.label() == Label::Repeated) {
+                (Type::Message, false) => format!("Message({})", nested()),
+                (Type::Message, true) => format!("Messages({})", nested()),
+                (Type::String | Type::Bytes, true) => "Strings".to_owned(),
+                (_, true) => "Numbers".to_owned(),
+                (_, false) => continue,
+            };
+            code += &format!("({}, FieldShape::{shape}),", field.number());
+        }
+        code += "],\n";
+    }
+    code + "]"
+}
+
+/// Generates the table of all methods, in the order of their paths.
+fn method_table(files: &FileDescriptorSet, messages: &MessagesByName<'_>) -> String {
+    let mut rows = BTreeMap::new();
+    for file in &files.file {
+        for service in &file.service {
+            for method in &service.method {
+                let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                let mut fields = messages[method.output_type()].field.iter();
+                let region_error = fields.find(|field| field.name() == "region_error");
+                let row = format!(
+                    "MethodInfo {{ path: {path:?}, is_client_streaming: {}, \
+                     is_server_streaming: {}, request: {}, region_error_field: {:?} }},\n",
+                    method.client_streaming(),
+                    method.server_streaming(),
+                    shape_of(method.input_type(), messages),
+                    region_error.map(|field| field.number()),
+                );
+                rows.insert(path, row);
+            }
+        }
+    }
+    format!("&[{}]", rows.into_values().collect::<String>())
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=proto");
@@ -185,19 +247,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Without comments, because this copy is part of the binary.
     std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
 
-    // Path of each method, and whether its requests are a stream.
-    let mut methods = Vec::new();
-    for file in &compiler.file_descriptor_set().file {
-        for service in &file.service {
-            let path = format!("/{}.{}/", file.package(), service.name());
-            let method = |method: &MethodDescriptorProto| {
-                (format!("{path}{}", method.name()), method.client_streaming())
-            };
-            methods.extend(service.method.iter().map(method));
-        }
+    let files = compiler.file_descriptor_set();
+    let mut messages = BTreeMap::new();
+    for file in &files.file {
+        collect_messages(&format!(".{}", file.package()), &file.message_type, &mut messages);
     }
-    methods.sort();
-    std::fs::write(out.join("methods.rs"), format!("&{methods:?}"))?;
+    std::fs::write(out.join("methods.rs"), method_table(&files, &messages))?;
+    std::fs::write(out.join("shapes.rs"), shape_table(&messages))?;
 
     let mut config = prost_build::Config::new();
     // A `bytes` field is a slice of the received frame, not a copy.

@@ -1,11 +1,6 @@
-//! Bounds the memory of a decoded request.
+//! Fields of encoded messages, their limit, and the decoder of streams.
 //!
-//! A decoded request takes more memory than its encoding. An empty pair of a batch is encoded in
-//! two bytes and takes a hundred in memory; an empty command of a frame takes five hundred. A
-//! request of the maximum size with nothing else would fill gigabytes. So the fields of a request
-//! that is long enough to have too many are counted before it is decoded.
-//!
-//! Responses are not bounded, because the client knows the size of its request.
+//! Responses have no such limit, because the client knows the size of its request.
 
 use std::marker::PhantomData;
 
@@ -16,9 +11,9 @@ use tonic::codec::{DecodeBuf, Decoder};
 
 use crate::frame::MethodMessage;
 
-/// Most fields of a request, counting repeated ones each time: one per 64 bytes of the largest
-/// request. Clients send some ten thousand keys or ranges at a time. This many empty pairs take 40
-/// MiB.
+/// Most fields of a request, as its [shape](crate::shape) counts them: one per 64 bytes of the
+/// largest request. Clients send some ten thousand keys or ranges at a time. This many empty pairs
+/// take 40 MiB.
 pub const FIELDS_MAX: usize = 256 * 1024;
 
 /// Smallest encoding of a field in bytes: its tag, and a number or a length.
@@ -83,7 +78,8 @@ impl<'a> Iterator for MessageFields<'a> {
     }
 }
 
-/// Rejects a request with too many fields.
+/// Rejects a message with too many fields, without a look into them. It is for messages that a
+/// request has as `bytes`.
 pub fn check(request: &[u8]) -> Result<(), Status> {
     if request.len() <= FIELDS_MAX * FIELD_SIZE_MIN {
         return Ok(());
@@ -97,23 +93,21 @@ pub fn check(request: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// Decoder that rejects requests with too many fields.
+/// Decoder of the requests of a stream.
 #[derive(Debug)]
-pub(crate) struct BoundedDecoder<M>(PhantomData<M>);
+pub(crate) struct MessageDecoder<M>(PhantomData<M>);
 
-impl<M> Default for BoundedDecoder<M> {
+impl<M> Default for MessageDecoder<M> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<M: MethodMessage> Decoder for BoundedDecoder<M> {
+impl<M: MethodMessage> Decoder for MessageDecoder<M> {
     type Item = M;
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<M>, Status> {
-        let request = buffer.copy_to_bytes(buffer.remaining());
-        check(&request)?;
-        M::decode_slice(request).map(Some)
+        M::decode_slice(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
 }

@@ -40,7 +40,7 @@
 //! - Every method of a service trait has a default body that returns UNIMPLEMENTED, which clients
 //!   take for an older server. A service overrides the methods it supports. Streams are returned as
 //!   [`tonic::codegen::BoxStream`].
-//! - Servers decode requests with a [`codec`] that bounds their memory.
+//! - Servers predict the memory of a request from its [`shape`] before they decode it.
 //! - Unknown fields and methods are skipped, as usual in protobuf. So newer clients can connect.
 //!
 //! # Field numbers
@@ -65,17 +65,41 @@ pub mod client;
 pub mod codec;
 pub mod frame;
 pub mod server;
+pub mod shape;
+
+use shape::MessageShape;
 
 /// Encoded descriptors of all messages and services, for tests and for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("descriptors");
 
-/// Paths of all methods in order, and whether their requests are a stream.
-const METHODS: &[(&str, bool)] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+/// All methods, in the order of their paths.
+static METHODS: &[MethodInfo] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
+/// Properties of a method, for code that handles the messages of all methods as bytes.
+#[derive(Debug)]
+pub struct MethodInfo {
+    /// Path in requests.
+    pub path: &'static str,
+    /// True if the requests are a stream.
+    pub is_client_streaming: bool,
+    /// True if the responses are a stream.
+    pub is_server_streaming: bool,
+    /// Shape of a request.
+    pub request: MessageShape,
+    /// Number of the field for a region error, if the response has one.
+    pub region_error_field: Option<u32>,
+}
+
+impl MethodInfo {
+    /// Looks up a method by its path.
+    pub fn of(path: &str) -> Option<&'static Self> {
+        METHODS.get(METHODS.binary_search_by_key(&path, |method| method.path).ok()?)
+    }
+}
 
 /// True if the requests of a method are a stream; `None` if there is no such method.
 pub fn is_client_streaming(path: &str) -> Option<bool> {
-    let found = METHODS.binary_search_by_key(&path, |&(path, _)| path).ok()?;
-    METHODS.get(found).map(|&(_, is_client_streaming)| is_client_streaming)
+    MethodInfo::of(path).map(|method| method.is_client_streaming)
 }
 
 /// Pushed-down reads.

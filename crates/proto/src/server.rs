@@ -24,7 +24,7 @@ use tonic_prost::ProstEncoder;
 pub(crate) use tonic::codegen::BoxStream;
 pub(crate) use tonic::{Request, Response, Streaming};
 
-use crate::codec::{self, BoundedDecoder};
+use crate::codec::MessageDecoder;
 use crate::frame::{self, MethodMessage, SliceDecoder};
 
 /// Future of a method.
@@ -174,7 +174,7 @@ impl<M: MethodMessage> RequestContent for Streaming<M> {
     ) -> Result<Request<Self>, Status> {
         frame::refuse_compressed(request.headers())?;
         let (parts, body) = request.into_parts();
-        let messages = Streaming::new_request(BoundedDecoder::default(), body, None, limit);
+        let messages = Streaming::new_request(MessageDecoder::default(), body, None, limit);
         Ok(Request::from_parts(
             MetadataMap::from_headers(parts.headers),
             parts.extensions,
@@ -196,7 +196,6 @@ async fn read_message(
     if let Some(trailers) = messages.trailers().await? {
         parts.headers.extend(trailers.into_headers());
     }
-    codec::check(&message)?;
     Ok(Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, message))
 }
 

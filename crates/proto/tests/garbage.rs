@@ -6,7 +6,8 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use kiva_proto::codec::MessageFields;
-use kiva_proto::{coprocessor, keyspacepb, kvrpcpb, pdpb, tikvpb};
+use kiva_proto::shape::FieldCounter;
+use kiva_proto::{MethodInfo, coprocessor, keyspacepb, kvrpcpb, pdpb, tikvpb};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -145,5 +146,31 @@ proptest! {
         {
             prop_assert!(batch.requests.len() <= total);
         }
+    }
+}
+
+#[test]
+fn nested_fields_are_counted_in_chunks_of_any_size() {
+    let context = kvrpcpb::Context { resolved_locks: vec![1; 160], ..Default::default() };
+    let pair = kvrpcpb::KvPair { key: "key".into(), value: "value".into(), ..Default::default() };
+    let put = kvrpcpb::RawBatchPutRequest {
+        context: Some(context),
+        pairs: vec![pair; 100],
+        ..Default::default()
+    };
+    let cmd = Some(tikvpb::batch_commands_request::request::Cmd::RawBatchPut(put));
+    let requests = vec![tikvpb::batch_commands_request::Request { cmd }; 3];
+    let frame = tikvpb::BatchCommandsRequest { requests, request_ids: Vec::new() }.encode_to_vec();
+    let shape = MethodInfo::of("/tikvpb.Tikv/BatchCommands").expect("a method").request;
+    for size in [1, 2, 7, frame.len()] {
+        let mut counter = FieldCounter::new(shape, frame.len());
+        let counts: Vec<_> = frame.chunks(size).map(|chunk| counter.feed(chunk)).collect();
+        // Each command, its pairs, and its list of numbers.
+        assert_eq!(counts.last(), Some(&Ok(3 * (1 + 100 + 11))), "chunks of {size}");
+    }
+    for (at, byte) in (0..200).flat_map(|at| [0, 2, 0x0a, 0x7f, 0xff].map(|byte| (at, byte))) {
+        let mut changed = frame.clone();
+        changed[at] = byte;
+        assert!(shape.count(&changed).unwrap_or(0) <= frame.len() / 2, "{byte} at {at}");
     }
 }
