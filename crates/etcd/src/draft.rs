@@ -11,7 +11,7 @@ use kiva_engine::WriteBatch;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
 use crate::keys::{bounds, span};
-use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX};
+use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX, TXN_READ_SIZE_MAX};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::*;
 use crate::range::{collect, header};
@@ -216,6 +216,10 @@ impl Draft {
     fn run(&mut self, operation: &Operation, run: &mut TxnRun<'_>) -> EtcdResult<OperationResult> {
         Ok(match operation {
             Operation::RequestRange(range) => {
+                refuse_if(
+                    run.response_size > TXN_READ_SIZE_MAX,
+                    EtcdError::TXN_RESPONSE_TOO_LARGE,
+                )?;
                 let response = self.range(range)?;
                 response.kvs.iter().try_for_each(|version| run.count(version))?;
                 OperationResult::ResponseRange(response)
@@ -379,6 +383,22 @@ mod tests {
     use kiva_engine::memory::MemoryEngine;
 
     use super::*;
+
+    #[test]
+    fn a_transaction_cannot_multiply_its_response_without_end() {
+        let view = MvccView::open(MemoryEngine::new().snapshot()).unwrap();
+        let mut draft = Draft::new(view, EtcdFlaws::NONE);
+        let value = vec![0; 1 << 20].into();
+        let put = PutRequest { key: "a".into(), value, ..Default::default() };
+        draft.execute(&Operation::RequestPut(put), &|_| false).unwrap();
+        let mut read = |count| {
+            let get = RangeRequest { key: "a".into(), ..Default::default() };
+            let success = vec![RequestOp { request: Some(Operation::RequestRange(get)) }; count];
+            let txn = TxnRequest { success, ..Default::default() };
+            draft.execute(&Operation::RequestTxn(txn), &|_| false).map(drop)
+        };
+        assert_eq!([read(64), read(65)], [Ok(()), Err(EtcdError::TXN_RESPONSE_TOO_LARGE)]);
+    }
 
     #[test]
     fn a_range_is_deleted_only_if_the_history_has_room_for_it() {
