@@ -11,6 +11,7 @@ use kiva_base::{
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::router::RequestContext;
+use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{Outcome, ReadRules};
 
 use crate::admission::AdmissionClass;
@@ -85,10 +86,10 @@ pub struct RegionView<'a> {
 }
 
 impl RegionView<'_> {
-    /// Fails if a response of this size exceeds the limit.
-    pub fn check_response_size(&self, size: usize) -> Result<(), RegionError> {
+    /// Fails if a response exceeds the limit, by its bytes or by the number of its pairs.
+    pub fn check_response_size(&self, size: ReadStats) -> Result<(), RegionError> {
         let limit = self.response_size_max;
-        if size > limit {
+        if size.bytes > limit || size.pairs > limit / PAIR_MEMORY {
             return Err(RegionError::ResponseTooLarge { limit: limit as u64 });
         }
         Ok(())
@@ -127,11 +128,13 @@ pub struct ReadStats {
 impl ReadStats {
     /// Creates the statistics from the size of each pair.
     pub fn from_sizes(pairs: impl Iterator<Item = usize>) -> Self {
-        pairs.fold(Self::default(), |found, size| Self {
-            pairs: found.pairs + 1,
-            bytes: found.bytes + size,
-            ..found
-        })
+        pairs.fold(Self::default(), Self::with_pair)
+    }
+
+    /// Adds a pair with `size` bytes of key and value.
+    #[must_use]
+    pub fn with_pair(self, size: usize) -> Self {
+        Self { pairs: self.pairs + 1, bytes: self.bytes + size, ..self }
     }
 }
 

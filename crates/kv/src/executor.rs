@@ -32,6 +32,7 @@ use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::{ReadView, Replica, Router};
 use kiva_txn::flaw::{self, TxnFlaw};
+use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{Isolation, Outcome, ReadRules};
 
 use crate::admission::{Admission, AdmissionClass, AdmissionPermit};
@@ -326,7 +327,7 @@ impl Executor {
         let view = self.shared.region_view(&view, rules);
         let reply = command.read(&view)?;
         let stats = C::stats(&reply);
-        view.check_response_size(stats.bytes)?;
+        view.check_response_size(stats)?;
         self.shared.report_locks::<C>(&reply, stats);
         timer.set_stats(stats);
         Ok(reply)
@@ -724,8 +725,8 @@ impl Shared {
         }
         let reply = reply?;
         let stats = C::stats(&reply);
-        view.check_response_size(stats.bytes)?;
-        admitted.add(stats.bytes);
+        view.check_response_size(stats)?;
+        admitted.add(stats.bytes.max(stats.pairs * PAIR_MEMORY));
         Ok((reply, stats))
     }
 

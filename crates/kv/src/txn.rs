@@ -7,6 +7,7 @@ use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
 use kiva_base::{EncodedKey, Feature, Key, KeyRange, LockInfo, Timestamp};
 use kiva_txn::flaw::{self, TxnFlaw};
+use kiva_txn::limits::{PAIR_MEMORY, lock_size};
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{
     BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus, Cleanup, Commit,
@@ -275,9 +276,9 @@ fn pair_stats(answer: &KeyResult<Vec<Pair>>) -> ReadStats {
     let mut met_lock = answer.is_err();
     let size = |pair: &Pair| match pair {
         Pair::Value { key, value, .. } => key.as_bytes().len() + value.len(),
-        Pair::Locked(_) => {
+        Pair::Locked(lock) => {
             met_lock = true;
-            0
+            lock_size(lock)
         }
     };
     let found = ReadStats::from_sizes(answer.iter().flatten().map(size));
@@ -458,7 +459,12 @@ impl ReadCommand for ScanLock {
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error> {
-        Ok(kiva_txn::scan_lock(view.snapshot, self, view.range)?)
+        // One lock more than fits is enough to refuse the response.
+        let limit = self.limit.min(view.response_size_max / PAIR_MEMORY + 1);
+        let locks =
+            kiva_txn::scan_lock(view.snapshot, &ScanLock { limit, ..self.clone() }, view.range)?;
+        view.check_response_size(ReadStats::from_sizes(locks.iter().map(lock_size)))?;
+        Ok(locks)
     }
 }
 

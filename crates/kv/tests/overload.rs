@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawGet};
+use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, RegionError, Timestamp};
 use kiva_kv::limits::LONG_READS_MAX;
@@ -105,8 +105,8 @@ fn unsent_results_block_further_long_reads() {
     let (mut first, mut second) = (pin!(read()), pin!(read()));
     assert!(poll(first.as_mut()).is_none() && poll(second.as_mut()).is_none());
     pool.release();
-    assert_eq!(busy_reason(block_on(second)), "long reads take 6 bytes");
-    assert_eq!(busy_reason(block_on(read())), "long reads take 6 bytes");
+    assert_eq!(busy_reason(block_on(second)), "long reads take 128 bytes");
+    assert_eq!(busy_reason(block_on(read())), "long reads take 128 bytes");
     assert_eq!(block_on(first).expect("the first read is complete").len(), 1);
     let mut third = pin!(read());
     assert!(poll(third.as_mut()).is_none());
@@ -190,6 +190,47 @@ fn a_transactional_response_is_complete_or_refused() {
     };
     assert_eq!(get(10).ok(), Some(10));
     assert!(is_too_large(get(11)));
+}
+
+/// The limit of 10,500 bytes has room for 82 pairs, however small they are.
+#[test]
+fn pairs_count_as_well_as_bytes() {
+    let store = Store::new();
+    store.put("k", "v");
+    let executor = executor_with_small_responses(&store);
+    let scan = |count| {
+        let ranges = vec![("k".into(), "l".into()); count];
+        let order = kiva_engine::Order::Forward;
+        let scan = RawBatchScan { cf: String::new(), ranges, limit: 9, key_only: true, order };
+        block_on(executor.read(&store.ctx, scan))
+    };
+    assert_eq!(scan(82).expect("they fit").len(), 82);
+    assert!(is_too_large(scan(83)));
+    let keys = vec![Key::from("k"); 83];
+    assert!(is_too_large(block_on(
+        executor.read(&store.ctx, RawBatchGet { cf: String::new(), keys })
+    )));
+}
+
+#[test]
+fn locks_count_in_a_response() {
+    let store = Store::new();
+    let (keys, _) = pairs();
+    let keys: Vec<_> = keys.iter().map(|key| key.repeat(100)).collect();
+    let deletes: Vec<_> = keys.iter().map(|key| (key.as_str(), MutationOp::Delete)).collect();
+    let written = block_on(store.executor.write(&store.ctx, prewrite(&deletes, 10)));
+    written.expect("a write").expect("no conflict");
+    let (executor, version) = (executor_with_small_responses(&store), Timestamp(20));
+    let get = |count| {
+        let get = kiva_txn::BatchGet { keys: vec![keys[0].clone().into(); count], version };
+        block_on(executor.read(&store.ctx, get))
+    };
+    assert!(get(10).is_ok() && is_too_large(get(20)));
+    let scan = Scan { limit: 40, version, ..Scan::default() };
+    assert!(is_too_large(block_on(executor.read(&store.ctx, scan))));
+    let (start, end) = (Key::default(), Key::default());
+    let locks = kiva_txn::ScanLock { start, end, max_version: version, limit: usize::MAX };
+    assert!(is_too_large(block_on(executor.read(&store.ctx, locks))));
 }
 
 #[test]

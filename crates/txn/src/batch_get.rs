@@ -7,7 +7,7 @@ use kiva_engine::EngineSnapshot;
 
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, TxnError};
-use crate::read_rules::{ReadRules, add_value_size};
+use crate::read_rules::{ReadRules, ResponseSize};
 use crate::reader::MvccReader;
 use crate::requirements::Requirements;
 
@@ -25,21 +25,20 @@ pub fn batch_get(
     rules: &ReadRules,
 ) -> Result<KeyResult<Vec<Pair>>, TxnError> {
     let reader = MvccReader::new(view);
-    let (mut pairs, mut size) = (Vec::new(), 0);
+    let (mut pairs, mut size) = (Vec::new(), ResponseSize::default());
     for key in &request.keys {
         let encoded = match encode_key(key) {
             Ok(encoded) => encoded,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        match rules.read(&reader, key, &encoded, request.version)? {
-            Ok(None) => {}
-            Ok(Some((commit_ts, value))) => {
-                add_value_size(&value, &mut size, rules.response_size_max)?;
-                pairs.push(Pair::Value { key: key.clone(), value, commit_ts });
-            }
-            Err(KeyError::Locked(lock)) => pairs.push(Pair::Locked(lock)),
+        let pair = match rules.read(&reader, key, &encoded, request.version)? {
+            Ok(None) => continue,
+            Ok(Some((commit_ts, value))) => Pair::Value { key: key.clone(), value, commit_ts },
+            Err(KeyError::Locked(lock)) => Pair::Locked(lock),
             Err(refusal) => return Ok(Err(refusal)),
-        }
+        };
+        size.add_pair(&pair, rules.response_size_max)?;
+        pairs.push(pair);
     }
     Ok(Ok(pairs))
 }

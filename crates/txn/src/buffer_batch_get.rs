@@ -8,7 +8,7 @@ use kiva_engine::EngineSnapshot;
 
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, TxnError};
-use crate::read_rules::add_value_size;
+use crate::read_rules::ResponseSize;
 use crate::reader::MvccReader;
 
 /// Returns the uncommitted writes of the transaction, in the order of the request. Keys that it has
@@ -20,7 +20,7 @@ pub fn buffer_batch_get(
     response_size_max: usize,
 ) -> Result<KeyResult<Vec<BufferedWrite>>, TxnError> {
     let reader = MvccReader::new(view);
-    let (mut writes, mut size) = (Vec::new(), 0);
+    let (mut writes, mut size) = (Vec::new(), ResponseSize::default());
     for key in &request.keys {
         let encoded = match encode_key(key) {
             Ok(encoded) => encoded,
@@ -30,9 +30,7 @@ pub fn buffer_batch_get(
             && matches!(lock.kind, LockKind::Put | LockKind::Delete)
         {
             let value = reader.value_of_lock(&encoded, &lock)?;
-            value
-                .iter()
-                .try_for_each(|value| add_value_size(value, &mut size, Some(response_size_max)))?;
+            size.add(value.as_ref().map_or(0, |value| value.len()), Some(response_size_max))?;
             writes.push((key.clone(), value));
         }
     }

@@ -11,8 +11,9 @@ use kiva_base::{EncodedKey, Key, Timestamp};
 use kiva_engine::EngineSnapshot;
 
 use crate::flaw::{self, TxnFlaw};
-use crate::limits::encode_key;
+use crate::limits::{CHECKED_LOCKS_SIZE_MAX, encode_key, lock_size};
 use crate::outcome::{KeyResult, Outcome, TxnError};
+use crate::read_rules::ResponseSize;
 use crate::reader::{MvccReader, OwnRecord};
 use crate::requirements::Requirements;
 use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
@@ -37,7 +38,8 @@ pub fn check_secondaries(
 ) -> Result<Outcome<KeyResult<Secondaries>>, TxnError> {
     let start_ts = request.start_ts;
     let reader = MvccReader::new(view);
-    let mut locks = Vec::with_capacity(request.keys.len());
+    let mut locks = Vec::new();
+    let mut size = ResponseSize::default();
     for key in &request.keys {
         let encoded = match encode_key(key) {
             Ok(encoded) => encoded,
@@ -46,7 +48,9 @@ pub fn check_secondaries(
         let lock = reader.lock_for_txn(&encoded, start_ts)?;
         let own = lock.as_ref().filter(|lock| lock.start_ts == start_ts);
         if let Some(own) = own.filter(|own| own.kind != LockKind::Pessimistic) {
-            locks.push(own.info(key));
+            let info = own.info(key);
+            size.add(lock_size(&info), Some(CHECKED_LOCKS_SIZE_MAX))?;
+            locks.push(info);
             continue;
         }
         let mut writer = MvccWriter::new();

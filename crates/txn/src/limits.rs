@@ -1,6 +1,6 @@
 //! Size limits of transactions, and batch sizes of long operations.
 
-use kiva_base::error::KeyError;
+use kiva_base::error::{KeyError, LockInfo};
 use kiva_base::{EncodedKey, Key, codec};
 
 /// Largest encoded (memcomparable) key in bytes, as in TiKV. With a timestamp, a key eight times as
@@ -50,10 +50,25 @@ pub const CHANGE_PAGE_SIZE_MAX: usize = 1024 * 1024;
 /// response, and mostly the newest ones matter.
 pub const MVCC_INFO_RECORDS_MAX: usize = 100;
 
+/// Memory of a pair of a response in bytes, besides its key and value. A response may have one pair
+/// for so many bytes of its limit: half a million at most.
+pub const PAIR_MEMORY: usize = 128;
+
+/// Most bytes of the locks that a check of secondaries returns. A transaction with async commit has
+/// some hundred keys.
+pub const CHECKED_LOCKS_SIZE_MAX: usize = 32 * 1024 * 1024;
+
 const _: () =
     assert!(ENCODED_KEY_SIZE_MAX + codec::TIMESTAMP_SIZE < kiva_engine::limits::KEY_SIZE_MAX);
 const _: () = assert!(SHORT_VALUE_SIZE_MAX <= u8::MAX as usize);
 const _: () = assert!(RESOLVE_LOCKS_EXAMINED_MAX >= RESOLVE_LOCKS_MAX);
+
+/// Returns the bytes that a lock adds to a response.
+pub fn lock_size(lock: &LockInfo) -> usize {
+    let keys = [&lock.key, &lock.primary].into_iter().chain(&lock.secondaries);
+    let own: usize = keys.map(|key| size_of::<Key>() + key.as_bytes().len()).sum();
+    size_of::<LockInfo>() + own + lock.shared.iter().map(lock_size).sum::<usize>()
+}
 
 /// Encodes `key`, or returns an error that names the limit.
 pub(crate) fn encode_key(key: &Key) -> Result<EncodedKey, KeyError> {

@@ -30,7 +30,7 @@ use crate::flaw::{self, TxnFlaw};
 use crate::limits::{SHARED_LOCKS_MAX, encode_key};
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
-use crate::read_rules::add_value_size;
+use crate::read_rules::ResponseSize;
 use crate::reader::{MvccReader, OwnRecord};
 use crate::record::ValueFamily;
 use crate::requirements::Requirements;
@@ -73,14 +73,13 @@ pub fn pessimistic_lock(
     }
     let reader = MvccReader::new(view);
     let mut writer = MvccWriter::new();
-    let (mut found, mut size) = (Vec::with_capacity(request.keys.len()), 0);
+    let (mut found, mut size) = (Vec::with_capacity(request.keys.len()), ResponseSize::default());
     for (key, assertion) in &request.keys {
         match lock_key(&reader, &mut writer, request, key, *assertion)? {
             Ok(locked) => {
-                let mut value = locked.value.iter();
-                value.try_for_each(|value| {
-                    add_value_size(value, &mut size, Some(response_size_max))
-                })?;
+                if let Some(value) = &locked.value {
+                    size.add(value.len(), Some(response_size_max))?;
+                }
                 found.push(locked);
             }
             Err(refusal) => return Ok(Outcome::refused(refusal)),

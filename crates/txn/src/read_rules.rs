@@ -24,7 +24,9 @@ use bytes::Bytes;
 use kiva_base::error::{ConflictReason, KeyError, LockKind};
 use kiva_base::{EncodedKey, Key, Timestamp};
 
+use crate::Pair;
 use crate::flaw::{self, TxnFlaw};
+use crate::limits::{PAIR_MEMORY, lock_size};
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, TxnError};
 use crate::reader::MvccReader;
@@ -65,16 +67,33 @@ pub(crate) enum LockCheck {
     Blocked(KeyError),
 }
 
-/// Adds the size of a value to that of the response, and fails above the limit.
-pub(crate) fn add_value_size(
-    value: &Bytes,
-    size: &mut usize,
-    response_size_max: Option<usize>,
-) -> Result<(), TxnError> {
-    *size += value.len();
-    match response_size_max {
-        Some(limit) if *size > limit => Err(TxnError::ResponseTooLarge { limit }),
-        _ => Ok(()),
+/// Size of a response so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ResponseSize {
+    pairs: usize,
+    bytes: usize,
+}
+
+impl ResponseSize {
+    /// Adds a pair or a lock of `size` bytes. Fails above the limit, by bytes or by pairs.
+    pub(crate) fn add(&mut self, size: usize, limit: Option<usize>) -> Result<(), TxnError> {
+        self.pairs += 1;
+        self.bytes += size;
+        match limit {
+            Some(limit) if self.bytes > limit || self.pairs > limit / PAIR_MEMORY => {
+                Err(TxnError::ResponseTooLarge { limit })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds a pair of a scan or a batch get.
+    pub(crate) fn add_pair(&mut self, pair: &Pair, limit: Option<usize>) -> Result<(), TxnError> {
+        let size = match pair {
+            Pair::Value { key, value, .. } => key.as_bytes().len() + value.len(),
+            Pair::Locked(lock) => lock_size(lock),
+        };
+        self.add(size, limit)
     }
 }
 

@@ -11,7 +11,7 @@ use kiva_base::{EncodedKey, Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
 use crate::outcome::{KeyResult, TxnError};
-use crate::read_rules::{LockCheck, ReadRules, add_value_size};
+use crate::read_rules::{LockCheck, ReadRules, ResponseSize};
 use crate::reader::{decode_lock_entry, end_of_records};
 use crate::requirements::Requirements;
 use scanner::Scanner;
@@ -108,8 +108,7 @@ struct ScanBuffer {
     pairs: Vec<Pair>,
     /// Number of scanned pairs, including those that the sampling left out.
     scanned: usize,
-    /// Bytes of the values.
-    size: usize,
+    size: ResponseSize,
 }
 
 impl ScanBuffer {
@@ -126,12 +125,8 @@ impl ScanBuffer {
                 None => break,
                 Some(Ok(pair)) => {
                     let is_sampled = sample_step < 2 || self.scanned.is_multiple_of(sample_step);
-                    if let Pair::Value { value, .. } = &pair
-                        && is_sampled
-                    {
-                        add_value_size(value, &mut self.size, rules.response_size_max)?;
-                    }
                     if is_sampled || matches!(pair, Pair::Locked(_)) {
+                        self.size.add_pair(&pair, rules.response_size_max)?;
                         self.pairs.push(pair);
                     }
                     self.scanned += 1;

@@ -67,10 +67,10 @@ impl ReadCommand for RawBatchGet {
 
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
         let cf = family(view.api, &self.cf)?;
-        let (mut pairs, mut size) = (Vec::new(), 0);
+        let (mut pairs, mut size) = (Vec::new(), ReadStats::default());
         for key in &self.keys {
             if let Some(value) = view.raw_value(cf, key)? {
-                size += value.value.len();
+                size = size.with_pair(key.as_bytes().len() + value.value.len());
                 view.check_response_size(size)?;
                 pairs.push((key.clone(), value.value));
             }

@@ -46,22 +46,31 @@ impl ReadCommand for RawScan {
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
-        let cf = family(view.api, &self.cf)?;
-        let (mut pairs, mut size) = (Vec::new(), 0);
-        let (low, high) = self.order.orient(&self.start, &self.end);
-        let Some(range) = view.api.stored_range(KeyMode::Raw, low, high) else {
-            return Ok(pairs);
-        };
-        let range = range.intersect(view.range);
-        scan_live(view, cf, &range, self.order, self.limit, |key, record| {
-            let value = if self.key_only { Bytes::new() } else { record.value };
-            size += value.len();
-            view.check_response_size(size)?;
-            pairs.push((view.api.raw_user_key(&key)?, value));
-            Ok(())
-        })?;
+        let mut pairs = Vec::new();
+        append_pairs(self, view, &mut pairs, &mut ReadStats::default())?;
         Ok(pairs)
     }
+}
+
+/// Adds the pairs of a scan to a response of this size, and fails as soon as it is too large.
+fn append_pairs(
+    scan: &RawScan,
+    view: &RegionView<'_>,
+    pairs: &mut Vec<RawPair>,
+    size: &mut ReadStats,
+) -> Result<(), Error> {
+    let cf = family(view.api, &scan.cf)?;
+    let (low, high) = scan.order.orient(&scan.start, &scan.end);
+    let Some(range) = view.api.stored_range(KeyMode::Raw, low, high) else { return Ok(()) };
+    let range = range.intersect(view.range);
+    scan_live(view, cf, &range, scan.order, scan.limit, |key, record| {
+        let key = view.api.raw_user_key(&key)?;
+        let value = if scan.key_only { Bytes::new() } else { record.value };
+        *size = size.with_pair(key.as_bytes().len() + value.len());
+        view.check_response_size(*size)?;
+        pairs.push((key, value));
+        Ok(())
+    })
 }
 
 /// Iterates over the ranges, with omitted ends filled in.
@@ -112,7 +121,7 @@ impl ReadCommand for RawBatchScan {
     }
 
     fn read(&self, view: &RegionView<'_>) -> Result<Vec<RawPair>, Error> {
-        let (mut pairs, mut size) = (Vec::new(), 0);
+        let (mut pairs, mut size) = (Vec::new(), ReadStats::default());
         for (start, end) in ranges(self) {
             let scan = RawScan {
                 cf: self.cf.clone(),
@@ -122,10 +131,7 @@ impl ReadCommand for RawBatchScan {
                 key_only: self.key_only,
                 order: self.order,
             };
-            let mut more = scan.read(view)?;
-            size += pair_stats(&more).bytes;
-            view.check_response_size(size)?;
-            pairs.append(&mut more);
+            append_pairs(&scan, view, &mut pairs, &mut size)?;
         }
         Ok(pairs)
     }
