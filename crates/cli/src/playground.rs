@@ -61,6 +61,9 @@ pub(crate) struct PlaygroundArgs {
     /// API version of a new cluster [default: 1]
     #[arg(long, value_enum, value_name = "VERSION")]
     api_version: Option<ApiVersionArg>,
+    /// Memory budget of all stores together [default: 1 GiB, or less if memory is short]
+    #[arg(long, value_name = "BYTES")]
+    memory_bytes: Option<u64>,
     /// Configuration file in TOML with the sections [scheduler], [store] and [security], without
     /// addresses and directories
     #[arg(long, value_name = "FILE")]
@@ -148,6 +151,7 @@ impl PlaygroundArgs {
 pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
     let [port, store_ports, status_ports] = args.check()?;
     let mut config = serve::settings(args.config.as_deref())?;
+    config.store.memory_bytes = args.memory_bytes.unwrap_or(config.store.memory_bytes);
     let security = args.tls_paths.merge(std::mem::take(&mut config.security));
     let options = ClusterOptions {
         stores: Some(args.stores),

@@ -46,6 +46,7 @@ pub(crate) trait ServerHandle: Send + 'static {
 pub(crate) fn until_signal<R: ServerHandle>(
     start: impl FnOnce(Shutdown) -> Result<R, CliError> + Send + 'static,
 ) -> Result<ExitStatus, CliError> {
+    kiva_server::resources::raise_open_files_limit();
     let (trigger, shutdown) = runtime::shutdown();
     block_on(async {
         let mut signals = ServerSignals::listen()?;

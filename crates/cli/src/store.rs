@@ -43,6 +43,9 @@ pub(crate) struct StoreArgs {
     /// Location labels for the placement of replicas
     #[arg(long, value_name = "k=v,…", value_delimiter = ',', value_parser = parse_label)]
     labels: Option<Vec<(String, String)>>,
+    /// Memory budget [default: half of the cgroup's limit, or a quarter of the machine's memory]
+    #[arg(long, value_name = "BYTES")]
+    memory_bytes: Option<u64>,
     /// Configuration file in TOML, sections [store] and [security]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -73,6 +76,7 @@ impl StoreArgs {
             status_addr: self.status_addr.unwrap_or(file.status_addr),
             advertise_status_addr: self.advertise_status_addr.or(file.advertise_status_addr),
             labels: labels.unwrap_or(file.labels),
+            memory_bytes: self.memory_bytes.unwrap_or(file.memory_bytes),
             ..file
         };
         let security = self.security.merge(security)?;
@@ -91,6 +95,7 @@ impl StoreArgs {
 pub(crate) fn run(args: StoreArgs) -> Result<ExitStatus, CliError> {
     let is_check = args.check_config;
     let (config, security) = args.settings()?;
+    config.warn_of_memory(1);
     if is_check {
         let addresses = [("addr", &config.addr), ("status-addr", &config.status_addr)];
         return crate::check_config::run("store", &config.data_dir, &addresses);

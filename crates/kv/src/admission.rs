@@ -12,8 +12,8 @@
 //! | writes | many commands need the same keys, or the log is slow |
 //! | transaction control | as for writes; separate, because other transactions wait for it |
 //! | lock waits | many transactions need the same lock |
-//! | incoming writes | clients send large requests; separate, so that small writes go on |
-//! | queued streams | as for incoming writes, on batch streams |
+//! | incoming requests | clients send large requests; separate, so that small ones go on |
+//! | queued streams | as for incoming requests, on batch streams |
 //!
 //! Invariants:
 //!
@@ -44,16 +44,16 @@ pub enum AdmissionClass {
     TxnControl,
     /// Waits for the lock of another transaction.
     LockWait,
-    /// Large write that is still being received.
-    IncomingWrite,
-    /// Batch stream that waits for capacity among the incoming writes. The bytes received meanwhile
-    /// count.
+    /// Large request, from its first byte until it is answered.
+    IncomingRequest,
+    /// Batch stream that waits for capacity among the incoming requests. The bytes received
+    /// meanwhile count.
     QueuedStream,
 }
 
-/// In-flight commands of one store. Clones share the state.
+/// In-flight commands of one store or port. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct Admission {
+pub struct Admission {
     shared: Arc<Shared>,
 }
 
@@ -79,13 +79,15 @@ pub struct AdmissionPermit {
     shared: Arc<Shared>,
     class: AdmissionClass,
     bytes: usize,
+    /// False for memory that belongs to no running command.
+    is_command: bool,
 }
 
 impl Admission {
-    /// Creates the limits from the memory for writes and for results of long reads. Incoming writes
-    /// and queued streams may each take as much as writes; point reads may take half as much as
-    /// long reads.
-    pub(crate) fn new(write_memory_max: usize, read_memory_max: usize) -> Self {
+    /// Creates the limits from the memory for writes and for results of long reads. Incoming
+    /// requests and queued streams may each take as much as writes; point reads may take half as
+    /// much as long reads.
+    pub fn new(write_memory_max: usize, read_memory_max: usize) -> Self {
         let usage = |name, commands_max, bytes_max| ClassUsage {
             name,
             commands: AtomicUsize::new(0),
@@ -99,7 +101,7 @@ impl Admission {
             usage("writes", WRITES_MAX, write_memory_max),
             usage("transaction control commands", TXN_CONTROL_MAX, usize::MAX),
             usage("lock waits", LOCK_WAITS_MAX, usize::MAX),
-            usage("incoming writes", WRITES_MAX, write_memory_max),
+            usage("incoming requests", WRITES_MAX, write_memory_max),
             usage("queued streams", WRITES_MAX, write_memory_max),
         ];
         Self { shared: Arc::new(Shared { classes, rejected: AtomicU64::new(0) }) }
@@ -107,36 +109,56 @@ impl Admission {
 
     /// Admits a command with this many bytes. A command above the limit is admitted if the class is
     /// not full.
-    pub(crate) fn admit(
+    pub fn admit(
         &self,
         class: AdmissionClass,
         bytes: usize,
     ) -> Result<AdmissionPermit, RegionError> {
-        let (mut permit, before) = self.start(class);
+        let mut permit = self.permit(class, true);
+        let before = permit.usage().commands.fetch_add(1, Ordering::Relaxed);
         let usage = permit.usage();
         if before >= usage.commands_max {
-            return Err(permit.reject(format!("{before} {} are in flight", usage.name)));
+            return Err(self.reject(format!("{before} {} are in flight", usage.name)));
         }
         permit.check_bytes()?;
         permit.add(bytes);
         Ok(permit)
     }
 
-    /// Counts a finished command until its response is sent, regardless of the limits.
-    pub(crate) fn track(&self, class: AdmissionClass, bytes: usize) -> AdmissionPermit {
-        let (mut permit, _) = self.start(class);
+    /// Counts memory that belongs to no running command, such as an unsent response, regardless of
+    /// the limits.
+    pub fn track(&self, class: AdmissionClass, bytes: usize) -> AdmissionPermit {
+        let mut permit = self.permit(class, false);
         permit.add(bytes);
         permit
     }
 
-    /// Counts one more command. Returns its permit, and the number of commands before it.
-    fn start(&self, class: AdmissionClass) -> (AdmissionPermit, usize) {
-        let before = self.shared.classes[class as usize].commands.fetch_add(1, Ordering::Relaxed);
-        (AdmissionPermit { shared: self.shared.clone(), class, bytes: 0 }, before)
+    fn permit(&self, class: AdmissionClass, is_command: bool) -> AdmissionPermit {
+        AdmissionPermit { shared: self.shared.clone(), class, bytes: 0, is_command }
+    }
+
+    /// Counts a rejection by a limit of the caller, and returns its error.
+    pub fn reject(&self, reason: String) -> RegionError {
+        self.shared.reject(reason)
+    }
+
+    /// Returns the name of a class, in the plural.
+    pub fn name(&self, class: AdmissionClass) -> &'static str {
+        self.shared.classes[class as usize].name
+    }
+
+    /// Returns the memory that a class takes.
+    pub fn bytes(&self, class: AdmissionClass) -> usize {
+        self.shared.classes[class as usize].bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the memory limit of a class.
+    pub fn bytes_max(&self, class: AdmissionClass) -> usize {
+        self.shared.classes[class as usize].bytes_max
     }
 
     /// Returns true if the commands of a class have reached their memory limit.
-    pub(crate) fn is_full(&self, class: AdmissionClass) -> bool {
+    pub fn is_full(&self, class: AdmissionClass) -> bool {
         self.shared.classes[class as usize].is_full()
     }
 
@@ -148,6 +170,13 @@ impl Admission {
     /// Returns the number of rejected commands since the start.
     pub(crate) fn refused(&self) -> u64 {
         self.shared.rejected.load(Ordering::Relaxed)
+    }
+}
+
+impl Shared {
+    fn reject(&self, reason: String) -> RegionError {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+        RegionError::ServerIsBusy { reason }
     }
 }
 
@@ -172,12 +201,7 @@ impl AdmissionPermit {
             return Ok(());
         }
         let bytes = self.usage().bytes.load(Ordering::Relaxed);
-        Err(self.reject(format!("{} take {bytes} bytes", self.usage().name)))
-    }
-
-    fn reject(&self, reason: String) -> RegionError {
-        self.shared.rejected.fetch_add(1, Ordering::Relaxed);
-        RegionError::ServerIsBusy { reason }
+        Err(self.shared.reject(format!("{} take {bytes} bytes", self.usage().name)))
     }
 
     fn usage(&self) -> &ClassUsage {
@@ -187,7 +211,9 @@ impl AdmissionPermit {
 
 impl Drop for AdmissionPermit {
     fn drop(&mut self) {
-        self.usage().commands.fetch_sub(1, Ordering::Relaxed);
+        if self.is_command {
+            self.usage().commands.fetch_sub(1, Ordering::Relaxed);
+        }
         if self.bytes > 0 {
             self.usage().bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }
@@ -228,7 +254,7 @@ mod tests {
             (AdmissionClass::LongRead, LONG_READS_MAX),
             (AdmissionClass::TxnControl, TXN_CONTROL_MAX),
             (AdmissionClass::LockWait, LOCK_WAITS_MAX),
-            (AdmissionClass::IncomingWrite, WRITES_MAX),
+            (AdmissionClass::IncomingRequest, WRITES_MAX),
             (AdmissionClass::QueuedStream, WRITES_MAX),
         ] {
             let all: Vec<_> = (0..most).map(|_| admission.admit(class, 0)).collect();

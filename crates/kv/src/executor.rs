@@ -223,25 +223,14 @@ impl Executor {
         move |error| self.shared.slow_log.metrics.count_error(kind, error)
     }
 
-    /// Counts memory that belongs to no running command, such as unsent responses and partly
-    /// received requests.
-    pub fn track_memory(&self, class: AdmissionClass, bytes: usize) -> AdmissionPermit {
-        self.shared.admission.track(class, bytes)
+    /// Returns the limits of the store, which also count requests and responses in transit.
+    pub fn admission(&self) -> &Admission {
+        &self.shared.admission
     }
 
-    /// Counts such memory too, but fails if the class has reached its limit.
-    pub fn admit(
-        &self,
-        class: AdmissionClass,
-        bytes: usize,
-    ) -> Result<AdmissionPermit, RegionError> {
-        let admitted = self.shared.admission.admit(class, bytes);
-        admitted.inspect_err(|error| self.shared.slow_log.metrics.count_refusal(error))
-    }
-
-    /// Returns true if the commands of a class have reached their memory limit.
-    pub fn is_full(&self, class: AdmissionClass) -> bool {
-        self.shared.admission.is_full(class)
+    /// Counts a request in the metrics that was refused before it became a command.
+    pub fn count_refusal(&self, error: &RegionError) {
+        self.shared.slow_log.metrics.count_refusal(error);
     }
 
     /// Runs a job on the pool for long reads. Fails if the store is shutting down.

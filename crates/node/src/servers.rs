@@ -122,6 +122,7 @@ impl Servers {
             schedulers: addresses,
             ..options.config.store.for_one_of(stores.len() as u64)
         };
+        store_template.warn_of_memory(stores.len() as u64);
         // Dropped after an error, which stops the servers that have started.
         let mut servers =
             Self { stores: BTreeMap::new(), store_template, schedulers, schedulers_trigger };

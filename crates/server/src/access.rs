@@ -28,7 +28,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use crate::runtime::is_grpc;
-pub(crate) use classes::CallClass;
+pub(crate) use classes::{CallClass, class_of, is_node_method};
 pub(crate) use users::{ADMIN_CALL, Caller, UserTable};
 
 /// Header of a forwarded call, which must not be forwarded again.
@@ -72,6 +72,9 @@ pub(crate) enum AccessDenied {
     /// The server has not loaded the users yet.
     #[error("the server is starting, and does not know the users yet")]
     UsersUnknown,
+    /// The connection has found no place among those of clients.
+    #[error("the server has its limit of {0} client connections: close some, or try again later")]
+    TooManyConnections(usize),
     /// The path has no class.
     #[error("no handler for this path")]
     UnknownPath,
@@ -82,7 +85,9 @@ impl AccessDenied {
     pub(crate) fn into_response(self, request: &HeaderMap) -> Response<Body> {
         let (code, status) = match self {
             Self::Anonymous => (Code::Unauthenticated, StatusCode::UNAUTHORIZED),
-            Self::UsersUnknown => (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
+            Self::UsersUnknown | Self::TooManyConnections(_) => {
+                (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE)
+            }
             // Clients fall back to an older method on this code.
             Self::UnknownPath => (Code::Unimplemented, StatusCode::NOT_FOUND),
             _ => (Code::PermissionDenied, StatusCode::FORBIDDEN),

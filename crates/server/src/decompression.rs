@@ -11,6 +11,7 @@
 //! Responses are not compressed: clients do not request it, and TiKV does not do it by default.
 
 use std::io::Write;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
@@ -20,8 +21,10 @@ use flate2::write::GzDecoder;
 use futures_util::stream::try_unfold;
 use tonic::Status;
 
+use crate::call_memory::CallMemory;
 use crate::grpc_message::{BodyReader, header};
 use crate::limits::REQUEST_SIZE_MAX;
+use crate::request_memory::MessageMeter;
 
 /// Header with the compression of a request.
 const ENCODING: &str = "grpc-encoding";
@@ -34,8 +37,14 @@ pub(crate) fn is_gzip(headers: &HeaderMap) -> bool {
 /// Decompresses the messages of a request.
 pub(crate) fn inflated(mut request: Request<Body>) -> Request<Body> {
     request.headers_mut().remove(ENCODING);
+    let call = CallMemory::of(&request);
     request.map(|body| {
-        let messages = Messages { body: BodyReader::new(body), content: MessageContent::default() };
+        let messages = Messages {
+            body: BodyReader::new(body),
+            content: MessageContent::default(),
+            call,
+            meter: MessageMeter::default(),
+        };
         Body::from_stream(try_unfold(messages, Messages::next))
     })
 }
@@ -45,6 +54,9 @@ struct Messages {
     body: BodyReader,
     /// Remaining content of the current message.
     content: MessageContent,
+    /// Account of the call, which counts the decompressed messages too.
+    call: Option<Arc<CallMemory>>,
+    meter: MessageMeter,
 }
 
 impl Messages {
@@ -56,6 +68,9 @@ impl Messages {
         } else {
             return Ok(None);
         };
+        if let Some(call) = &self.call {
+            self.meter.feed(&chunk, call)?;
+        }
         Ok(Some((chunk, self)))
     }
 
@@ -75,6 +90,7 @@ impl Messages {
             while counted.has_more(&mut self.body).await? {
                 size += counted.read_chunk(usize::MAX, &mut self.body).await?.len();
                 check(size)?;
+                self.call.iter().try_for_each(|call| call.check_size(size))?;
             }
             self.content = MessageContent::of(sent);
         }

@@ -44,7 +44,6 @@ use tokio::time::sleep;
 
 use crate::clock::SystemClock;
 use crate::config::EtcdConfig;
-use crate::leader_proxy::RequestBudget;
 use crate::limits::{
     ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
 };
@@ -53,6 +52,7 @@ use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
     single_region,
 };
+use crate::resources::MemoryLimit;
 use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, cores, serve, shutdown, spawn_guarded,
 };
@@ -72,7 +72,6 @@ pub struct EtcdHost {
     pub(crate) config: EtcdConfig,
     pub(crate) stop: Shutdown,
     pub(crate) monitor: Monitor,
-    pub(crate) budget: RequestBudget,
     pub(crate) phase: watch::Sender<GroupPhase>,
     pub(crate) group: OnceLock<Arc<EtcdGroup>>,
 }
@@ -127,7 +126,6 @@ impl EtcdHost {
             config,
             monitor: Monitor::new(stop.clone()),
             stop,
-            budget: RequestBudget::default(),
             phase: watch::Sender::default(),
             group: OnceLock::new(),
         });
@@ -386,6 +384,7 @@ impl EtcdPlace {
     ) -> Result<Arc<TreeEngine>, SchedulerStartError> {
         let path = self.path.join(ENGINE_FOLDER);
         fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
+        MemoryLimit::of_process().warn_if_above("cache-bytes", config.cache_bytes);
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
             memtable_bytes: ETCD_MEMTABLE_BYTES,

@@ -4,8 +4,6 @@
 //! call to the leader, streams included, so that clients may connect to any member. While there is
 //! no leader a call waits: an election takes less time than the retry of most clients.
 
-mod request_budget;
-
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +31,6 @@ use crate::limits::{
 };
 use crate::runtime::{PortService, is_grpc};
 use crate::service::is_client_streaming;
-pub(crate) use request_budget::RequestBudget;
 
 /// Path of the standard health service, which every member also serves.
 const HEALTH: &str = "/grpc.health.v1.Health/";
@@ -58,7 +55,6 @@ pub(crate) struct LeaderProxy {
     dialer: Dialer,
     route: watch::Receiver<LeaderRoute>,
     connection: Arc<Mutex<Option<(String, Channel)>>>,
-    budget: RequestBudget,
 }
 
 /// Request body, which can be sent again unless it is a stream.
@@ -79,7 +75,7 @@ impl RetryableBody {
 impl LeaderProxy {
     /// Creates a proxy that follows `route`, and connects to the leader with `dialer`.
     pub(crate) fn new(dialer: Dialer, route: watch::Receiver<LeaderRoute>) -> Self {
-        Self { dialer, route, connection: Arc::default(), budget: RequestBudget::default() }
+        Self { dialer, route, connection: Arc::default() }
     }
 
     /// Serves gRPC and HTTP requests through the proxy.
@@ -88,16 +84,8 @@ impl LeaderProxy {
         PortService::from_router(router)
     }
 
-    async fn serve(self, request: Request<Body>) -> Response<Body> {
-        if !request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return self.dispatch(request, false).await;
-        }
-        let is_stream = is_client_streaming(request.uri().path()).unwrap_or_default();
-        let (request, _reservation) = self.budget.track(request, is_stream);
-        self.dispatch(request, true).await
-    }
-
-    async fn dispatch(mut self, request: Request<Body>, is_grpc: bool) -> Response<Body> {
+    async fn serve(mut self, request: Request<Body>) -> Response<Body> {
+        let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
         let route = self.route.borrow_and_update().clone();
         if let LeaderRoute::Local(port_service) = route {
             return serve_locally(port_service, request).await;

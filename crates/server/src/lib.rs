@@ -4,9 +4,11 @@
 //! decisions are made here. Every port is served by [`runtime::serve`].
 
 mod access;
+mod call_memory;
 pub mod clock;
 mod cluster_status;
 pub mod config;
+mod connection_memory;
 mod decompression;
 pub mod etcd;
 mod grpc_message;
@@ -20,6 +22,7 @@ mod reachability;
 mod read_budget;
 mod replicas;
 mod request_memory;
+pub mod resources;
 mod response_memory;
 pub mod runtime;
 pub mod scheduler;

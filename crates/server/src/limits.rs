@@ -17,17 +17,64 @@ pub const RESPONSE_SIZE_MAX: usize = 64 * 1024 * 1024;
 /// the key and the other fields of a response.
 pub const FIXED_CLIENT_VALUE_MAX: usize = 4 * 1024 * 1024 - 32 * 1024;
 
+/// Largest request between nodes in bytes: writes that a member of etcd's group forwards.
+pub const NODE_REQUEST_SIZE_MAX: usize = 2 * ETCD_REQUEST_SIZE_MAX;
+
+/// Factor by which such a request may have more fields than one of a client: it has several.
+pub const NODE_FIELDS_FACTOR: usize = 4;
+
 /// Minimum size at which a chunk of a response is counted until the client has read it. Smaller
 /// ones take less memory than the state of their request.
-pub const COUNTED_CHUNK_SIZE_MIN: usize = 16 * 1024;
+pub const COUNTED_CHUNK_SIZE_MIN: usize = 1024;
 
-/// Minimum size at which a write request is counted while it arrives. Smaller ones are complete
-/// with their first chunk.
-pub const COUNTED_MESSAGE_SIZE_MIN: usize = 16 * 1024;
+/// Minimum size at which the fields of a request are counted. A smaller one takes 32 KiB at most
+/// once it is decoded.
+pub const INSPECTED_MESSAGE_SIZE_MIN: usize = 512;
 
-/// Memory budget of large requests to a member of the scheduler, in bytes. Clients that look up
-/// thousands of ranges send some megabytes.
-pub const INCOMING_SIZE_MAX: usize = 4 * REQUEST_SIZE_MAX;
+/// Minimum size at which a request or a response always counts towards the limits of its port.
+/// Smaller ones mostly fit into one frame.
+pub const LARGE_MESSAGE_SIZE_MIN: usize = 16 * 1024;
+
+/// Memory of a connection for smaller ones in bytes, which it has however busy its port is.
+pub const CONNECTION_ALLOWANCE: usize = 256 * 1024;
+
+/// Least and most memory for requests on a port that is not a store's, in bytes. Clients that look
+/// up thousands of ranges send some megabytes.
+pub const PORT_MEMORY: Range<usize> = REQUEST_SIZE_MAX..8 * REQUEST_SIZE_MAX;
+
+/// Multiple of a port's memory for single responses from which further large ones are dropped:
+/// a quarter of a store's budget, and on other ports 1 GiB at most.
+pub const UNREAD_FACTOR_MAX: usize = 8;
+
+/// Longest wait for the rest of a request, and for a client that has used up its share to read a
+/// response. Clients give up earlier.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The same while other clients are refused for lack of that memory: enough for the largest
+/// response at 50 Mbit/s.
+pub const CONTENDED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval of the checks of these timeouts.
+pub const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which the rest of a request is read and discarded after an early response: several
+/// round trips, after which the client has stopped sending.
+pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Largest request without a client certificate in bytes. A health check has the name of a service.
+pub const ANONYMOUS_REQUEST_SIZE_MAX: usize = 4 * 1024;
+
+/// Concurrent requests of a connection without a certificate.
+pub const ANONYMOUS_STREAMS_MAX: u32 = 16;
+
+/// Flow-control window of such a connection in bytes: the least that HTTP/2 starts with.
+pub const ANONYMOUS_WINDOW: u32 = 64 * 1024;
+
+/// Connections without a certificate per process: probes, load balancers and Prometheus.
+pub const ANONYMOUS_CONNECTIONS_MAX: usize = 256;
+
+/// Memory for the responses to them in bytes, per port: dozens of pages of metrics.
+pub const ANONYMOUS_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
 /// Interval at which a batch stream checks again for free memory before it reads its next message:
 /// about the duration of a write of some megabytes.
@@ -70,9 +117,20 @@ pub const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
 /// Largest size of a request's headers in bytes. gRPC clients send some hundred.
 pub const HEADERS_SIZE_MAX: u32 = 16 * 1024;
 
-/// Open connections per listener. Further ones are closed at once, which clients see as a refusal,
-/// instead of using up the file descriptors of the engine.
+/// Streams of one connection that the server may reset for errors of the client, such as frames
+/// that arrive long after an early response. The count never falls, and at the limit the connection
+/// is closed with all its calls. Without a limit, resets that a client does not read would pile up.
+pub const ERROR_RESETS_MAX: usize = STREAMS_MAX as usize;
+
+/// Connections of clients per process, if the limit of open files allows as many.
 pub const CONNECTIONS_MAX: usize = 8 * 1024;
+
+/// Limit of open files to which a server raises its own, if the hard limit allows.
+pub const OPEN_FILES_WANTED: u64 = 1024 * 1024;
+
+/// Limit of open files below which a server warns. Connections take up to half of it, and an engine
+/// has some hundred files open.
+pub const OPEN_FILES_MIN: u64 = 4 * 1024;
 
 /// Accepted connections in the queue of a runtime. When it is full the listener pauses, and new
 /// connections wait in the system's backlog.
@@ -90,8 +148,8 @@ pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the header of an HTTP/1.1 request.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for the first byte and the handshake on a port with TLS. The connection counts towards
-/// [`CONNECTIONS_MAX`] meanwhile.
+/// Timeout for the handshake on a port with TLS, and then for the first request or the preface of
+/// HTTP/2. A client without a certificate has to make a request.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Most bytes that are read from a refused connection, so that it receives the reason: more than a
@@ -352,7 +410,8 @@ pub const TICK_MS_MAX: u32 = 2_000;
 /// Regions per response of a list. With boundaries of usual length that is a megabyte.
 pub const REGIONS_LISTED_MAX: usize = 10_000;
 
-/// Default memory budget of a store in bytes, for a small machine with other processes.
+/// Default memory budget of a store in bytes where the memory of the machine is unknown, and the
+/// largest default for all stores of a cluster in one process.
 pub const STORE_MEMORY_BYTES: u64 = 1024 * 1024 * 1024;
 
 /// Smallest memory budget of a store in bytes: an entry of the largest size must fit into each

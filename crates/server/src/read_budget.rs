@@ -7,8 +7,8 @@
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::future::poll_fn;
@@ -25,27 +25,42 @@ pub(crate) struct BudgetedSocket<S> {
     first_bytes: FirstBytes,
 }
 
-/// Protocol detected from the first bytes of a connection; empty until some were read. Clones share
-/// it.
+/// Summary of the first bytes of a connection. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct FirstBytes(Arc<OnceLock<bool>>);
+pub(crate) struct FirstBytes(Arc<FirstBytesState>);
+
+#[derive(Default)]
+struct FirstBytesState {
+    is_tls: AtomicBool,
+    /// Number of bytes, counted until they could be the preface.
+    count: AtomicUsize,
+}
 
 impl FirstBytes {
+    /// Size of the preface of HTTP/2.
+    const PREFACE_SIZE: usize = 24;
+
     /// True when the client speaks TLS.
     pub(crate) fn is_tls(&self) -> bool {
-        self.0.get().copied().unwrap_or_default()
+        self.0.is_tls.load(Ordering::Relaxed)
+    }
+
+    /// True once there are enough bytes to tell the version of HTTP. Its timeouts apply from then
+    /// on.
+    pub(crate) fn has_preface(&self) -> bool {
+        self.0.count.load(Ordering::Relaxed) >= Self::PREFACE_SIZE
     }
 
     fn record(&self, bytes: &[u8]) {
-        if !bytes.is_empty() {
+        if !self.has_preface() && self.0.count.fetch_add(bytes.len(), Ordering::Relaxed) == 0 {
             // A TLS handshake record, of any version.
-            self.0.get_or_init(|| bytes.starts_with(&[0x16, 3]));
+            self.0.is_tls.store(bytes.starts_with(&[0x16, 3]), Ordering::Relaxed);
         }
     }
 }
 
 impl<S> BudgetedSocket<S> {
-    /// First bytes of the connection, to be examined after its end.
+    /// Returns the summary of the first bytes.
     pub(crate) fn first_bytes(&self) -> FirstBytes {
         self.first_bytes.clone()
     }

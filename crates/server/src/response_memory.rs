@@ -1,44 +1,162 @@
-//! Memory accounting of pending responses.
+//! Memory accounting of unread responses.
 //!
-//! The result of a long read is counted until its command has completed
-//! ([`kiva_kv::Executor::read`]). The response then leaves as a single chunk of up to some
-//! megabytes, which stays in memory until the client reads it. A client that requests much and
-//! reads nothing would fill the memory. So large chunks stay counted until their connection
-//! releases them, those with a single large value too.
+//! A response stays in memory until the client reads it, so a client that requests much and reads
+//! nothing would fill the memory. A chunk therefore counts until its connection has sent it. Beyond
+//! the connection's share:
+//!
+//! | response | consequence |
+//! |---|---|
+//! | of a store's read | it is replaced by `server is busy`, and the client repeats the read |
+//! | of a stream | the stream waits until the client has read |
+//! | of any other call | it is sent, and the next calls of the connection wait until it is read |
+//!
+//! Calls that run already can still exceed the limit of the port many times over. As a last resort
+//! their responses are dropped, and the client learns that the outcome is unknown.
 
-use axum::body::Body;
-use axum::http::Response;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use kiva_kv::Executor;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, stream};
+use hyper::body::{Frame, SizeHint};
+use kiva_base::RegionError;
 use kiva_kv::admission::AdmissionClass;
+use tonic::Status;
 
+use crate::call_memory::CallMemory;
+use crate::grpc_message;
 use crate::limits::COUNTED_CHUNK_SIZE_MIN;
+use crate::service::MethodInfo;
+use crate::service::store::busy_response;
 
-/// Admission class of the responses of a gRPC method, if they may be large. Batch streams account
-/// for their own.
-pub(crate) fn class(path: &str) -> Option<AdmissionClass> {
-    match path.strip_suffix("Get") {
-        Some(path) if path.ends_with("Batch") => Some(AdmissionClass::LongRead),
-        Some(_) => Some(AdmissionClass::PointRead),
-        None => ["Scan", "/Coprocessor", "/ScanChanges", "RawSnapshots/Step"]
-            .iter()
-            .any(|method| path.ends_with(method))
-            .then_some(AdmissionClass::LongRead),
+/// Class of the chunks of streams and of HTTP responses.
+const STREAMED: AdmissionClass = AdmissionClass::LongRead;
+
+/// Response body whose chunks count until they are sent.
+pub(crate) struct CountedResponse {
+    body: Body,
+    call: Arc<CallMemory>,
+    has_started: bool,
+    /// Wait of a stream for its client.
+    pause: Option<BoxFuture<'static, ()>>,
+}
+
+impl CountedResponse {
+    /// Adds accounting to a body.
+    pub(crate) fn new(body: Body, call: Arc<CallMemory>) -> Self {
+        Self { body, call, has_started: false, pause: None }
+    }
+
+    fn is_stream(&self) -> bool {
+        self.call.method().is_some_and(|method| method.is_server_streaming)
+    }
+
+    fn count(&mut self, chunk: Bytes) -> Result<Bytes, RegionError> {
+        let has_started = std::mem::replace(&mut self.has_started, true);
+        let (call, size) = (&self.call, chunk.len());
+        if size < COUNTED_CHUNK_SIZE_MIN || call.is_batch {
+            return Ok(chunk);
+        }
+        let held = if has_started || self.is_stream() || call.is_between_nodes() {
+            call.connection.track_response(STREAMED, size)
+        } else if let Some(class) = call.method().and_then(read_class) {
+            call.connection.reserve_read(class, size)?
+        } else {
+            call.connection.reserve_response(response_class(call), size)?
+        };
+        Ok(hold(chunk, held))
+    }
+
+    /// Returns the body that takes the place of a response for which there is no memory.
+    fn replacement(&self, busy: RegionError) -> Result<Body, axum::Error> {
+        let status = dropped_response(&busy);
+        if !self.call.is_grpc {
+            return Err(axum::Error::new(status));
+        }
+        let read = self.call.method().filter(|method| read_class(method).is_some());
+        Ok(match read.and_then(|method| busy_response(method, busy)) {
+            Some(response) => response.into_body(),
+            None => Body::new(grpc_message::response(stream::empty(), async { status })),
+        })
     }
 }
 
-/// Adds accounting to the chunks of a response.
-pub(crate) fn count_response(
-    answer: Response<Body>,
-    class: AdmissionClass,
-    executor: Executor,
-) -> Response<Body> {
-    let count = move |chunk: Bytes| match chunk.len() {
-        0..COUNTED_CHUNK_SIZE_MIN => chunk,
-        size => hold(chunk, executor.track_memory(class, size)),
-    };
-    answer.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&count))))
+impl HttpBody for CountedResponse {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let connection = &self.call.connection;
+        if self.pause.is_none()
+            && connection.is_at_share(STREAMED)
+            && self.is_stream()
+            && !self.call.is_batch
+        {
+            self.pause = Some(Box::pin(connection.clone().below_share(STREAMED)));
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
+        let chunk = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(chunk) => chunk,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            },
+            end => return Poll::Ready(end),
+        };
+        match self.count(chunk) {
+            Ok(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
+            Err(busy) => {
+                self.body = self.replacement(busy)?;
+                Pin::new(&mut self.body).poll_frame(context)
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Returns the wait of a new call for its client to read earlier responses, if it has to wait.
+pub(crate) fn backpressure(call: &CallMemory) -> Option<BoxFuture<'static, ()>> {
+    let class = response_class(call);
+    let has_to_wait = call.connection.is_at_share(class) && !call.is_between_nodes();
+    has_to_wait.then(|| call.connection.clone().below_share(class).boxed())
+}
+
+/// Returns the class of a response that is neither a stream nor that of a store's read.
+fn response_class(call: &CallMemory) -> AdmissionClass {
+    if call.is_grpc { AdmissionClass::PointRead } else { STREAMED }
+}
+
+/// Returns the admission class of a store's method that is known to change nothing.
+fn read_class(method: &MethodInfo) -> Option<AdmissionClass> {
+    method.region_error_field?;
+    match method.path.rsplit_once('/')?.1 {
+        "RawGet" | "KvGet" => Some(AdmissionClass::PointRead),
+        "RawBatchGet" | "RawScan" | "RawBatchScan" | "KvBatchGet" | "KvBufferBatchGet"
+        | "KvScan" | "KvScanLock" | "Coprocessor" | "ScanChanges" | "Step" => {
+            Some(AdmissionClass::LongRead)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the status of a call that was executed, and whose response was dropped.
+pub(crate) fn dropped_response(busy: &RegionError) -> Status {
+    Status::unavailable(format!("the response was dropped, and the outcome is unknown: {busy}"))
 }
 
 /// Attaches reservations to bytes, which release them when they are dropped.

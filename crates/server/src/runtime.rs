@@ -13,8 +13,8 @@
 //! bind the same port without an error.
 //!
 //! A connection speaks HTTP/1.1 or HTTP/2, detected by its first bytes, within TLS if the listener
-//! has it. Each request is [checked](crate::access), and then routed by [`PortService`] to gRPC or
-//! HTTP handlers by its content type.
+//! has it. Each request is [checked](crate::access) and [counted](crate::call_memory), and then
+//! routed by [`PortService`] to gRPC or HTTP handlers by its content type.
 //!
 //! Invariants:
 //!
@@ -28,17 +28,19 @@
 )]
 
 mod background;
+mod connection;
+mod connections;
 mod front;
 mod security;
 
 use std::convert::Infallible;
-use std::future::{Future, ready};
+use std::future::Future;
 use std::hash::{BuildHasher, Hasher};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Once};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::thread;
 
@@ -49,13 +51,9 @@ use axum::http::{HeaderMap, HeaderValue, Request, Response};
 use axum::routing::future::RouteFuture;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
-use futures_util::{FutureExt, TryFutureExt};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use kiva_kv::Executor;
-use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener, coalesce_writes};
-use tokio::runtime::{Builder, Runtime};
+use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::service::Routes;
@@ -63,21 +61,18 @@ use tower::Service;
 use tracing::{debug, warn};
 
 pub use background::BackgroundRuntime;
+use connection::handle_connection;
+use connections::{ConnectionSlot, ConnectionTable};
 pub(crate) use front::FrontRuntimes;
 use front::{Affinity, FrontRuntime};
-use security::SecuredConnection;
 pub(crate) use security::{PortSecurity, is_due};
 
 use crate::access::UserTable;
+use crate::clock::SystemClock;
+use crate::connection_memory::PortMemory;
 use crate::decompression;
-use crate::limits::{
-    ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, CONNECTION_WINDOW, CONNECTIONS_MAX, HEADER_READ_TIMEOUT,
-    HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, PENDING_RESETS_MAX,
-    SHUTDOWN_GRACE, STREAM_WINDOW, STREAMS_MAX,
-};
-use crate::read_budget::with_read_budget;
-use crate::request_memory::{self, BusyRefusal};
-use crate::response_memory;
+use crate::limits::{ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, REFUSAL_LOG_INTERVAL, SHUTDOWN_GRACE};
+use crate::resources::MemoryLimit;
 use crate::service::store::BATCH_COMMANDS;
 
 /// Triggers a graceful shutdown, also when dropped, so that a failed start-up leaves nothing
@@ -121,7 +116,7 @@ impl Shutdown {
 pub struct PortService {
     grpc: Router,
     http: Router,
-    /// Accounts for the memory of large requests and responses.
+    /// Executor of a store, whose limits apply to the memory of requests and responses.
     executor: Option<Executor>,
     /// Users to whom the port is restricted, if it serves Kiva's clients.
     users: Option<UserTable>,
@@ -149,7 +144,7 @@ impl PortService {
         Self { http: http.with_state(()), ..Self::from_router(grpc) }
     }
 
-    /// Limits the memory of large requests and responses in transit.
+    /// Counts requests and responses towards the limits of a store instead of those of the port.
     pub(crate) fn with_memory_accounting(self, executor: Executor) -> Self {
         Self { executor: Some(executor), ..self }
     }
@@ -222,45 +217,9 @@ impl PortService {
             return Either::Left(self.http.clone().call(request));
         }
         if decompression::is_gzip(request.headers()) && request.uri().path() != BATCH_COMMANDS {
-            return Either::Right(self.call_compressed(request));
+            return self.serve(decompression::inflated(request.map(Body::new)));
         }
-        let Some(executor) = &self.executor else {
-            return Either::Left(self.grpc.clone().call(request));
-        };
-        let path = request.uri().path();
-        if request_memory::may_be_large(path) {
-            let refusal = BusyRefusal::default();
-            let request = request_memory::count_request(request, refusal.clone(), executor.clone());
-            let served = self.grpc.clone().call(request);
-            Either::Right(served.map_ok(move |served| refusal.or(served)).boxed())
-        } else if let Some(class) = response_memory::class(path) {
-            let (answer, executor) = (self.grpc.clone().call(request), executor.clone());
-            let counted = move |answer| response_memory::count_response(answer, class, executor);
-            Either::Right(answer.map_ok(counted).boxed())
-        } else {
-            Either::Left(self.grpc.clone().call(request))
-        }
-    }
-
-    /// Serves a compressed request. Its compressed bytes are accounted for here, its decompressed
-    /// ones like those of any other request.
-    fn call_compressed<B>(
-        &self,
-        request: Request<B>,
-    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>>
-    where
-        B: HttpBody<Data = Bytes> + Send + 'static,
-        B::Error: Into<axum::BoxError>,
-    {
-        let refusal = BusyRefusal::default();
-        let request = match &self.executor {
-            Some(executor) if request_memory::may_be_large(request.uri().path()) => {
-                request_memory::count_request(request, refusal.clone(), executor.clone())
-            }
-            _ => request.map(Body::new),
-        };
-        let served = self.serve(decompression::inflated(request));
-        served.map_ok(move |served| refusal.or(served)).boxed()
+        Either::Left(self.grpc.clone().call(request))
     }
 }
 
@@ -315,7 +274,27 @@ pub fn serve(
     make: impl Fn() -> PortService + Send + Sync + 'static,
     shutdown: Shutdown,
 ) -> io::Result<RunningServer> {
-    let listener = listener.into();
+    let limits = PortLimits {
+        memory: PortMemory::new(MemoryLimit::of_process().port_budget(), Arc::new(SystemClock)),
+        connections: connections::PROCESS.clone(),
+    };
+    serve_within(limits, name, listener.into(), threads, make, shutdown)
+}
+
+/// Limits that the connections of a port share.
+struct PortLimits {
+    memory: PortMemory,
+    connections: Arc<ConnectionTable>,
+}
+
+fn serve_within(
+    limits: PortLimits,
+    name: &str,
+    listener: Listener,
+    threads: usize,
+    make: impl Fn() -> PortService + Send + Sync + 'static,
+    shutdown: Shutdown,
+) -> io::Result<RunningServer> {
     let address = listener.address()?;
     let security = Arc::new(PortSecurity::new(listener.tls().cloned()));
     let runtimes = (0..=threads.max(1)).map(|_| new_runtime()).collect::<io::Result<Vec<_>>>()?;
@@ -339,10 +318,10 @@ pub fn serve(
         handles.push(handle);
         workers.push(WorkerHandle { sender, load: Arc::default() });
     }
-    let port = security.clone();
+    let port = AcceptingPort { security: security.clone(), limits: Arc::new(limits), workers };
     let handle = thread::Builder::new()
         .name(format!("{name}-accept"))
-        .spawn(move || accepting.block_on(accept(listener, port, workers, shutdown)))?;
+        .spawn(move || accepting.block_on(accept(listener, port, shutdown)))?;
     handles.push(handle);
     Ok(RunningServer { address, security, threads: handles })
 }
@@ -375,6 +354,13 @@ pub(crate) fn spawn_read(read: Box<dyn FnOnce() + Send>) {
 /// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`].
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(task);
+}
+
+/// Spawns `task` if there is a runtime, as there may not be in a destructor.
+pub(crate) fn try_spawn(task: impl Future<Output = ()> + Send + 'static) {
+    if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(task);
+    }
 }
 
 /// Spawns `task` on this runtime, and aborts it when the returned guard is dropped.
@@ -415,10 +401,20 @@ struct WorkerHandle {
     load: Arc<AtomicUsize>,
 }
 
+/// State of the thread that accepts the connections of a port.
+struct AcceptingPort {
+    security: Arc<PortSecurity>,
+    limits: Arc<PortLimits>,
+    workers: Vec<WorkerHandle>,
+}
+
 /// Accepted connection on its way to a runtime.
 struct AcceptedConnection {
     stream: DetachedStream,
     security: Arc<PortSecurity>,
+    limits: Arc<PortLimits>,
+    /// `None` within the process, where a connection takes no file descriptor.
+    slot: Option<ConnectionSlot>,
     load: ConnectionCount,
 }
 
@@ -438,13 +434,8 @@ impl Drop for ConnectionCount {
     }
 }
 
-async fn accept(
-    mut listener: Acceptor,
-    security: Arc<PortSecurity>,
-    workers: Vec<WorkerHandle>,
-    mut shutdown: Shutdown,
-) {
-    let mut upkeep = pin!(security.maintain());
+async fn accept(mut listener: Acceptor, port: AcceptingPort, mut shutdown: Shutdown) {
+    let mut upkeep = pin!(port.security.maintain());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -454,7 +445,7 @@ async fn accept(
         };
         match accepted {
             Ok(stream) => {
-                if let Err(error) = dispatch(stream, security.clone(), &workers).await {
+                if let Err(error) = dispatch(stream, &port).await {
                     debug!(%error, "failed to accept a connection");
                 }
             }
@@ -462,30 +453,40 @@ async fn accept(
                 // The error may concern only a peer that hung up early, so the loop continues.
                 // Without the pause, a process that has run out of file descriptors would spin
                 // here.
-                warn!(%error, "failed to accept connections");
+                if is_due(format!("accept {error}"), REFUSAL_LOG_INTERVAL) {
+                    warn!(%error, "failed to accept connections");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-async fn dispatch(
-    stream: ByteStream,
-    security: Arc<PortSecurity>,
-    workers: &[WorkerHandle],
-) -> io::Result<()> {
-    let loads = workers.iter().map(|w| w.load.load(Ordering::Relaxed));
-    if loads.sum::<usize>() >= CONNECTIONS_MAX {
-        warn!(limit = CONNECTIONS_MAX, "too many connections: closing a new one");
-        return Ok(());
-    }
+async fn dispatch(stream: ByteStream, port: &AcceptingPort) -> io::Result<()> {
+    let AcceptingPort { security, limits, workers } = port;
+    let slot = match stream {
+        ByteStream::Local(_) => None,
+        ByteStream::Tcp(_) => {
+            let Some(slot) = limits.connections.open() else {
+                connection::warn_of_limit(limits, "closing a new one");
+                return Ok(());
+            };
+            Some(slot)
+        }
+    };
     let worker = workers
         .iter()
         .min_by_key(|worker| worker.load.load(Ordering::Relaxed))
         .expect("a server has at least one runtime");
     security.on_connection();
     let (stream, load) = (stream.detach()?, ConnectionCount::on(&worker.load));
-    let connection = AcceptedConnection { stream, security, load };
+    let connection = AcceptedConnection {
+        stream,
+        security: security.clone(),
+        limits: limits.clone(),
+        slot,
+        load,
+    };
     // Fails only after the runtime has ended; the connection is closed then.
     let _ = worker.sender.send(connection).await;
     Ok(())
@@ -522,83 +523,5 @@ async fn run_worker(
     }
 }
 
-/// HTTP settings of all connections.
-fn http_builder(affinity: Affinity) -> auto::Builder<Affinity> {
-    let mut http = auto::Builder::new(affinity);
-    http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
-    http.http2()
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(HTTP_FRAME_SIZE)
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEADERS_SIZE_MAX)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    http
-}
-
-/// Serves one connection until it closes, or until its requests are answered after a requested
-/// shutdown.
-async fn handle_connection(
-    affinity: Affinity,
-    connection: AcceptedConnection,
-    port_service: PortService,
-    mut shutdown: Shutdown,
-) {
-    let AcceptedConnection { stream, security, load: _load } = connection;
-    let stream = match stream.attach() {
-        Ok(stream) => stream,
-        Err(error) => return debug!(%error, "failed to accept a connection"),
-    };
-    let addresses = stream.addresses();
-    let secured = tokio::select! {
-        biased;
-        secured = security.secure(stream, &affinity) => secured,
-        () = shutdown.requested() => None,
-    };
-    let Some(SecuredConnection { stream, guard, certificate, count: _count }) = secured else {
-        return;
-    };
-    let (stream, flusher) = coalesce_writes(stream);
-    let http = http_builder(affinity.clone());
-    let service = service_fn(move |mut request| {
-        match guard.admit(&mut request, port_service.users.as_ref()) {
-            Ok(()) => affinity.service(&port_service, &request).serve(request),
-            Err(denied) => {
-                Either::Right(ready(Ok(denied.into_response(request.headers()))).boxed())
-            }
-        }
-    });
-    let served = with_read_budget(stream, async |socket| {
-        let first_bytes = socket.first_bytes();
-        let mut http_connection = pin!(http.serve_connection(TokioIo::new(socket), service));
-        let ended = tokio::select! {
-            ended = http_connection.as_mut() => ended,
-            () = security::revoked(certificate) => Ok(()),
-            () = shutdown.requested() => {
-                http_connection.as_mut().graceful_shutdown();
-                http_connection.await
-            }
-        };
-        (ended, first_bytes)
-    });
-    let (ended, first_bytes) = match flusher.drive(served).await {
-        Ok(served) => served,
-        Err(error) => return debug!(%error, "connection closed"),
-    };
-    if first_bytes.is_tls()
-        && let Some((peer, address)) = addresses
-    {
-        // Logged once: such a client retries all the time, and its own error message says little.
-        static LOGGED: Once = Once::new();
-        LOGGED.call_once(|| {
-            warn!(%peer, %address, "a client speaks TLS, but TLS is off on this port");
-        });
-    }
-    if let Err(error) = ended {
-        // Disconnects and malformed input are routine.
-        debug!(%error, "connection closed");
-    }
-}
+#[cfg(test)]
+mod tests;

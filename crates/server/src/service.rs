@@ -12,4 +12,6 @@ pub mod store;
 pub(crate) mod tinykv;
 mod upgrade;
 
-pub(crate) use kiva_proto::is_client_streaming;
+pub(crate) use kiva_proto::codec::FIELDS_MAX;
+pub(crate) use kiva_proto::shape::{FIELD_MEMORY, FieldCounter};
+pub(crate) use kiva_proto::{MethodInfo, is_client_streaming};

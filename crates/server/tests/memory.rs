@@ -13,15 +13,15 @@ use axum::http;
 use cluster::{Cluster, get, put};
 use futures_util::{FutureExt, StreamExt, stream};
 use kiva_proto::codec::FIELDS_MAX;
-use kiva_proto::errorpb;
 use kiva_proto::kvrpcpb::{
-    KvPair, RawBatchPutRequest, RawPutRequest, RawPutResponse, RawScanRequest,
+    KvPair, RawBatchPutRequest, RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
 };
 use kiva_proto::tikvpb::batch_commands_request::Request as BatchRequest;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use kiva_proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use kiva_proto::{coprocessor, errorpb};
 use prost::Message;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -44,17 +44,18 @@ async fn request(
 /// and the refusal.
 async fn fill(cluster: &Cluster, other: &RawPutRequest) -> (Box<dyn Any>, errorpb::ServerIsBusy) {
     let mut store = cluster.store_client().await;
-    let mut channel = cluster.channel().await;
     let mut started = Vec::new();
     loop {
+        // One connection each, or its share would be used up first.
+        let mut channel = cluster.channel().await;
         // The header announces 16 MB, and only 100 bytes follow.
         let head = [&[0][..], &16_000_000_u32.to_be_bytes(), &[0; 100]].concat();
         let pieces = stream::iter([Ok::<_, Infallible>(head)]).chain(stream::pending());
         let request = request(&mut channel, "RawPut", Body::from_stream(pieces)).await;
-        started.push(channel.call(request));
+        started.push((channel.call(request), channel));
         let response = store.raw_put(other.clone()).await.expect("it is answered").into_inner();
         if let Some(error) = response.region_error {
-            return (Box::new((started, channel)), error.server_is_busy.expect("it has a reason"));
+            return (Box::new(started), error.server_is_busy.expect("it has a reason"));
         }
         assert!(started.len() < 40, "more than the 64 MiB that writes may take");
     }
@@ -74,7 +75,7 @@ async fn incoming_requests_are_limited() {
     let (mut store, context) = (cluster.store_client().await, cluster.context().await);
     let large = put(&context, "k", &"v".repeat(100_000));
     let (started, busy) = fill(&cluster, &large).await;
-    assert_eq!(busy.reason, "incoming writes take 80000000 bytes");
+    assert_eq!(busy.reason, "incoming requests take 80000000 bytes");
     assert!(busy.backoff_ms > 0);
     let refused = TinyKvClient::new(cluster.channel().await).raw_put(large.clone()).await.unwrap();
     assert!(refused.into_inner().region_error.is_some_and(|it| it.server_is_busy.is_some()));
@@ -193,14 +194,49 @@ async fn unread_responses_are_limited() {
     while ask().await.is_some() {}
 
     // Responses that wait in batch streams are limited as well.
-    let (mut other, mut unread) = (cluster.store_client().await, Vec::new());
+    let mut unread = Vec::new();
     while ask().await.is_none() {
+        let mut other = cluster.store_client().await;
         let frames = stream::iter([frame([Command::RawGet(one.clone())])]);
-        unread.push(other.batch_commands(frames).await.unwrap());
+        unread.push((other.batch_commands(frames).await.unwrap(), other));
         assert!(unread.len() < 40, "more than the 32 MiB that point reads may take");
     }
     drop(unread);
     while ask().await.is_some() {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_scans_of_one_client_leave_memory_for_others() {
+    let cluster = Cluster::start("1");
+    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    store.raw_put(put(&context, "k", &"v".repeat(3_000_000))).await.unwrap();
+    let scan = RawScanRequest { context: Some(context.clone()), limit: 1, ..Default::default() };
+    let framed = [&[0], &(scan.encoded_len() as u32).to_be_bytes()[..], &scan.encode_to_vec()];
+    let mut channel = cluster.channel().await;
+    let mut unread = Vec::new();
+    for _ in 0..30 {
+        let request = request(&mut channel, "RawScan", Body::from(framed.concat())).await;
+        unread.push(channel.call(request).await.expect("it has headers"));
+    }
+    assert_eq!(store.raw_scan(scan.clone()).await.unwrap().into_inner().kvs.len(), 1);
+    // The refusal is read once the responses before it have left the window.
+    let last = unread.pop().expect("there are thirty");
+    drop(unread);
+    let last = axum::body::to_bytes(Body::new(last.into_body()), 1_000).await.unwrap();
+    let busy = RawScanResponse::decode(&last[5..]).unwrap().region_error.unwrap().server_is_busy;
+    assert!(busy.unwrap().reason.starts_with("the unread responses of this connection take 3"));
+}
+
+/// All responses of reads have a region error, but not in the same field.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_method_is_refused_with_its_own_region_error() {
+    let cluster = Cluster::start("1");
+    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
+    let _started = fill(&cluster, &put(&context, "k", &"v".repeat(100_000))).await;
+    let data = vec![0; 100_000].into();
+    let plan = coprocessor::Request { context: Some(context), data, ..Default::default() };
+    let refused = store.coprocessor(plan).await.unwrap().into_inner().region_error.unwrap();
+    assert_eq!(refused.server_is_busy.unwrap().reason, "incoming requests take 80000000 bytes");
 }
 
 /// An empty command takes two bytes in the frame, and five hundred once decoded.
@@ -215,7 +251,7 @@ async fn requests_that_would_grow_too_much_are_refused_unread() {
     };
     let refused = store.raw_batch_put(pairs(FIELDS_MAX)).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange);
-    assert!(refused.message().contains("has 262145 fields, the limit is 262144"), "{refused}");
+    assert!(refused.message().contains("more than 262144 fields"), "{refused}");
     let read = store.raw_batch_put(pairs(FIELDS_MAX - 1)).await.unwrap().into_inner();
     assert_eq!(read, Default::default());
 
@@ -235,8 +271,8 @@ async fn requests_that_would_grow_too_much_are_refused_unread() {
     }
 }
 
-/// Repeats a request without reading the responses, until another client is refused. Returns the
-/// responses, and the refusal.
+/// Repeats a request on new connections without reading the responses, until another client is
+/// refused. Returns the responses, and the refusal.
 async fn send_and_read_nothing(
     cluster: &Cluster,
     method: &str,
@@ -247,16 +283,16 @@ async fn send_and_read_nothing(
     let mut framed = vec![0];
     framed.extend((message.len() as u32).to_be_bytes());
     framed.extend(message);
-    let mut channel = cluster.channel().await;
     let mut unread = Vec::new();
     loop {
+        let mut channel = cluster.channel().await;
         let request = request(&mut channel, method, Body::from(framed.clone())).await;
         // Only the headers of the response are read.
         let answer = channel.call(request).await;
-        unread.push(answer.expect("it has headers"));
+        unread.push((answer.expect("it has headers"), channel));
         if let Some(refused) = ask().await {
             let busy = refused.server_is_busy.expect("it has a reason").reason;
-            return (Box::new((unread, channel)), busy);
+            return (Box::new(unread), busy);
         }
         assert!(unread.len() < 40, "more than the 64 MiB that long reads may take");
     }

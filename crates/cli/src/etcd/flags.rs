@@ -50,7 +50,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("auth-token", "KIND", "simple", "Only its option `ttl` has an effect"),
     ("auth-token-ttl", "SECONDS", "300", "Life of an unused token"),
     ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
-    ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),
+    ("cache-bytes", "BYTES", "", "Size of the block cache [default: 256 MiB at most]"),
     ("snapshot-catchup-entries", "N", "", "Log entries kept for a slow member [default: 128000]"),
     ("cert-file", "FILE", "", "Certificate for client URLs with https"),
     ("key-file", "FILE", "", "Key of that certificate"),

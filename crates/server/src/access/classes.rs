@@ -176,7 +176,7 @@ pub(super) fn is_for_all_users(class: CallClass, path: &str) -> bool {
 }
 
 /// Returns the class of a request; `None` if its path is not listed.
-pub(super) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
+pub(crate) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     if let Some(class) = class_of_method(path) {
         return Some(class);
     }
@@ -189,6 +189,11 @@ pub(super) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     };
     let (_, class) = ROUTES.iter().find(|(route, _)| is_within(route))?;
     Some(if is_read(method) { *class } else { Operate })
+}
+
+/// True for a gRPC method that only nodes call.
+pub(crate) fn is_node_method(path: &str) -> bool {
+    class_of_method(path) == Some(Node)
 }
 
 /// True for the HTTP methods that change nothing.

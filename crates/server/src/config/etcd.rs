@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{ServerConfigError, check_range, invalid};
 use crate::limits::ETCD_REQUEST_SIZE_MAX;
+use crate::resources::MemoryLimit;
 
 /// Section `[scheduler.etcd]`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
@@ -28,7 +29,8 @@ pub struct EtcdConfig {
     pub token_ttl_ms: u64,
     /// Cost of password hashes. Default 10.
     pub bcrypt_cost: u32,
-    /// Size of the block cache in bytes. Default 268435456.
+    /// Size of the block cache in bytes. Default 268435456, or a quarter of the memory that the
+    /// process may use if that is less.
     pub cache_bytes: u64,
     /// Entries that the Raft log keeps for a slow member; beyond them it gets a snapshot. Default
     /// 128000.
@@ -57,7 +59,7 @@ impl Default for EtcdConfig {
             retention_revisions: 0,
             token_ttl_ms: member.token_ttl.as_millis() as u64,
             bcrypt_cost: 10,
-            cache_bytes: 256 << 20,
+            cache_bytes: (MemoryLimit::of_process().bytes() / 4).min(256 << 20),
             log_entries_max: 128_000,
             standalone_urls: Vec::new(),
             restore_from: None,

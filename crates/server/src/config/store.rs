@@ -17,6 +17,7 @@ use crate::limits::{
     SLOW_QUERY_MS, STORE_CACHE_BYTES_MIN, STORE_MEMORY_BYTES, STORE_MEMORY_BYTES_MIN,
     STORE_MEMTABLE_BYTES_MIN, SYNC_DELAY_US_MAX, THREADS_MAX,
 };
+use crate::resources::MemoryLimit;
 use crate::runtime::cores;
 
 /// Configuration of a store.
@@ -44,8 +45,9 @@ pub struct StoreConfig {
     pub grpc_threads: usize,
     /// Threads for scans and other long reads; 0 means one per core.
     pub read_threads: usize,
-    /// Total memory budget, without the binary, which takes some 16 MiB. Default 1 GiB. On a
-    /// dedicated machine assign most of its memory; the operating system caches files in the rest.
+    /// Total memory budget, without the binary, which takes some 16 MiB. The default, 0, is half
+    /// of the cgroup's limit, or else a quarter of the machine's memory; for a cluster in one
+    /// process 1 GiB at most. On a dedicated machine assign most of its memory.
     pub memory_bytes: u64,
     /// Size of the block cache. Default: half of the memory budget, where at least 96 MiB of the
     /// budget remain for the rest. Frequently read data should fit.
@@ -90,7 +92,7 @@ impl Default for StoreConfig {
             labels: BTreeMap::new(),
             grpc_threads: 0,
             read_threads: 0,
-            memory_bytes: STORE_MEMORY_BYTES,
+            memory_bytes: 0,
             cache_bytes: None,
             memtable_bytes: None,
             region_max_bytes: DEFAULTS.region_bounds.max.bytes,
@@ -181,17 +183,36 @@ impl StoreConfig {
     #[must_use]
     pub fn for_one_of(&self, stores: u64) -> Self {
         let part = |bytes: u64, least: u64| (bytes / stores.max(1)).max(least);
+        let total = match self.memory_bytes {
+            // The process has other work too: the scheduler, or a program that embeds the cluster.
+            0 => self.memory_bytes().min(STORE_MEMORY_BYTES),
+            bytes => bytes,
+        };
         Self {
-            memory_bytes: part(self.memory_bytes, STORE_MEMORY_BYTES_MIN),
+            memory_bytes: part(total, STORE_MEMORY_BYTES_MIN),
             cache_bytes: self.cache_bytes.map(|bytes| part(bytes, STORE_CACHE_BYTES_MIN)),
             memtable_bytes: self.memtable_bytes.map(|bytes| part(bytes, STORE_MEMTABLE_BYTES_MIN)),
             ..self.clone()
         }
     }
 
+    /// Memory budget in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        match self.memory_bytes {
+            0 => MemoryLimit::of_process().store_budget(),
+            bytes => bytes,
+        }
+    }
+
+    /// Logs a warning if `stores` stores with this budget need more memory than the process has.
+    pub fn warn_of_memory(&self, stores: u64) {
+        let total = self.memory_bytes().saturating_mul(stores);
+        MemoryLimit::of_process().warn_if_above("store.memory-bytes", total);
+    }
+
     /// Memory limits of the store's parts.
     pub fn memory(&self) -> Result<MemoryBudget, ServerConfigError> {
-        MemoryBudget::split(self.memory_bytes, self.cache_bytes, self.memtable_bytes)
+        MemoryBudget::split(self.memory_bytes(), self.cache_bytes, self.memtable_bytes)
     }
 
     /// Region sizes that trigger and result from a split.
@@ -278,13 +299,14 @@ mod tests {
 
     #[test]
     fn stores_of_one_process_share_its_memory() {
-        let config = StoreConfig { cache_bytes: Some(300 << 20), ..good() };
+        let config = StoreConfig { memory_bytes: 1 << 30, cache_bytes: Some(300 << 20), ..good() };
         let one = config.for_one_of(3);
         assert_eq!((one.memory_bytes, one.cache_bytes), ((1 << 30) / 3, Some(100 << 20)));
         one.validate().unwrap();
         // So many stores that each has the minimum.
         config.for_one_of(64).validate().unwrap();
         assert_eq!(config.for_one_of(1), config);
+        assert_eq!(good().for_one_of(2).memory_bytes, good().memory_bytes().min(1 << 30) / 2);
     }
 
     #[test]
@@ -305,7 +327,7 @@ mod tests {
             ("`store.read-threads`", |c| c.read_threads = 10_000),
             ("`store.memory-bytes`", |c| c.memory_bytes = 1),
             ("`store.cache-bytes`", |c| c.cache_bytes = Some(1)),
-            ("`store.cache-bytes`", |c| c.cache_bytes = Some(c.memory_bytes)),
+            ("`store.cache-bytes`", |c| c.cache_bytes = Some(c.memory_bytes())),
             ("`store.region-piece-bytes`", |c| c.region_max_bytes = 1),
             ("`store.region-piece-keys` is 0", |c| c.region_piece_keys = 0),
             ("`store.sync-delay-us`", |c| c.sync_delay_us = u64::MAX),

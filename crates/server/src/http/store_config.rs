@@ -39,7 +39,7 @@ pub(crate) fn config(config: &StoreConfig, api: ApiVersion, cache_bytes: u64) ->
         // There is no log backup. TiDB reads the interval every minute all the same, and warns if
         // it is missing.
         "log-backup": { "enable": false, "max-flush-interval": "3m" },
-        "memory-usage-limit": size(config.memory_bytes),
+        "memory-usage-limit": size(config.memory_bytes()),
     })
 }
 

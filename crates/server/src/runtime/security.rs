@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
 use super::ConnectionCount;
+use super::connections::CallerKind;
 use super::front::{Affinity, MovableSocket};
 use crate::access::{self, AccessDenied, CallClass, UserTable};
 use crate::clock::SystemClock;
@@ -162,6 +163,24 @@ pub(super) struct RequestGuard {
 }
 
 impl RequestGuard {
+    /// Returns true if the connection may make only the calls that need no certificate.
+    pub(super) fn is_anonymous(&self) -> bool {
+        let kind = self.identity.as_ref().map(|identity| identity.kind);
+        self.rights == Some(TlsMode::Required) && kind.is_none_or(|it| it == IdentityKind::Unlisted)
+    }
+
+    /// Returns the kind of the sender of an admitted request. Without certificates only the request
+    /// tells.
+    pub(super) fn caller<B>(&self, request: &Request<B>) -> CallerKind {
+        let is_node = self.identity.as_ref().is_some_and(|it| it.kind == IdentityKind::Node);
+        match access::class_of(request.method(), request.uri().path()) {
+            Some(CallClass::Open) => CallerKind::Probe,
+            Some(CallClass::Node) => CallerKind::Node,
+            _ if is_node || request.headers().contains_key(access::FORWARDED) => CallerKind::Node,
+            _ => CallerKind::Client,
+        }
+    }
+
     /// Checks a request, and adds the identity of its sender. In [`TlsMode::Accept`] a missing
     /// right is only logged.
     pub(super) fn admit<B>(

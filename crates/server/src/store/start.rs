@@ -421,7 +421,7 @@ impl<'a> StoreStart<'a> {
             scheduler_calls: store.scheduler.metrics().clone(),
             link_failures: running.network.link_failures(),
             data_dir: self.config.data_dir.clone(),
-            memory_bytes: self.config.memory_bytes,
+            memory_bytes: self.config.memory_bytes(),
         };
         monitor.add_metrics(move |out| metrics.write(out));
     }

@@ -16,14 +16,14 @@ use tonic::{ConnectError, Request};
 
 use super::{Served, respond};
 use crate::etcd::EtcdPlace;
-use crate::limits::ETCD_REQUEST_SIZE_MAX;
+use crate::limits::NODE_REQUEST_SIZE_MAX;
 use crate::runtime::PortService;
 use crate::transport::{PeersService, connect};
 
 /// Returns the services for the other members.
 pub(crate) fn peer_service(member: Arc<EtcdMember>, raft: PeersService) -> PortService {
     let forwarding = ForwardingServer::new(ForwardingService(member))
-        .max_decoding_message_size(2 * ETCD_REQUEST_SIZE_MAX);
+        .max_decoding_message_size(NODE_REQUEST_SIZE_MAX);
     PortService::new(Routes::new(forwarding).add_service(raft.into_server()), axum::Router::new())
 }
 

@@ -33,7 +33,6 @@ use crate::grpc_message;
 use crate::limits::ETCD_REQUEST_SLACK;
 use crate::monitor::log_level;
 use crate::runtime::{FrontService, is_grpc, spawn};
-use crate::service::is_client_streaming;
 use crate::transport::GROUP_HEADER;
 use crate::wake_batch::WakeBatch;
 
@@ -97,8 +96,6 @@ impl ClientFront {
             return status(EtcdError::NO_LEADER).into_http();
         };
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
-        let is_stream = !is_kv && is_client_streaming(request.uri().path()).unwrap_or_default();
-        let (request, _reservation) = self.host.budget.track(request, is_stream);
         let Ok(mut response) = match is_kv {
             true => routes.kv.clone().call(request.map(tonic::body::Body::new)).await,
             false => routes.others.clone().call(request).await,

@@ -1,7 +1,7 @@
 //! JSON gateway: converts a request to a gRPC call within the process, and its responses back.
 
 use std::convert::Infallible;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::Json;
 use axum::body::{Body, BodyDataStream};
@@ -15,13 +15,15 @@ use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
 };
-use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Serializer, Value, json};
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use super::ClientFront;
+use crate::call_memory::CallMemory;
 use crate::grpc_message::framed;
+use crate::request_memory::too_many_fields;
+use crate::service::{FIELD_MEMORY, FIELDS_MAX};
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(kiva_proto::FILE_DESCRIPTOR_SET).expect("the build has encoded them")
@@ -118,13 +120,16 @@ async fn call(
     method: MethodDescriptor,
     request: Request<Body>,
 ) -> Result<Body, Status> {
+    let memory = CallMemory::of(&request);
     let (head, body) = request.into_parts();
     // Base64 and names take more room than the message.
     let mut requests = JsonRequests {
         chunks: body.into_data_stream(),
         buffer: Vec::new(),
+        scanner: ObjectScanner::default(),
         size_max: 2 * front.message_size_max(),
         message: method.input(),
+        memory,
     };
     // An empty body is an empty message.
     let first = requests.next().await?.unwrap_or(Bytes::from_static(&[0; 5]));
@@ -174,15 +179,16 @@ async fn call(
 struct JsonRequests {
     chunks: BodyDataStream,
     buffer: Vec<u8>,
+    scanner: ObjectScanner,
     size_max: usize,
     message: MessageDescriptor,
+    memory: Option<Arc<CallMemory>>,
 }
 
 impl JsonRequests {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let mut may_be_complete = true;
         loop {
-            if may_be_complete && let Some(frame) = self.take_object()? {
+            if let Some(frame) = self.take_object()? {
                 return Ok(Some(frame));
             }
             let Some(chunk) = self.chunks.next().await.transpose().map_err(invalid)? else {
@@ -195,18 +201,25 @@ impl JsonRequests {
             if self.buffer.len() + chunk.len() > self.size_max {
                 return Err(super::status(kiva_etcd::EtcdError::TOO_LARGE));
             }
-            may_be_complete = chunk.contains(&b'}');
+            let size = self.buffer.len() + chunk.len();
+            self.reserve(size, size.next_power_of_two())?;
             self.buffer.extend(chunk);
         }
     }
 
+    fn reserve(&self, size: usize, memory: usize) -> Result<(), Status> {
+        self.memory.as_ref().map_or(Ok(()), |call| call.reserve(size, memory))
+    }
+
     fn take_object(&mut self) -> Result<Option<Bytes>, Status> {
-        let mut objects = Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
-        let end = match objects.next() {
-            Some(Ok(_)) => objects.byte_offset(),
-            Some(Err(error)) if !error.is_eof() => return Err(invalid(error)),
-            _ => return Ok(None),
-        };
+        let end = self.scanner.find_end(&self.buffer);
+        let fields = self.scanner.commas;
+        if fields > FIELDS_MAX {
+            return Err(too_many_fields());
+        }
+        let Some(end) = end else { return Ok(None) };
+        self.scanner = ObjectScanner::default();
+        self.reserve(end, end + fields * FIELD_MEMORY)?;
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let message = DynamicMessage::deserialize_with_options(
             self.message.clone(),
@@ -216,6 +229,42 @@ impl JsonRequests {
         .map_err(invalid)?;
         self.buffer.drain(..end);
         Ok(Some(framed(&message, message.encoded_len())))
+    }
+}
+
+/// Finder of the end of a JSON object that arrives in chunks. It looks at each byte once, and
+/// leaves the validation to the parser.
+#[derive(Default)]
+struct ObjectScanner {
+    position: usize,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+    /// Commas outside of strings: one for nearly every field and element.
+    commas: usize,
+}
+
+impl ObjectScanner {
+    /// Returns the end of the object, or of the first byte that cannot begin one. Each call gets
+    /// the text of the last one with more bytes.
+    fn find_end(&mut self, text: &[u8]) -> Option<usize> {
+        for &byte in &text[self.position..] {
+            self.position += 1;
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' if self.is_in_string => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                _ if self.is_in_string || byte.is_ascii_whitespace() => continue,
+                b'{' => self.depth += 1,
+                b'}' => self.depth = self.depth.saturating_sub(1),
+                b',' => self.commas += 1,
+                _ => {}
+            }
+            if self.depth == 0 {
+                return Some(self.position);
+            }
+        }
+        None
     }
 }
 
@@ -258,5 +307,23 @@ fn http_status(code: Code) -> StatusCode {
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_an_object_is_found_in_chunks_of_any_size() {
+        let object = br#" {"a": [{}, {"b": "},\"{\\"}], "c": 1}"#;
+        let text = [&object[..], b" {}"].concat();
+        for size in 1..text.len() {
+            let mut scanner = ObjectScanner::default();
+            let mut ends = (0..).step_by(size).map(|end| end.min(text.len()));
+            let end = ends.find_map(|end| scanner.find_end(&text[..end]));
+            assert_eq!((end, scanner.commas), (Some(object.len()), 2), "chunks of {size}");
+        }
+        assert_eq!(ObjectScanner::default().find_end(b" nonsense"), Some(2));
     }
 }

@@ -29,10 +29,10 @@ use futures_channel::{mpsc, oneshot};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, Stream};
 use futures_util::{FutureExt, StreamExt};
-use kiva_base::Moment;
+use kiva_base::{Moment, RegionError};
 use kiva_kv::Error;
-use kiva_kv::admission::{AdmissionClass, AdmissionPermit};
-use kiva_kv::limits::LOCK_WAIT_MAX;
+use kiva_kv::admission::AdmissionClass;
+use kiva_kv::limits::{LOCK_WAIT_MAX, SHORT_BATCH_MAX};
 use kiva_proto::kvrpcpb::HealthFeedback;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use kiva_proto::tikvpb::batch_commands_response::{Response, response::Cmd as Reply};
@@ -42,11 +42,14 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::errors::{refusal, response_from_status, to_response};
-use super::frames::{CommandFrame, ReadCommands, Reservation, frames};
+use super::frames::{CommandFrame, CommandMemory, ReadCommands, Reservation, frames};
 use super::{Methods, permissions};
 use crate::access::Caller;
+use crate::call_memory::CallMemory;
+use crate::connection_memory::{ConnectionMemory, HeldMemory};
 use crate::limits::{
-    BATCH_FRAME_SIZE, BATCH_RUNNING_MAX, COUNTED_CHUNK_SIZE_MIN, HEALTH_FEEDBACK_INTERVAL,
+    BATCH_FRAME_SIZE, BATCH_RUNNING_MAX, HEALTH_FEEDBACK_INTERVAL, LARGE_MESSAGE_SIZE_MIN,
+    RESPONSE_SIZE_MAX,
 };
 use crate::runtime::{TaskGuard, spawn_guarded};
 use crate::{decompression, grpc_message, response_memory};
@@ -60,6 +63,9 @@ type RunningCommands = FuturesUnordered<Executed>;
 
 /// Serves a batch stream.
 pub(super) fn serve(methods: Arc<Methods>, request: http::Request<Body>) -> http::Response<Body> {
+    let Some(memory) = CallMemory::of(&request).map(|call| call.connection.clone()) else {
+        return Status::internal("the stream has not arrived at a port").into_http();
+    };
     let is_gzip = decompression::is_gzip(request.headers());
     let caller = request.extensions().get().cloned();
     let commands = request.into_body();
@@ -69,13 +75,15 @@ pub(super) fn serve(methods: Arc<Methods>, request: http::Request<Body>) -> http
     let (client, answers) = mpsc::channel(1);
     let (fault, fault_receiver) = oneshot::channel();
     let batch = CommandStream {
-        frames: Some(frames(commands, is_gzip, methods.executor.clone())),
+        frames: Some(frames(commands, is_gzip, memory.clone())),
         methods,
+        memory,
         caller,
         reserved: Vec::new(),
         shutdown_requested: Box::pin(shutdown_requested),
-        writes: RunningCommands::new(),
-        reads: RunningCommands::new(),
+        commands: RunningCommands::new(),
+        short_reads: RunningCommands::new(),
+        pause: None,
         early_writes: RunningCommands::new(),
         early_responses: Vec::new(),
         answers: VecDeque::new(),
@@ -106,6 +114,7 @@ impl Stream for ResponseFrames {
 /// Commands of one stream. Ready when all are answered and no more will arrive.
 struct CommandStream {
     methods: Arc<Methods>,
+    memory: Arc<ConnectionMemory>,
     /// Sender of the commands, if users apply to it.
     caller: Option<Caller>,
     /// Incoming commands; `None` once the client has ended them, or no more are accepted.
@@ -113,12 +122,14 @@ struct CommandStream {
     /// Memory of commands that have not started.
     reserved: Vec<Reservation>,
     shutdown_requested: BoxFuture<'static, ()>,
-    /// Commands that may hold latches for which others wait. They run whether or not the client
-    /// reads.
-    writes: RunningCommands,
-    /// Read-only commands. They pause while too many responses are pending, because their results
-    /// may be large and stay counted until the client has read them.
-    reads: RunningCommands,
+    /// Commands that run whether or not the client reads: they may hold latches for which others
+    /// wait, or the results of long reads, which have to count for this connection.
+    commands: RunningCommands,
+    /// Reads that take no memory until they are polled. They pause while too many responses are
+    /// pending, because their results may be large.
+    short_reads: RunningCommands,
+    /// Wait of these reads for the connection to fall below its share of memory.
+    pause: Option<BoxFuture<'static, ()>>,
     /// Writes of an incomplete frame, with their positions instead of request ids, and the
     /// responses of those that have completed.
     early_writes: RunningCommands,
@@ -139,7 +150,7 @@ struct BatchResponse {
     response: Response,
     size: usize,
     /// Memory reservation of a large response.
-    reservation: Option<AdmissionPermit>,
+    reservation: Option<HeldMemory>,
 }
 
 impl Future for CommandStream {
@@ -161,7 +172,7 @@ impl Future for CommandStream {
                 break;
             }
         }
-        let running = [&batch.writes, &batch.reads, &batch.early_writes];
+        let running = [&batch.commands, &batch.short_reads, &batch.early_writes];
         let is_idle = running.iter().all(|running| running.is_empty()) && batch.answers.is_empty();
         if batch.frames.is_none() && is_idle { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -170,8 +181,10 @@ impl Future for CommandStream {
 impl CommandStream {
     /// True when the client must read responses before further requests are accepted.
     fn is_full(&self) -> bool {
-        let count =
-            self.writes.len() + self.reads.len() + self.early_writes.len() + self.answers.len();
+        let count = self.commands.len()
+            + self.short_reads.len()
+            + self.early_writes.len()
+            + self.answers.len();
         count >= BATCH_RUNNING_MAX || self.size >= BATCH_FRAME_SIZE
     }
 
@@ -182,9 +195,9 @@ impl CommandStream {
         {
             match frames.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(ReadCommands::Frame(frame)))) => self.start(frame),
-                Poll::Ready(Some(Ok(ReadCommands::Early(position, command, reserved)))) => {
-                    self.reserved.push(reserved);
-                    self.early_writes.push(self.execute(position, command.cmd));
+                Poll::Ready(Some(Ok(ReadCommands::Early(position, command, memory)))) => {
+                    self.early_writes.push(self.execute_within(&memory, position, command.cmd));
+                    self.reserved.extend(memory.reserved);
                 }
                 // Running commands have been proposed, and are still answered.
                 Poll::Ready(Some(Err(fault))) => {
@@ -197,8 +210,7 @@ impl CommandStream {
         }
     }
 
-    fn start(&mut self, CommandFrame { commands, reserved, refused, ids }: CommandFrame) {
-        self.reserved.extend(reserved);
+    fn start(&mut self, CommandFrame { commands, memory, refused, ids }: CommandFrame) {
         for mut answer in take(&mut self.early_responses) {
             answer.id = ids[answer.id as usize];
             self.answer(answer);
@@ -206,21 +218,39 @@ impl CommandStream {
         for running in take(&mut self.early_writes) {
             let ids = ids.clone();
             let with_id = running.map(move |(position, reply)| (ids[position as usize], reply));
-            self.writes.push(Box::pin(with_id));
+            self.commands.push(Box::pin(with_id));
         }
         for (id, request, error) in refused {
             match request.cmd.as_ref().and_then(|command| refuse(command, error)) {
                 Some(reply) => self.finish((id, Some(reply))),
-                None => self.writes.push(self.execute(id, request.cmd)),
+                None => self.commands.push(self.execute(id, request.cmd)),
             }
         }
         for (id, request) in commands.request_ids.into_iter().zip(commands.requests) {
             let running = match &request.cmd {
-                Some(command) if is_read_only(command) => &self.reads,
-                _ => &self.writes,
+                Some(command) if read_class(command) == Some(AdmissionClass::PointRead) => {
+                    &self.short_reads
+                }
+                _ => &self.commands,
             };
-            running.push(self.execute(id, request.cmd));
+            running.push(self.execute_within(&memory, id, request.cmd));
         }
+        self.reserved.extend(memory.reserved);
+    }
+
+    /// Starts a command that keeps the memory of its frame, unless the executor counts it.
+    fn execute_within(
+        &self,
+        memory: &CommandMemory,
+        id: u64,
+        command: Option<Command>,
+    ) -> Executed {
+        let is_long = || command.as_ref().and_then(read_class) == Some(AdmissionClass::LongRead);
+        if memory.reserved.is_empty() || !(memory.has_many_fields || is_long()) {
+            return self.execute(id, command);
+        }
+        let reserved = memory.reserved.clone();
+        Box::pin(self.execute(id, command).inspect(move |_| drop(reserved)))
     }
 
     fn execute(&self, id: u64, command: Option<Command>) -> Executed {
@@ -229,13 +259,15 @@ impl CommandStream {
 
     /// Polls all running commands.
     fn poll_commands(&mut self, context: &mut Context<'_>) {
-        while let Poll::Ready(Some(completed)) = self.writes.poll_next_unpin(context) {
+        while let Poll::Ready(Some(completed)) = self.commands.poll_next_unpin(context) {
             self.finish(completed);
         }
         while self.size < BATCH_FRAME_SIZE
-            && let Poll::Ready(Some(completed)) = self.reads.poll_next_unpin(context)
+            && self.has_share_left(context)
+            && let Poll::Ready(Some((id, cmd))) = self.short_reads.poll_next_unpin(context)
         {
-            self.finish(completed);
+            let answer = self.measure_short_read(id, cmd);
+            self.answer(answer);
         }
         while let Poll::Ready(Some(completed)) = self.early_writes.poll_next_unpin(context) {
             let answer = self.measure(completed);
@@ -243,6 +275,20 @@ impl CommandStream {
         }
         // The commands have reserved memory of their own by now.
         self.reserved.clear();
+    }
+
+    /// True if the connection may have more responses to short reads. Otherwise the task is woken
+    /// when it may.
+    fn has_share_left(&mut self, context: &mut Context<'_>) -> bool {
+        const CLASS: AdmissionClass = AdmissionClass::PointRead;
+        if self.memory.is_at_share(CLASS) {
+            let below_share = || self.memory.clone().below_share(CLASS).boxed();
+            if self.pause.get_or_insert_with(below_share).as_mut().poll(context).is_pending() {
+                return false;
+            }
+        }
+        self.pause = None;
+        true
     }
 
     fn finish(&mut self, completed: (u64, Option<Reply>)) {
@@ -255,16 +301,33 @@ impl CommandStream {
         self.answers.push_back(answer);
     }
 
-    fn measure(&self, (id, cmd): (u64, Option<Reply>)) -> BatchResponse {
-        let class = match &cmd {
-            Some(Reply::Get(_) | Reply::RawGet(_)) => AdmissionClass::PointRead,
-            _ => AdmissionClass::LongRead,
-        };
+    /// Counts the response to a read that has waited for its turn, and so needs no refusal.
+    fn measure_short_read(&self, id: u64, cmd: Option<Reply>) -> BatchResponse {
         let response = Response { cmd };
         let size = response.encoded_len();
-        let is_large = size >= COUNTED_CHUNK_SIZE_MIN;
-        let reservation = is_large.then(|| self.methods.executor.track_memory(class, size));
+        let reservation = (size >= LARGE_MESSAGE_SIZE_MIN)
+            .then(|| self.memory.track_response(AdmissionClass::PointRead, size));
         BatchResponse { id, response, size, reservation }
+    }
+
+    /// Reserves memory for a response, or replaces it by an error if there is none.
+    fn measure(&self, (id, cmd): (u64, Option<Reply>)) -> BatchResponse {
+        let response = Response { cmd };
+        let size = response.encoded_len();
+        let Some(reply) = response.cmd.as_ref().filter(|_| size >= LARGE_MESSAGE_SIZE_MIN) else {
+            return BatchResponse { id, response, size, reservation: None };
+        };
+        let reserved = if size > RESPONSE_SIZE_MAX {
+            Err(RegionError::ResponseTooLarge { limit: RESPONSE_SIZE_MAX as u64 })
+        } else if let Some(class) = reply_class(reply) {
+            self.memory.reserve_read(class, size)
+        } else {
+            self.memory.reserve_response(AdmissionClass::PointRead, size)
+        };
+        match reserved {
+            Ok(held) => BatchResponse { id, response, size, reservation: Some(held) },
+            Err(error) => self.measure((id, replace(reply, error))),
+        }
     }
 
     /// Sends completed responses, as fast as the client reads.
@@ -294,6 +357,10 @@ impl CommandStream {
             reservations.extend(answer.reservation);
         }
         self.size -= size;
+        let small = size - reservations.iter().map(HeldMemory::size).sum::<usize>();
+        if small >= LARGE_MESSAGE_SIZE_MIN {
+            reservations.push(self.memory.track_response(AdmissionClass::PointRead, small));
+        }
         frame.health_feedback = self.health_feedback(&frame.responses);
         let overhead = frame.responses.len() * ANSWER_OVERHEAD;
         let framed = grpc_message::framed(&frame, size + overhead);
@@ -319,20 +386,37 @@ impl CommandStream {
     }
 }
 
-/// True for commands that change nothing and hold no latches.
-fn is_read_only(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Get(_)
-            | Command::Scan(_)
-            | Command::BatchGet(_)
-            | Command::BufferBatchGet(_)
-            | Command::ScanLock(_)
-            | Command::RawGet(_)
-            | Command::RawBatchGet(_)
-            | Command::RawScan(_)
-            | Command::RawBatchScan(_)
-    )
+/// Returns the admission class of a command that changes nothing and holds no latches.
+fn read_class(command: &Command) -> Option<AdmissionClass> {
+    let keys = match command {
+        Command::Get(_) | Command::RawGet(_) => 1,
+        Command::BatchGet(request) => request.keys.len(),
+        Command::BufferBatchGet(request) => request.keys.len(),
+        Command::RawBatchGet(request) => request.keys.len(),
+        Command::Scan(_)
+        | Command::ScanLock(_)
+        | Command::RawScan(_)
+        | Command::RawBatchScan(_)
+        | Command::Coprocessor(_) => usize::MAX,
+        _ => return None,
+    };
+    Some(if keys <= SHORT_BATCH_MAX { AdmissionClass::PointRead } else { AdmissionClass::LongRead })
+}
+
+/// Returns the admission class of the response to such a command.
+fn reply_class(reply: &Reply) -> Option<AdmissionClass> {
+    match reply {
+        Reply::Get(_) | Reply::RawGet(_) => Some(AdmissionClass::PointRead),
+        Reply::BatchGet(_)
+        | Reply::BufferBatchGet(_)
+        | Reply::RawBatchGet(_)
+        | Reply::Scan(_)
+        | Reply::ScanLock(_)
+        | Reply::RawScan(_)
+        | Reply::RawBatchScan(_)
+        | Reply::Coprocessor(_) => Some(AdmissionClass::LongRead),
+        _ => None,
+    }
 }
 
 macro_rules! commands {
@@ -371,6 +455,22 @@ macro_rules! commands {
                     Box::pin(methods.executor.clock().sleep(delay).then(|()| answered))
                 }
                 _ => Box::pin(ready((id, None))),
+            }
+        }
+
+        /// Response in place of one that is dropped. Only a read counts as not executed then.
+        fn replace(reply: &Reply, error: RegionError) -> Option<Reply> {
+            let is_read = reply_class(reply).is_some();
+            match reply {
+                $(Reply::$command(_) => {
+                    let response = if is_read {
+                        to_response(Err(error.into()))
+                    } else {
+                        Err(response_memory::dropped_response(&error))
+                    };
+                    Some(Reply::$command(response.unwrap_or_else(response_from_status)))
+                })*
+                _ => None,
             }
         }
 

@@ -1,15 +1,16 @@
 //! Errors of commands as responses, and as statuses where the outcome is unknown.
 
-use bytes::Bytes;
+use axum::body::Body;
+use axum::http::Response;
+use futures_util::stream;
 use kiva_api::wire::{StoreResponse, encode_region_error};
 use kiva_base::RegionError;
 use kiva_base::api_version::KeyMode;
 use kiva_kv::Error;
-use kiva_proto::{errorpb, kvrpcpb};
-use prost::Message;
+use kiva_proto::{MethodInfo, errorpb};
 use tonic::{Code, Status};
 
-use crate::grpc_message::framed;
+use crate::grpc_message::{header, response};
 
 /// Converts a result into a response, or into a gRPC status if the outcome is unknown.
 pub(super) fn to_response<R: StoreResponse>(result: Result<R, Error>) -> Result<R, Status> {
@@ -60,17 +61,20 @@ pub(super) fn response_from_status<R: StoreResponse>(status: Status) -> R {
     response
 }
 
-/// Encoded response for a write that was refused unread: all write responses have the region error
-/// in the same field.
-pub(crate) fn busy_response(error: RegionError) -> Bytes {
-    let region_error = Some(encode_region_error(KeyMode::Raw, error).into());
-    let response = kvrpcpb::RawPutResponse { region_error, ..Default::default() };
-    framed(&response, response.encoded_len())
+/// Returns the response of any method with `busy` as its region error; `None` if its responses have
+/// no such field.
+pub(crate) fn busy_response(method: &MethodInfo, busy: RegionError) -> Option<Response<Body>> {
+    let mut encoded = Vec::new();
+    let error = encode_region_error(KeyMode::Raw, busy);
+    prost::encoding::message::encode(method.region_error_field?, &error, &mut encoded);
+    let chunks = stream::iter([header(encoded.len()), encoded.into()]);
+    Some(response(chunks, async { Status::ok("") }).map(Body::new))
 }
 
 #[cfg(test)]
 mod tests {
     use kiva_base::codec::DecodeError;
+    use kiva_proto::kvrpcpb;
 
     use super::*;
 

@@ -20,16 +20,21 @@
 //! as well. Beyond it large commands are refused at once, and their bytes are discarded as they
 //! arrive. The small commands of the same frame are served.
 //!
+//! Commands with many fields take far more memory once they are decoded. A frame with such commands
+//! counts by that estimate until they are answered.
+//!
 //! The size of a compressed frame is known only at its end, so it is read command by command too.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
 use kiva_base::RegionError;
 use kiva_kv::admission::AdmissionClass;
-use kiva_kv::{Error, Executor, Refusal};
+use kiva_kv::{Error, Refusal};
+use kiva_proto::MethodInfo;
 use kiva_proto::codec::{FIELD_SIZE_MIN, FIELDS_MAX, Malformed, MessageFields};
+use kiva_proto::shape::{FIELD_MEMORY, MessageShape};
 use kiva_proto::tikvpb::BatchCommandsRequest;
 use kiva_proto::tikvpb::batch_commands_request::Request as Command;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -37,11 +42,13 @@ use prost::{Message, encode_length_delimiter};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::BATCH_COMMANDS;
+use crate::connection_memory::ConnectionMemory;
 use crate::decompression::MessageContent;
 use crate::grpc_message::BodyReader;
 use crate::limits::{
-    BUDGET_POLL_INTERVAL, BUDGET_WAIT_MAX, COMMANDS_MAX, COUNTED_MESSAGE_SIZE_MIN,
-    REQUEST_SIZE_MAX, STREAM_WINDOW,
+    BUDGET_POLL_INTERVAL, BUDGET_WAIT_MAX, COMMANDS_MAX, INSPECTED_MESSAGE_SIZE_MIN,
+    LARGE_MESSAGE_SIZE_MIN, REQUEST_SIZE_MAX, STREAM_WINDOW,
 };
 
 /// Keys of the fields of a frame: a command, a single id, and packed ids.
@@ -53,8 +60,11 @@ const IDS: usize = 2 << 3 | LENGTH;
 const NUMBER: usize = 0;
 const LENGTH: usize = 2;
 
-/// Memory that stays reserved until this is dropped.
-pub(super) type Reservation = Box<dyn Send>;
+/// Fields from which commands count by their decoded size: 32 KiB.
+const MANY_FIELDS: usize = INSPECTED_MESSAGE_SIZE_MIN / FIELD_SIZE_MIN;
+
+/// Memory that stays reserved until the last clone is dropped.
+pub(super) type Reservation = Arc<dyn Send + Sync>;
 
 /// Memory budget for incoming requests.
 pub(super) trait Budget: Send + Sync + 'static {
@@ -70,21 +80,32 @@ pub(super) trait Budget: Send + Sync + 'static {
         &self,
         size: usize,
     ) -> impl Future<Output = Result<Reservation, RegionError>> + Send;
+    /// Counts memory that is in use already.
+    fn track(&self, size: usize) -> Reservation;
 }
 
 /// Decoded commands that may start.
 pub(super) enum ReadCommands {
     Frame(CommandFrame),
     /// Command of an incomplete frame, with its position there.
-    Early(u64, Box<Command>, Reservation),
+    Early(u64, Box<Command>, CommandMemory),
+}
+
+/// Memory of decoded commands.
+#[derive(Default)]
+pub(super) struct CommandMemory {
+    /// Reserved until the commands have started and reserve their own.
+    pub(super) reserved: Vec<Reservation>,
+    /// Set if they have many fields, which the executor does not count. The reservations then last
+    /// until the commands are answered.
+    pub(super) has_many_fields: bool,
 }
 
 /// Commands of a complete frame, without those that were [`ReadCommands::Early`].
 #[derive(Default)]
 pub(super) struct CommandFrame {
     pub(super) commands: BatchCommandsRequest,
-    /// Memory that is reserved until the commands have started and reserve their own.
-    pub(super) reserved: Vec<Reservation>,
+    pub(super) memory: CommandMemory,
     /// Skipped commands, with their ids. Each has its kind and no content.
     pub(super) refused: Vec<(u64, Command, Error)>,
     /// Ids by position, if there were early commands.
@@ -124,14 +145,32 @@ struct PartialFrame {
     /// Commands that start at the end of the frame, by position, and the total number of their
     /// fields.
     deferred: Vec<(usize, Command)>,
-    fields: usize,
-    /// Reservations of the large ones among these, and the total size of the small ones.
+    fields: FieldCounts,
+    /// Reservations of the large ones among these and their total size, and that of the small ones.
     reserved: Vec<Reservation>,
+    reserved_size: usize,
     size: usize,
     refused: Vec<(usize, Command, Error)>,
     /// Refusal of an earlier command. Later ones do not wait while the budget is exhausted.
     busy: Option<RegionError>,
     has_early: bool,
+}
+
+/// Fields of the commands of a frame.
+#[derive(Clone, Copy, Default)]
+struct FieldCounts {
+    all: usize,
+    /// Fields of the commands that are large enough to have many.
+    inspected: usize,
+}
+
+impl FieldCounts {
+    fn add(&mut self, command_size: usize, fields: usize) {
+        self.all += fields;
+        if command_size >= INSPECTED_MESSAGE_SIZE_MIN {
+            self.inspected += fields;
+        }
+    }
 }
 
 impl FrameReader {
@@ -152,7 +191,10 @@ impl FrameReader {
                 return Ok(Some(ReadCommands::Early(position, Box::new(command), reserved)));
             }
         }
-        partial.finish().map(|frame| Some(ReadCommands::Frame(frame)))
+        let size = partial.size + partial.reserved_size;
+        let reserved = std::mem::take(&mut partial.reserved);
+        let memory = reserve_decoded(budget, reserved, size, partial.fields).await;
+        Ok(Some(ReadCommands::Frame(partial.finish()?.with_memory(memory))))
     }
 
     /// Starts the next frame: reads it completely, or returns it to be read command by command.
@@ -172,7 +214,7 @@ impl FrameReader {
             return Ok(Err(partial));
         }
         let mut reserved = Vec::new();
-        if size >= COUNTED_MESSAGE_SIZE_MIN {
+        if size >= LARGE_MESSAGE_SIZE_MIN {
             match budget.reserve_frame(size).await {
                 Ok(bytes) => reserved.push(bytes),
                 Err(busy) => {
@@ -182,9 +224,9 @@ impl FrameReader {
             }
         }
         let message = self.read(&mut partial, size).await?;
-        check(&message)?;
+        let memory = reserve_decoded(budget, reserved, size, check(&message)?).await;
         let commands = BatchCommandsRequest::decode(message).map_err(malformed)?;
-        Ok(Ok(CommandFrame { commands, reserved, ..Default::default() }))
+        Ok(Ok(CommandFrame { commands, ..Default::default() }.with_memory(memory)))
     }
 
     /// Reads the next field. Returns a command that may start early.
@@ -192,9 +234,15 @@ impl FrameReader {
         &mut self,
         partial: &mut PartialFrame,
         budget: &impl Budget,
-    ) -> Result<Option<(Command, Reservation)>, Status> {
+    ) -> Result<Option<(Command, CommandMemory)>, Status> {
         let key = self.number(partial).await?.0;
         let (mut value, _) = self.number(partial).await?;
+        if key != COMMAND && key != ID {
+            // Fields that are skipped count too, or a compressed frame could have any number.
+            let skipped = if key & 7 == LENGTH { value } else { 0 };
+            partial.fields.all += 1 + skipped / (REQUEST_SIZE_MAX / FIELDS_MAX);
+            partial.check()?;
+        }
         match key {
             COMMAND => return self.command(partial, value, budget).await,
             ID => partial.ids.push(value as u64),
@@ -220,11 +268,11 @@ impl FrameReader {
         partial: &mut PartialFrame,
         size: usize,
         budget: &impl Budget,
-    ) -> Result<Option<(Command, Reservation)>, Status> {
+    ) -> Result<Option<(Command, CommandMemory)>, Status> {
         let position = partial.command_count;
         partial.command_count += 1;
         let mut reserved = None;
-        if partial.size + size > COUNTED_MESSAGE_SIZE_MIN {
+        if partial.size + size > LARGE_MESSAGE_SIZE_MIN {
             match partial.reserve(budget, size).await {
                 Ok(bytes) => reserved = Some(bytes),
                 Err(error) => {
@@ -240,14 +288,18 @@ impl FrameReader {
         let command = Command::decode(message).map_err(malformed)?;
         if let Some(reserved) = reserved {
             if fields <= FIELDS_MAX && carries_values(&command) {
-                return Ok(Some((command, reserved)));
+                let has_many_fields = fields >= MANY_FIELDS;
+                let decoded = has_many_fields.then(|| budget.track(fields * FIELD_MEMORY));
+                let reserved = decoded.into_iter().chain([reserved]).collect();
+                return Ok(Some((command, CommandMemory { reserved, has_many_fields })));
             }
             partial.reserved.push(reserved);
+            partial.reserved_size += size;
         } else {
             partial.size += size;
         }
         partial.deferred.push((position, command));
-        partial.fields += fields;
+        partial.fields.add(size, fields);
         partial.check()?;
         Ok(None)
     }
@@ -311,7 +363,7 @@ impl PartialFrame {
 
     /// Checks the limits on the state that is held until the end of the frame.
     fn check(&self) -> Result<(), Status> {
-        check_counts(self.command_count.max(self.ids.len()), self.fields)
+        check_counts(self.command_count.max(self.ids.len()), self.fields.all)
     }
 
     /// Returns the commands that have not started, with their ids.
@@ -325,13 +377,50 @@ impl PartialFrame {
         let refused = self.refused.into_iter();
         Ok(CommandFrame {
             commands: BatchCommandsRequest { request_ids, requests },
-            reserved: self.reserved,
+            memory: CommandMemory::default(),
             refused: refused
                 .map(|(position, command, why)| (ids[position], command, why))
                 .collect(),
             ids: if self.has_early { ids.into() } else { Arc::default() },
         })
     }
+}
+
+impl CommandFrame {
+    /// Adds the memory of the commands. Without it, those that may have many fields are refused.
+    fn with_memory(mut self, memory: Result<CommandMemory, RegionError>) -> Self {
+        let busy = match memory {
+            Ok(memory) => return Self { memory, ..self },
+            Err(busy) => busy,
+        };
+        let BatchCommandsRequest { request_ids, requests } = std::mem::take(&mut self.commands);
+        for (id, command) in request_ids.into_iter().zip(requests) {
+            if command.encoded_len() >= INSPECTED_MESSAGE_SIZE_MIN {
+                self.refused.push((id, command, busy.clone().into()));
+            } else {
+                self.commands.request_ids.push(id);
+                self.commands.requests.push(command);
+            }
+        }
+        self
+    }
+}
+
+/// Replaces the reservations of `size` bytes of commands by one for their decoded size, if they
+/// have many fields.
+async fn reserve_decoded(
+    budget: &impl Budget,
+    reserved: Vec<Reservation>,
+    size: usize,
+    fields: FieldCounts,
+) -> Result<CommandMemory, RegionError> {
+    if fields.inspected < MANY_FIELDS {
+        return Ok(CommandMemory { reserved, has_many_fields: false });
+    }
+    // Released first, or a frame that fills the budget alone would wait for itself.
+    drop(reserved);
+    let reserved = budget.reserve_frame(size + fields.inspected * FIELD_MEMORY).await?;
+    Ok(CommandMemory { reserved: vec![reserved], has_many_fields: true })
 }
 
 /// True for writes with values. Their responses are small.
@@ -342,32 +431,34 @@ fn carries_values(command: &Command) -> bool {
     )
 }
 
-/// Refuses a frame with commands that would take many times its size once decoded, as
-/// [`kiva_proto::codec`] does for other requests.
-fn check(frame: &[u8]) -> Result<(), Status> {
-    if frame.len() <= COMMANDS_MAX * FIELD_SIZE_MIN {
-        return Ok(());
+/// Counts the fields of a frame, and refuses it if they would take too much memory once decoded.
+fn check(frame: &[u8]) -> Result<FieldCounts, Status> {
+    let mut counts = FieldCounts::default();
+    if frame.len() < INSPECTED_MESSAGE_SIZE_MIN {
+        return Ok(counts);
     }
-    let (mut commands, mut total) = (0, 0);
+    let may_exceed = frame.len() > FIELDS_MAX * FIELD_SIZE_MIN;
+    let mut commands = 0;
     for field in MessageFields::of(frame) {
         let (number, command) = field.map_err(malformed_field)?;
         if number == COMMAND >> 3 {
             commands += 1;
-            total += fields(command)?;
-            check_counts(commands, total)?;
+            if may_exceed || command.len() >= INSPECTED_MESSAGE_SIZE_MIN {
+                counts.add(command.len(), fields(command)?);
+            }
+            check_counts(commands, counts.all)?;
         }
     }
-    Ok(())
+    Ok(counts)
 }
 
 /// Counts the fields of a command.
 fn fields(command: &[u8]) -> Result<usize, Status> {
-    let mut fields = 0;
-    for request in MessageFields::of(command) {
-        let (_, request) = request.map_err(malformed_field)?;
-        fields += MessageFields::of(request).total().map_err(malformed_field)?;
-    }
-    Ok(fields)
+    static SHAPE: LazyLock<MessageShape> = LazyLock::new(|| {
+        let frame = MethodInfo::of(BATCH_COMMANDS).map(|method| method.request);
+        frame.and_then(|frame| frame.nested(COMMAND as u64 >> 3)).expect("a frame has commands")
+    });
+    SHAPE.count(command).map_err(malformed_field)
 }
 
 fn check_counts(commands: usize, fields: usize) -> Result<(), Status> {
@@ -380,38 +471,42 @@ fn check_counts(commands: usize, fields: usize) -> Result<(), Status> {
     )))
 }
 
-/// Reserves memory of [`AdmissionClass::IncomingWrite`].
-impl Budget for Executor {
+impl Budget for Arc<ConnectionMemory> {
     fn is_exhausted(&self) -> bool {
-        self.is_full(AdmissionClass::IncomingWrite)
+        !self.has_room_for_request(LARGE_MESSAGE_SIZE_MIN)
     }
 
     async fn reserve_frame(&self, size: usize) -> Result<Reservation, RegionError> {
-        reserve(self, size, &[AdmissionClass::IncomingWrite]).await
+        reserve(self, size, || self.has_room_for_request(size)).await
     }
 
     async fn reserve_command(&self, size: usize) -> Result<Reservation, RegionError> {
         // Backpressure: a frame may be larger than the budget of all writes.
-        reserve(self, size, &[AdmissionClass::IncomingWrite, AdmissionClass::Write]).await
+        let has_room =
+            || self.has_room_for_request(size) && !self.admission().is_full(AdmissionClass::Write);
+        reserve(self, size, has_room).await
+    }
+
+    fn track(&self, size: usize) -> Reservation {
+        Arc::new(self.track_request(size))
     }
 }
 
-/// Waits until all given classes have memory left, and reserves `size` bytes.
+/// Waits until there is room, and reserves `size` bytes.
 async fn reserve(
-    executor: &Executor,
+    memory: &Arc<ConnectionMemory>,
     size: usize,
-    ahead: &[AdmissionClass],
+    has_room: impl Fn() -> bool,
 ) -> Result<Reservation, RegionError> {
-    let is_full = || ahead.iter().any(|&class| executor.is_full(class));
-    if is_full() {
-        let _queued = executor.admit(AdmissionClass::QueuedStream, STREAM_WINDOW as usize)?;
-        let clock = executor.clock();
+    if !has_room() {
+        let _queued = memory.admit(AdmissionClass::QueuedStream, STREAM_WINDOW as usize)?;
+        let clock = memory.clock();
         let until = clock.now() + BUDGET_WAIT_MAX;
-        while is_full() && clock.now() < until {
+        while !has_room() && clock.now() < until {
             clock.sleep(BUDGET_POLL_INTERVAL).await;
         }
     }
-    Ok(Box::new(executor.admit(AdmissionClass::IncomingWrite, size)?))
+    Ok(Arc::new(memory.reserve_request(size)?))
 }
 
 fn malformed_field(_: Malformed) -> Status {
@@ -449,7 +544,11 @@ mod tests {
                 return Err(RegionError::ServerIsBusy { reason: "full".into() });
             }
             self.0.fetch_sub(1, Ordering::Relaxed);
-            Ok(Box::new(()))
+            Ok(Arc::new(()))
+        }
+
+        fn track(&self, _: usize) -> Reservation {
+            Arc::new(())
         }
     }
 
@@ -545,6 +644,30 @@ mod tests {
                 // The result does not matter, only that reading ends.
                 let _ = read(&changed, 4_096, 0).await;
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn commands_with_many_fields_need_memory_however_short_they_are() {
+        let keys = vec![Bytes::new(); 2 * MANY_FIELDS];
+        let commit = Cmd::Commit(CommitRequest { keys, ..Default::default() });
+        let sent = sent(&frame([commit, put(1)]));
+        let (_, frames) = read(&sent, 1 << 20, 1).await.unwrap();
+        assert!(frames[0].memory.has_many_fields && frames[0].refused.is_empty());
+        let (_, frames) = read(&sent, 1 << 20, 0).await.unwrap();
+        let refused: Vec<_> = frames[0].refused.iter().map(|(id, ..)| *id).collect();
+        assert_eq!((refused, &frames[0].commands.request_ids[..]), (vec![1_000], &[1_001][..]));
+    }
+
+    #[tokio::test]
+    async fn unknown_fields_count_although_they_are_skipped() {
+        let numbers = [15 << 3, 0].repeat(FIELDS_MAX + 1);
+        let mut long = vec![15 << 3 | LENGTH as u8];
+        encode_length_delimiter(REQUEST_SIZE_MAX, &mut long).unwrap();
+        for fields in [numbers, long] {
+            let sent = [&header(2 * REQUEST_SIZE_MAX)[..], &fields].concat();
+            let error = read(&sent, 1 << 20, 9).await.err().expect("too many");
+            assert_eq!(error.code(), tonic::Code::OutOfRange, "{error}");
         }
     }
 
