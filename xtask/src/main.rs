@@ -11,6 +11,7 @@
 //! | [`counts`] | counts the cost of a put and of a get, and compares it with its limits |
 //! | [`scale`] | measures the cost of many idle regions |
 //! | [`flood`] | overloads a store, and prints its peak memory |
+//! | [`limits`] | exceeds every limit under a cap on memory, and prints the refusals |
 //! | [`endure`] | writes much through the official client while stores die and regions move |
 //! | [`backup`] | backs up and restores much data under load, while processes are killed |
 //! | [`failover`] | takes the leader's store away in every way, and prints the unavailability |
@@ -29,6 +30,7 @@ mod failover;
 mod figures;
 mod flood;
 mod licenses;
+mod limits;
 mod package;
 mod scale;
 mod servers;
@@ -75,6 +77,9 @@ cargo xtask scale [--regions N,...] [--replicated N] [--busy N,...] [--data-dir 
 cargo xtask flood [--memory-mib N] [--connections N,...] [--data-dir DIR]
     the most memory of a store with a budget of 128 MiB that 512 clients send
     values of nearly a megabyte over 4, 128 and 512 connections; Linux only
+cargo xtask limits [--binary KIVA] [--only WORDS]
+    a request past each limit of servers with a cap on their memory: the refusal,
+    its time, the peak memory, and whether another client is served; Linux only
 cargo xtask endure [--keys N] [--value-size BYTES] [--data-dir DIR]
     5,000,000 keys of 1 KiB through the official client while their region
     becomes dozens, a store is killed and replaced, and regions move; every key is
@@ -144,6 +149,7 @@ fn parse(arguments: &[String]) -> Result<Chore> {
         "failover" => chore!(failover),
         "endure" => chore!(endure),
         "flood" => chore!(flood),
+        "limits" => chore!(limits),
         "scale" => chore!(scale),
         "figures" => chore!(figures),
         "--help" | "-h" | "help" => Box::new(|_| {

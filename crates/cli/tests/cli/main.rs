@@ -13,6 +13,7 @@
 //! | `watch` | change feed |
 //! | `backup` | backup and restore |
 //! | `inspect` | consistency check, inspection of stopped stores |
+//! | `limits` | requests past each limit, under a cap on memory |
 //! | `monitoring` | probes, metrics, logs |
 //! | `bench` | JSON output and verification |
 //! | `upgrade` | cluster versions, drains, checks of the configuration |
@@ -30,6 +31,7 @@ mod etcd;
 mod files;
 mod help;
 mod inspect;
+mod limits;
 mod monitoring;
 mod process;
 mod readme;

@@ -34,8 +34,20 @@ impl Server {
 
     /// Starts `kiva` and waits for a first line that begins with `mark`.
     pub(crate) fn start_until(args: &[&str], mark: &str) -> Self {
+        Self::spawn(command(args), args, mark)
+    }
+
+    /// Starts `kiva`, or the binary in `KIVA_BIN`, after commands of a shell that set its limits.
+    pub(crate) fn start_after(script: &str, args: &[&str]) -> Self {
+        let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!(r#"{script}; exec "$@""#), "sh"]).arg(binary).args(args);
+        Self::spawn(shell, args, "ready ")
+    }
+
+    fn spawn(mut command: Command, args: &[&str], mark: &str) -> Self {
         let temporary = tempfile::tempdir().expect("a temporary directory");
-        let mut child = command(args)
+        let mut child = command
             .env("TMPDIR", temporary.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -95,10 +107,14 @@ impl Server {
 
     /// Returns the most memory that the process has had, in MiB.
     pub(crate) fn peak_memory(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
-        let status = status.expect("a running process");
-        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-        kib.and_then(|it| it.parse::<u64>().ok()).expect("a number") / 1024
+        self.try_peak_memory().expect("a running process")
+    }
+
+    /// The same, or `None` if the process has ended.
+    pub(crate) fn try_peak_memory(&self) -> Option<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
+        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1)?;
+        Some(kib.parse::<u64>().ok()? / 1024)
     }
 
     /// Makes every write beyond the first `bytes` of a file fail.
