@@ -161,7 +161,7 @@ fn missing_scheduler_members_are_named() {
     };
     let one = start("one", &[]);
     let two = start("two", &["--join", &one.address]);
-    while two.ctl(&["member", "list", "--json"]).done().lines().count() < 2 {}
+    while !two.ctl(&["member", "list"]).done().contains("follower") {}
     let missing = format!("start two at {}", two.address);
     drop((one, two));
 
