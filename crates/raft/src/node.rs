@@ -195,6 +195,14 @@ impl Node {
         }
     }
 
+    /// Makes this node confirm every read with a quorum, although its group uses
+    /// [`ReadMode::Lease`]. For a node whose ticks may stop while those of the others go on, as in
+    /// a paused virtual machine. It still honours the leases that it grants, so the members of a
+    /// group need not agree on this.
+    pub fn forgo_lease(&mut self) {
+        self.state.forgoes_lease = true;
+    }
+
     /// Transfers leadership to a voter. On the leader, its own id abandons a transfer in progress.
     /// A follower forwards the request.
     ///

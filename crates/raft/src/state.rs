@@ -50,6 +50,8 @@ pub(crate) struct State {
     /// Remaining ticks in which a restarted node refuses votes, because it may have granted a lease
     /// before the restart.
     pub(crate) restart_lease_ticks: u32,
+    /// True if this node grants leases, but does not rely on its own.
+    pub(crate) forgoes_lease: bool,
     pub(crate) rng: Rng,
     pub(crate) counters: Counters,
 }
@@ -138,6 +140,7 @@ impl State {
         Self {
             lease_grant: LeaseGrant::default(),
             restart_lease_ticks: if may_have_granted_lease { config.election_ticks } else { 0 },
+            forgoes_lease: false,
             config,
             rng,
             term: hard_state.term,

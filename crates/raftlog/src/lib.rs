@@ -333,7 +333,7 @@ impl Log {
         self.shared.disk_space.is_low()
     }
 
-    /// Slow-store detector, fed by the caller with the duration of each sync.
+    /// Slow-store detector, fed by the caller with the duration of each write and its sync.
     pub fn slow_store(&self) -> &SlowStoreDetector {
         &self.shared.slow_store
     }

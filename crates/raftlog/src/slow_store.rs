@@ -8,6 +8,7 @@
 //! of some seconds were long, and recovers after a longer time without a long wait.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kiva_base::Moment;
 
@@ -47,6 +48,11 @@ impl SlowStoreDetector {
         }
     }
 
+    /// Returns the age of the oldest pending wait; zero without one.
+    pub fn longest_wait(&self, now: Moment) -> Duration {
+        self.lock().waits.iter().min().map_or(Duration::ZERO, |began| now.since(*began))
+    }
+
     /// Returns whether the store is slow.
     pub fn is_slow(&self, now: Moment) -> bool {
         let mut state = self.lock();
@@ -80,8 +86,6 @@ impl SlowStoreState {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const FAST: Duration = Duration::from_millis(20);
@@ -128,9 +132,11 @@ mod tests {
         let (detector, began) = (SlowStoreDetector::default(), Moment::default());
         detector.begin_wait(began);
         assert!(!detector.is_slow(began + SLOW));
+        assert_eq!(detector.longest_wait(began + SLOW), SLOW);
         assert!(detector.is_slow(began + SLOW_STORE_AFTER));
         assert!(detector.is_slow(began + 10 * SLOW_STORE_RECOVERY));
         detector.end_wait(began, began + 10 * SLOW_STORE_RECOVERY);
         assert!(!detector.is_slow(began + 11 * SLOW_STORE_RECOVERY));
+        assert_eq!(detector.longest_wait(began + 11 * SLOW_STORE_RECOVERY), Duration::ZERO);
     }
 }

@@ -111,6 +111,14 @@ pub const ELECTION_PENDING_TICKS: u64 = 40;
 /// succeeded or failed.
 pub const TRANSFER_WAIT_TICKS_MAX: u64 = 20;
 
+/// Time for which a leader waits for its own disk before it resigns, if the followers have the
+/// entry. Longer than the hiccups of a busy disk, and short enough for the retries of clients.
+pub const DISK_STALL_MIN: Duration = Duration::from_secs(1);
+
+/// Factor by which that wait has to exceed the time that the followers took. Of equally slow disks
+/// one takes up to twice as long as another, when an entry has just missed a sync.
+pub const DISK_STALL_FACTOR: u32 = 4;
+
 /// Safety margin for expired data in a consistency check, in milliseconds: an hour after the
 /// proposal. Replicas read their data within minutes, and their clocks may be wrong by almost as
 /// much.

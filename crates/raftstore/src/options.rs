@@ -21,6 +21,10 @@ pub struct Options {
     pub election_ticks: u32,
     /// Duration of a leader lease in ticks. Default 8, two less than the shortest election timeout.
     pub lease_ticks: u32,
+    /// True if the leaders of this store confirm every read with a quorum instead of their lease,
+    /// which does not expire while the clock of a paused machine stands still. May differ between
+    /// stores. Default false.
+    pub quorum_reads: bool,
     /// Ticks between checks of the log length. Default 60: three seconds, so that the index of a
     /// busy log still fits into a cache.
     pub log_gc_ticks: u64,
@@ -74,6 +78,7 @@ impl Options {
             heartbeat_ticks: 2,
             election_ticks: 10,
             lease_ticks: 8,
+            quorum_reads: false,
             log_gc_ticks: 60,
             log_entries_max: 128_000,
             report_ticks: 1_200,

@@ -25,6 +25,7 @@
 //! with their hot fields, as their docs say.
 
 mod consistency_check;
+mod disk_stall;
 mod flaw;
 mod follower_read;
 mod hibernate;
@@ -68,6 +69,7 @@ use crate::proposal::{ProposalQueue, WriteProposal};
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::snapshot::ReceivedSnapshot;
 use consistency_check::ConsistencyCheck;
+use disk_stall::DiskStallDetector;
 use follower_read::FollowerReads;
 use hibernate::IdleTracker;
 use load::LoadTracker;
@@ -115,6 +117,7 @@ pub(crate) struct PeerFsm {
     incoming_snapshot: Option<(EntryId, ReceivedSnapshot)>,
     snapshot_retries: SnapshotRetries,
     idle: IdleTracker,
+    disk_stall: DiskStallDetector,
     /// Follower states in the last report to the scheduler.
     reported_followers: FollowerReport,
 }
@@ -285,7 +288,10 @@ impl PeerFsm {
             ..Config::new(node_id(peer.id))
         };
         let rng = kiva_raft::Rng::seeded(options.seed ^ region.get().rotate_left(32));
-        let node = Node::open(config, rng, Box::new(store))?;
+        let mut node = Node::open(config, rng, Box::new(store))?;
+        if options.quorum_reads {
+            node.forgo_lease();
+        }
         let merges_into = record.as_ref().and_then(|record| record.merge_target());
         let merges_into = merges_into.map(|target| target.id);
         let info = PeerInfo {
@@ -347,6 +353,7 @@ impl PeerFsm {
             clock,
             safe_ts: SafeTsState::default(),
             idle: IdleTracker::default(),
+            disk_stall: DiskStallDetector::default(),
             load_tracker: LoadTracker::default(),
             reported_followers: FollowerReport::default(),
         })

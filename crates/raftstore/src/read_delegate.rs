@@ -16,7 +16,8 @@
 //! measure their vote restriction in ticks as well, and make up for late ticks before they step the
 //! next message. The two ticks between the longest lease and the shortest election timeout cover
 //! the tick in progress on either side, and clocks that differ by up to a tenth (Ongaro's thesis
-//! §6.4.1).
+//! §6.4.1). A clock that stands still while its machine is paused breaks that assumption; such
+//! stores need [`quorum_reads`](crate::options::Options::quorum_reads).
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};

@@ -59,6 +59,14 @@ impl RegionRegistry {
         leased_regions.collect()
     }
 
+    /// Returns the regions whose local peer has data, is awake and knows no leader, in no order.
+    pub(crate) fn leaderless(&self) -> Vec<RegionId> {
+        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let awake = delegates.values().filter(|it| !it.is_hibernating()).map(|it| it.info());
+        let leaderless = awake.filter(|it| it.leader.is_none() && !it.region.peers.is_empty());
+        leaderless.map(|info| info.region.id).collect()
+    }
+
     /// Returns the smallest safe timestamp of the regions that overlap `range`. Ignores hibernating
     /// regions, whose safe timestamp is updated on demand, and regions without one.
     pub(crate) fn safe_ts_in_range(&self, range: &KeyRange) -> Option<Timestamp> {

@@ -128,6 +128,11 @@ impl Router {
         self.shared.regions.all()
     }
 
+    /// Returns the regions whose local peer is waiting for a leader, in no order.
+    pub fn leaderless_regions(&self) -> Vec<RegionId> {
+        self.shared.regions.leaderless()
+    }
+
     /// Returns the read delegate of a region; `None` without a local peer.
     pub fn read_delegate(&self, region: RegionId) -> Option<Arc<ReadDelegate>> {
         self.shared.regions.get(region)

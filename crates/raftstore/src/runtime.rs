@@ -294,23 +294,25 @@ impl LoopWorker {
     /// out of order: each covers the earlier ones, and so does a sync.
     fn write(&self, jobs: Vec<LogWriteJob>) -> Result<(), LogWriteError> {
         let (mut end, started) = (None, self.clock.now());
+        // A disk can hang in a write as well as in a sync.
+        self.log.slow_store().begin_wait(started);
         for job in &jobs {
             end = Some(self.log.write(&job.batch)?);
         }
         let began = self.clock.now();
         self.workers.written(began);
         if let Some(end) = end {
-            self.log.slow_store().begin_wait(began);
             self.log.sync(&end)?;
             let now = self.clock.now();
-            self.log.slow_store().end_wait(began, now);
             self.timings.log_sync.record_duration(now.since(began));
             self.timings.log_append.record_duration(now.since(started));
         }
         for job in jobs {
             self.mailbox.send_without_wake(StoreMsg::Synced(job.after_sync));
         }
-        self.workers.synced(began, self.clock.now());
+        let ended = self.clock.now();
+        self.log.slow_store().end_wait(started, ended);
+        self.workers.synced(began, ended);
         Ok(())
     }
 }

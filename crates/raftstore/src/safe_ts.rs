@@ -15,7 +15,8 @@
 //!
 //! 1. The scheduler allocates T.
 //! 2. The leader reads its applied state. The lease, checked *afterwards*, proves that it still
-//!    led: so its data had all writes acknowledged before 1.
+//!    led: so its data had all writes acknowledged before 1. With quorum reads, a heartbeat
+//!    round takes the place of the lease.
 //! 3. The transaction layer ([`crate::observer`]) derives from that data which timestamps at or
 //!    below T are final.
 //!

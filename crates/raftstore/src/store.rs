@@ -55,6 +55,7 @@ use crate::options::Options;
 use crate::peer::{PeerFsm, PeerParams};
 use crate::placement::PlacementCommand;
 use crate::registry::RegionRegistry;
+use crate::safe_ts::SafeTs;
 use crate::snapshot::subtract;
 use crate::timings::ReplicaTimings;
 use crate::transport::{Content, Envelope, Feedback, may_create};
@@ -89,12 +90,16 @@ pub struct StoreLoop {
     /// Regions being destroyed after a merge, with the region that has taken over their keys.
     merged_sources: BTreeMap<RegionId, RegionId>,
     hibernation: Hibernation,
+    /// True from the resignation of a leader because of the disk until the next sync ends.
+    is_disk_stalled: bool,
     next_tick: Moment,
     /// Nominal moment of the last tick.
     last_tick: Moment,
     observer: Option<Arc<dyn RegionObserver>>,
     /// Ticks until the next update of the safe timestamps.
     ticks_until_safe_ts: u64,
+    /// Safe timestamps that are confirmed and not published yet.
+    confirmed_safe_ts: Vec<SafeTs>,
     /// Ticks until the next consistency check, and the region checked last.
     ticks_until_check: u64,
     last_checked: Option<RegionId>,
@@ -150,10 +155,12 @@ impl StoreLoop {
             pending_peers: PendingPeers::default(),
             merged_sources: BTreeMap::new(),
             hibernation: Hibernation::default(),
+            is_disk_stalled: false,
             next_tick,
             last_tick: now,
             observer: None,
             ticks_until_safe_ts: 0,
+            confirmed_safe_ts: Vec::new(),
             ticks_until_check,
             last_checked: None,
             out: Outbox::default(),
@@ -287,7 +294,10 @@ impl StoreLoop {
             }
             StoreMsg::Snapshot(envelope, file) => self.on_snapshot(&envelope, file, now),
             StoreMsg::Feedback(feedback) => self.on_feedback(&feedback),
-            StoreMsg::Synced(due) => due.into_iter().for_each(|due| self.on_synced(due, now)),
+            StoreMsg::Synced(due) => {
+                self.is_disk_stalled = false;
+                due.into_iter().for_each(|due| self.on_synced(due, now));
+            }
             StoreMsg::Applied(applied) => {
                 applied.into_iter().for_each(|applied| match applied {
                     ApplyResult::SafeTsComputed { found, scans } => {
@@ -317,6 +327,9 @@ impl StoreLoop {
         }
         std::mem::swap(&mut self.dirty, &mut self.stepped);
         self.dirty.clear();
+        if !self.confirmed_safe_ts.is_empty() {
+            self.publish_safe_ts();
+        }
         self.hibernate_idle();
         for region in std::mem::take(&mut self.offered_snapshots) {
             // Raft has refused the snapshot: release its range.
@@ -342,6 +355,7 @@ impl StoreLoop {
         let Some(peer) = self.peers.get_mut(&region) else { return };
         if let Some(observer) = &self.observer {
             peer.notify_observer(&**observer);
+            self.confirmed_safe_ts.extend(peer.take_confirmed_safe_ts());
         }
         if !peer.is_awake() && self.has_woken(region) {
             self.wake(region);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use cluster::{REGION, TestCluster, full_region, peer, region_id, store_id};
-use kiva_base::{Clock, RaftTerm, Region, RegionError, Timestamp};
+use kiva_base::{Clock, ManualClock, RaftTerm, Region, RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
@@ -192,4 +192,64 @@ fn a_replica_serves_no_stale_reads_while_it_installs_a_snapshot() {
     cluster.resume_tasks(3);
     cluster.tick(4);
     assert_eq!(shown(&cluster, 3, ts), Ok(Some("v".into())));
+}
+
+/// Pauses the leader on store 1 with its clock, replaces "old" by "new" under another leader, and
+/// resumes store 1 before it hears of that. Only store 1 has the setting.
+fn resumed_after_a_pause(quorum_reads: bool) -> TestCluster {
+    let mut cluster = cluster();
+    cluster.options.quorum_reads = quorum_reads;
+    cluster.own_clocks.insert(1, ManualClock::default());
+    cluster.crash(1);
+    cluster.elect(1);
+    cluster.put(1, "k", "old").expect("it leads");
+    cluster.tick(4);
+    for number in 1..=3 {
+        assert_eq!(shown(&cluster, number, safe_ts(&cluster, 1)), Ok(Some("old".into())));
+    }
+    let paused = cluster.stores.remove(&1).expect("it runs");
+    cluster.tick(40);
+    cluster.put(cluster.leader().expect("the others elect one"), "k", "new").expect("it leads");
+    cluster.isolate(1);
+    cluster.stores.insert(1, paused);
+    cluster
+}
+
+#[test]
+fn a_lease_outlasts_a_pause_in_which_the_clock_stands_still() {
+    let mut cluster = resumed_after_a_pause(false);
+    assert_eq!(cluster.get(1, "k"), Ok(Some("old".into())));
+    let after_the_write = safe_ts(&cluster, 2);
+    cluster.tick(2);
+    assert_eq!(shown(&cluster, 1, after_the_write), Ok(Some("old".into())));
+}
+
+#[test]
+fn quorum_reads_are_never_stale_after_such_a_pause() {
+    let mut cluster = resumed_after_a_pause(true);
+    let before = safe_ts(&cluster, 1);
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).expect("it has led");
+    let mut reading = Box::pin(replica.read_view());
+    cluster.tick(2);
+    assert!(cluster.poll(&mut reading).is_none());
+    assert_eq!(safe_ts(&cluster, 1), before);
+    cluster.heal();
+    cluster.tick(4);
+    assert!(matches!(cluster.run(reading), Err(RegionError::NotLeader { .. })));
+}
+
+#[test]
+fn a_region_with_quorum_reads_has_safe_timestamps_and_hibernates() {
+    let mut cluster = cluster();
+    cluster.options.quorum_reads = true;
+    cluster.options.safe_ts_ticks = 7;
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    cluster.tick(10);
+    let first = safe_ts(&cluster, 3);
+    cluster.tick(10);
+    assert!(!first.is_zero() && safe_ts(&cluster, 3) > first);
+    cluster.tick(300);
+    assert!((1..=3).all(|number| cluster.status(number).raft.is_quiescent));
 }

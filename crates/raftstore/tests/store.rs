@@ -2,6 +2,8 @@
 //! restarts.
 
 mod cluster;
+#[path = "store/disk_stall.rs"]
+mod disk_stall;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

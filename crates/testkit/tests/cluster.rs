@@ -75,6 +75,24 @@ fn reads_are_never_stale_during_leader_changes() {
     all_seeds_pass(WorkloadKind::LeaderTransfers);
 }
 
+#[test]
+fn only_quorum_reads_survive_pauses_in_which_the_clock_stands_still() {
+    for kind in [WorkloadKind::LeaderTransfers, WorkloadKind::Scheduler, WorkloadKind::Etcd] {
+        let failure = |seed, quorum_reads| {
+            let failure = simulate(seed, kind, FAULT_TIME, &EventTrace::with_limit(0), |config| {
+                config.pauses_stop_clocks = true;
+                config.options.quorum_reads = quorum_reads;
+            });
+            failure.err().map(|failure| failure.to_string())
+        };
+        let breaks_lease = |seed: &u64| failure(*seed, false).is_some();
+        let first = (0..100).find(breaks_lease).expect("some pause outlasts a lease");
+        for seed in first..first + seeds().div_ceil(20) {
+            assert_eq!(failure(seed, true), None, "seed {seed} of {}", kind.name());
+        }
+    }
+}
+
 /// Covers INV-linearizable for writes that are decided by one leader and proposed by the next.
 #[test]
 fn writes_of_a_deposed_leader_are_not_applied_later() {

@@ -44,6 +44,11 @@ impl Node {
         self.state.log.applied()
     }
 
+    /// Returns the last index that is durable on this node.
+    pub fn durable(&self) -> Index {
+        self.state.log.durable()
+    }
+
     /// Returns the last index of the log.
     pub fn last_index(&self) -> Index {
         self.state.log.last().index

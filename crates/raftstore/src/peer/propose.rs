@@ -418,6 +418,8 @@ impl PeerReads {
             let (_, waiters) = first.remove();
             refuse(waiters, &RegionError::NotLeader { region, leader: None });
         }
+        // While the disk hangs nothing is applied, and abandoned reads would pile up.
+        self.waiting_for_apply.retain(|(_, waiter)| !waiter.is_canceled());
     }
 
     pub(super) fn refuse_all(&mut self, refusal: &RegionError) {

@@ -7,6 +7,7 @@ use kiva_raft::{
     Body, LogWrite, Message, ProgressStatus, ReadOutcome, Ready, SnapshotOutcome, Status,
 };
 
+use super::safe_ts::SAFE_TS_CONTEXT;
 use super::storage::SnapshotView;
 use super::{FollowerReport, PeerFsm, PeerPhase};
 use crate::flaw::StoreFlaw;
@@ -174,6 +175,9 @@ impl PeerFsm {
             ReadOutcome::Confirmed { context, index } => (context, Some(index)),
             ReadOutcome::Refused { context } => (context, None),
         };
+        if context == SAFE_TS_CONTEXT {
+            return self.on_safe_ts_answer(index);
+        }
         let refusal = self.not_leader();
         self.reads.on_answer(&context, index, &refusal);
     }

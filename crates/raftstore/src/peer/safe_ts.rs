@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kiva_base::Moment;
-use kiva_raft::Term;
+use kiva_raft::{Index, Term};
 
 use super::PeerFsm;
 use crate::command::WriteEntryBuilder;
 use crate::flaw::StoreFlaw;
 use crate::observer::{RegionEvent, RegionObserver};
 use crate::safe_ts::{LedRegion, PendingSafeTs, SafeTs, SafeTsCandidate};
+
+/// Context of the ReadIndex request that confirms a safe timestamp. That of a read is longer.
+pub(super) const SAFE_TS_CONTEXT: Bytes = Bytes::from_static(b"safe ts");
 
 /// Safe timestamp state of one peer.
 ///
@@ -25,6 +29,10 @@ pub(super) struct SafeTsState {
     serving_since: Option<(Term, Moment)>,
     /// Term in which a timestamp newer than that moment has arrived.
     timestamp_term: Option<Term>,
+    /// Safe timestamp that waits for a quorum, for lack of a lease.
+    awaiting_quorum: Option<Box<SafeTs>>,
+    /// True once the quorum has confirmed it.
+    is_confirmed: bool,
 }
 
 impl PeerFsm {
@@ -98,6 +106,31 @@ impl PeerFsm {
     pub(crate) fn confirms(&self, found: &SafeTsCandidate, now: Moment) -> bool {
         let info = self.read_delegate.info();
         info.term == found.term && self.read_delegate.holds_lease(&info, now)
+    }
+
+    /// Asks a quorum to confirm the candidate, unless an earlier one is still waiting. This does not
+    /// count as a read, so the region can hibernate.
+    pub(crate) fn confirm_by_quorum(&mut self, found: &SafeTsCandidate) {
+        let is_current = self.is_serving() && self.node.term().0 == found.term.0;
+        if is_current
+            && !self.is_hibernating()
+            && self.safe_ts.awaiting_quorum.is_none()
+            && self.node.read_index(SAFE_TS_CONTEXT).is_ok()
+        {
+            self.safe_ts.awaiting_quorum = Some(Box::new(found.safe_ts));
+        }
+    }
+
+    /// Handles the answer of the quorum. Raft refuses when the term ends.
+    pub(super) fn on_safe_ts_answer(&mut self, index: Option<Index>) {
+        self.safe_ts.awaiting_quorum.take_if(|_| index.is_none());
+        self.safe_ts.is_confirmed = self.safe_ts.awaiting_quorum.is_some();
+    }
+
+    /// Takes the safe timestamp that a quorum has confirmed.
+    pub(crate) fn take_confirmed_safe_ts(&mut self) -> Option<SafeTs> {
+        let is_confirmed = std::mem::take(&mut self.safe_ts.is_confirmed);
+        self.safe_ts.awaiting_quorum.take_if(|_| is_confirmed).map(|safe| *safe)
     }
 
     /// Adds a safe timestamp of the region. Valid regardless of its sender.

@@ -19,6 +19,7 @@
 //! another store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use kiva_base::{Moment, RegionId, StoreId};
 use kiva_raft::{Body, EntryId, Index, Message, Round, Term};
@@ -26,7 +27,7 @@ use kiva_raft::{Body, EntryId, Index, Message, Round, Term};
 use super::StoreLoop;
 use super::peers::Peers;
 use crate::flaw::StoreFlaw;
-use crate::limits::CONCURRENT_ELECTIONS_MAX;
+use crate::limits::{CONCURRENT_ELECTIONS_MAX, DISK_STALL_MIN};
 use crate::message::StoreMsg;
 use crate::meta::node_id;
 use crate::peer::PeerFsm;
@@ -161,6 +162,12 @@ impl StoreLoop {
             let has_begun = peer.is_electing();
             let may_begin = has_begun || elections < elections_max;
             let stale_peer = peer.tick(nominal, counts_for_election && may_begin, &self.options);
+            // Once one leader has waited for the disk in vain, the others need not.
+            let patience = if self.is_disk_stalled { Duration::ZERO } else { DISK_STALL_MIN };
+            if peer.resign_if_disk_stalls(patience) && !self.is_disk_stalled {
+                tracing::warn!("the disk of the Raft log has stalled: transferring leadership");
+                self.is_disk_stalled = true;
+            }
             let is_electing = peer.is_electing();
             open += usize::from(is_electing);
             leaderless += usize::from(is_electing || peer.has_lost_leader(&self.options));

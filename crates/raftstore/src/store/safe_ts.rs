@@ -47,7 +47,7 @@ impl StoreLoop {
         self.check_next_region(fresh);
     }
 
-    /// Sends the new safe timestamps to every store with a replica, in one message for all regions.
+    /// Confirms the computed safe timestamps, by the lease or by a quorum.
     pub(super) fn on_safe_ts_computed(
         &mut self,
         found: &[SafeTsCandidate],
@@ -55,14 +55,26 @@ impl StoreLoop {
         now: Moment,
     ) {
         self.out.tasks.extend(scans.into_iter().map(BackgroundTask::Scan));
-        let mut envelopes: BTreeMap<StoreId, (Envelope, Vec<SafeTs>)> = BTreeMap::new();
         for found in found {
-            let region = found.safe_ts.region;
-            let Some(peer) = self.peers.get_mut(&region) else { continue };
-            if !peer.confirms(found, now) {
-                continue;
+            let Some(peer) = self.peers.get_mut(&found.safe_ts.region) else { continue };
+            if peer.confirms(found, now) {
+                self.confirmed_safe_ts.push(found.safe_ts);
+            } else if self.options.quorum_reads {
+                peer.confirm_by_quorum(found);
+                peer.mark_dirty(&mut self.dirty);
             }
-            peer.on_safe_ts(found.safe_ts);
+        }
+        self.publish_safe_ts();
+    }
+
+    /// Sends the confirmed safe timestamps to every store with a replica, in one message for all
+    /// regions.
+    pub(super) fn publish_safe_ts(&mut self) {
+        let mut envelopes: BTreeMap<StoreId, (Envelope, Vec<SafeTs>)> = BTreeMap::new();
+        for safe_ts in self.confirmed_safe_ts.drain(..) {
+            let region = safe_ts.region;
+            let Some(peer) = self.peers.get_mut(&region) else { continue };
+            peer.on_safe_ts(safe_ts);
             let (from, epoch) = (peer.peer(), peer.epoch());
             let Some(record) = peer.record() else { continue };
             for to in record.region.peers.iter().filter(|to| to.store != self.id) {
@@ -70,7 +82,7 @@ impl StoreLoop {
                     let content = Content::SafeTs(Vec::new());
                     (Envelope { region, from, to: *to, epoch, range: None, content }, Vec::new())
                 };
-                envelopes.entry(to.store).or_insert_with(first).1.push(found.safe_ts);
+                envelopes.entry(to.store).or_insert_with(first).1.push(safe_ts);
             }
         }
         for (to, (envelope, safe)) in envelopes {

@@ -80,6 +80,8 @@ pub(crate) struct TestStore {
 pub(crate) struct TestCluster {
     /// Clock shared by all stores.
     pub(crate) clock: ManualClock,
+    /// Clocks of the stores that do not share it. They stand still while their store is paused.
+    pub(crate) own_clocks: BTreeMap<u64, ManualClock>,
     pub(crate) options: Options,
     pub(crate) segment_size: u64,
     /// True if the log is written before committed entries are applied. In production the order
@@ -156,6 +158,7 @@ impl TestCluster {
         let options = Options { flaws: FLAWS.get(), ..options };
         let mut cluster = Self {
             clock: ManualClock::default(),
+            own_clocks: BTreeMap::new(),
             options,
             segment_size: 64 * 1024,
             observer: None,
@@ -205,7 +208,7 @@ impl TestCluster {
         assert_eq!(opened.unreadable, [], "no directory of the log is damaged");
         let engine = machine.engine.clone();
         let port = (self.wrap_engine)(engine.clone());
-        let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
+        let clock: Arc<dyn Clock> = Arc::new(self.clock_of(id.get()).clone());
         let lost = self.lost_peers.get(&id.get()).cloned().unwrap_or_default();
         let mut opened = open::open(id, &self.options, &port, opened, clock.clone(), 1, &lost)
             .map_err(|error| error.to_string())?;
@@ -227,6 +230,10 @@ impl TestCluster {
             is_apply_stalled: false,
             unapplied: Vec::new(),
         })
+    }
+
+    fn clock_of(&self, number: u64) -> &ManualClock {
+        self.own_clocks.get(&number).unwrap_or(&self.clock)
     }
 
     /// Crashes a store, keeps only synced data, and restarts it.
@@ -259,6 +266,8 @@ impl TestCluster {
     pub(crate) fn tick(&mut self, count: u32) {
         for _ in 0..count {
             self.clock.advance(self.options.tick);
+            let running = self.own_clocks.iter().filter(|it| self.stores.contains_key(it.0));
+            running.for_each(|(_, clock)| clock.advance(self.options.tick));
             self.run_until_idle();
         }
     }
@@ -285,7 +294,7 @@ impl TestCluster {
 
     /// Runs one iteration of a store. Returns false if it was idle.
     pub(crate) fn run_iteration(&mut self, number: u64) -> bool {
-        let now = self.clock.now();
+        let now = self.clock_of(number).now();
         // The store may have crashed meanwhile.
         let Some(store) = self.stores.get_mut(&number) else { return false };
         let core = &mut store.opened.loops[0];
@@ -389,6 +398,15 @@ impl TestCluster {
     pub(crate) fn resume_disk(&mut self, number: u64) {
         let store = self.store(number);
         store.is_disk_stalled = false;
+        for out in std::mem::take(&mut store.stalled) {
+            store.sync(out).expect("memory");
+        }
+        self.run_until_idle();
+    }
+
+    /// Syncs the writes that a stalled disk has held back, and stalls it again.
+    pub(crate) fn sync_once(&mut self, number: u64) {
+        let store = self.store(number);
         for out in std::mem::take(&mut store.stalled) {
             store.sync(out).expect("memory");
         }

@@ -7,7 +7,8 @@
 //!
 //! A sleeping future wakes when its own host's clock has reached the deadline. Suspending a host
 //! does not involve its clock: a monotonic clock counts the time its machine slept, so a paused
-//! host is just not run ([`SimExecutor::pause`](super::SimExecutor::pause)).
+//! host is just not run ([`SimExecutor::pause`](super::SimExecutor::pause)). The clock of a
+//! virtual machine may not count it ([`LocalClock::stop`]).
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -50,6 +51,8 @@ struct ClockState {
     base_reading: Moment,
     /// Deviation from the true rate, in millionths; positive is faster.
     drift: i32,
+    /// True while the clock all but stands still.
+    is_stopped: bool,
     wall_offset_ms: i64,
     /// Wakers of sleeping futures, by the reading they wait for, then by timer id.
     timers: BTreeMap<(Moment, u64), Waker>,
@@ -76,6 +79,7 @@ impl SimTime {
             base_time: now,
             base_reading: now,
             drift: 0,
+            is_stopped: false,
             wall_offset_ms: 0,
             timers: BTreeMap::new(),
             due: None,
@@ -137,7 +141,7 @@ impl ClockState {
 
     /// Returns the rate, in millionths of a second per second.
     fn rate(&self) -> u64 {
-        MILLION.saturating_add_signed(self.drift.into())
+        if self.is_stopped { 1 } else { MILLION.saturating_add_signed(self.drift.into()) }
     }
 
     /// Makes the current reading the new base, before the rate or the reading changes.
@@ -182,6 +186,19 @@ impl LocalClock {
                 "a clock that drifts by {millionths} millionths stands still"
             );
         });
+    }
+
+    /// Slows the clock to a millionth of its rate until [`Self::resume`], as in a paused virtual
+    /// machine.
+    pub fn stop(&self) {
+        self.change(|clock| clock.is_stopped = true);
+    }
+
+    /// Lets a stopped clock run on from its reading.
+    pub fn resume(&self) {
+        if lock(&self.shared).clocks[self.number].is_stopped {
+            self.change(|clock| clock.is_stopped = false);
+        }
     }
 
     /// Changes the wall time by this many milliseconds, as an administrator would.

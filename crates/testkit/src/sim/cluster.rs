@@ -649,6 +649,7 @@ impl SimCluster {
             if machine.is_paused {
                 sim.executor.resume(machine.host);
                 machine.is_paused = false;
+                machine.clock.resume();
             }
             machine.clock.set_drift(0);
             machine.clear_faults();
@@ -752,10 +753,14 @@ impl SystemUnderTest for SimCluster {
                 if self.machine(*host).process.is_some() {
                     self.machine(*host).is_paused = true;
                     sim.executor.pause(*host);
+                    if self.config.pauses_stop_clocks {
+                        self.machine(*host).clock.stop();
+                    }
                 }
             }
             Fault::ResumeProcess(host) => {
                 self.machine(*host).is_paused = false;
+                self.machine(*host).clock.resume();
                 sim.executor.resume(*host);
             }
             Fault::Partition(one, other) => {

@@ -284,6 +284,9 @@ impl Leader {
         if self.progress.iter().all(alone) {
             return Some(u32::MAX);
         }
+        if state.forgoes_lease {
+            return None;
+        }
         let end = self.rounds.lease_start? + u64::from(ticks);
         let left = end.checked_sub(self.ticks).filter(|&left| left > 0)?;
         Some(u32::try_from(left).unwrap_or(u32::MAX))

@@ -27,6 +27,8 @@ pub struct SimConfig {
     pub chunk_size: usize,
     /// Applies entries in a step separate from the store loop.
     pub applies_separately: bool,
+    /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
+    pub pauses_stop_clocks: bool,
     /// Clients use transactions.
     pub uses_transactions: bool,
     /// The stores host the scheduler's members, and clients send requests to the scheduler.
@@ -84,6 +86,7 @@ impl SimConfig {
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
+            pauses_stop_clocks: false,
             uses_transactions: false,
             hosts_scheduler: false,
             etcd: None,

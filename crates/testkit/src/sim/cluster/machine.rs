@@ -216,6 +216,7 @@ impl Machine {
     /// Ends the process.
     pub(super) fn stop(&mut self, mode: StopMode, check: &mut InvariantChecker) {
         self.is_paused = false;
+        self.clock.resume();
         self.has_lost_power |= mode == StopMode::PowerLoss;
         let Some(mut process) = self.process.take() else { return };
         match mode {
