@@ -28,6 +28,9 @@
 //! any executor, such as tokio. `open`, `close` and dropping a cluster block their thread: from an
 //! async program, call them where that is acceptable, or on a thread for blocking work.
 //!
+//! A failed disk, or a panic in one of these threads, stops the cluster and leaves the program
+//! running: see [`Cluster::failed`].
+//!
 //! ## Data directory
 //!
 //! One process at a time can open a directory. Acknowledged writes are on disk, and survive a

@@ -15,6 +15,9 @@ use crate::servers::{ClusterListeners, ClusterOpenError, Servers, count_servers}
 ///
 /// Dropping it closes it: it blocks until the servers have stopped. Its clients get errors from
 /// then on.
+///
+/// A failed disk or a panic in one of its threads stops the cluster, but not the process. Its
+/// clients get errors, [`Cluster::failed`] resolves, and [`Cluster::close`] returns the failure.
 pub struct Cluster {
     client: Client,
     /// Runs the tasks and connections of all clients.
@@ -55,7 +58,8 @@ impl Cluster {
             options.config.store.grpc_threads = 1;
         }
         let servers = Servers::start(path, &options, listeners)?;
-        let runtime = BackgroundRuntime::start("client").map_err(ClusterOpenError::Thread)?;
+        let mut runtime = BackgroundRuntime::start("client").map_err(ClusterOpenError::Thread)?;
+        runtime.spawn(servers.stop_on_failure());
         // After a failure there may never be a leader.
         runtime.block_on(select(servers.ready(), servers.failed()));
         let dialer = Dialer::Local(network);
@@ -73,7 +77,14 @@ impl Cluster {
         connect(&self.runtime, &self.servers, &self.dialer, options)
     }
 
-    /// Closes the cluster, and blocks until requests are answered and data is flushed.
+    /// Resolves when the cluster has failed. It serves nothing from then on: close it to learn the
+    /// cause, and open it again.
+    pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.servers.failed()
+    }
+
+    /// Closes the cluster, and blocks until requests are answered and data is flushed. Returns the
+    /// failure of the cluster, if it had one.
     pub fn close(self) -> Result<(), ClusterOpenError> {
         let Self { client, runtime, servers, .. } = self;
         drop((client, runtime));
@@ -123,4 +134,35 @@ fn address(kind: ServerKind, position: u16) -> SocketAddr {
     let [high, low] = position.to_be_bytes();
     // Port 0 exists for no socket, so nothing outside of this process can be meant.
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, kind as u8, high, low)), 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_panic_stops_the_cluster_and_is_reported_and_loses_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = Cluster::open(directory.path()).unwrap();
+        let client = cluster.client();
+        cluster.runtime.block_on(async move { client.raw().put("k", "v").await }).unwrap();
+        let options = Options { timeout: Duration::from_millis(500), ..Options::default() };
+        let impatient = cluster.connect(options).unwrap();
+
+        let supervisor = cluster.servers.stores().next().unwrap().monitor().supervisor();
+        let task = supervisor.thread("a task", || panic!("a bug"));
+        catch_unwind(AssertUnwindSafe(task)).unwrap_err();
+        cluster.runtime.block_on(cluster.failed());
+        cluster.runtime.block_on(async move { while impatient.raw().get("k").await.is_ok() {} });
+        let failure = cluster.close().unwrap_err().to_string();
+        assert!(failure.starts_with("a task has failed"), "{failure}");
+
+        let cluster = Cluster::open(directory.path()).unwrap();
+        let client = cluster.client();
+        let value = cluster.runtime.block_on(async move { client.raw().get("k").await });
+        assert_eq!(value.unwrap(), Some("v".into()));
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, select_all};
@@ -92,11 +93,11 @@ impl ClusterListeners {
 /// Running scheduler members and stores. Dropping them waits until they have stopped.
 pub struct Servers {
     /// Running stores by position.
-    stores: BTreeMap<usize, (ShutdownTrigger, RunningStore)>,
+    stores: BTreeMap<usize, (Arc<ShutdownTrigger>, RunningStore)>,
     /// Settings of all stores, with the directory of the cluster.
     store_template: StoreConfig,
     schedulers: Vec<RunningScheduler>,
-    schedulers_trigger: ShutdownTrigger,
+    schedulers_trigger: Arc<ShutdownTrigger>,
 }
 
 impl Servers {
@@ -113,6 +114,7 @@ impl Servers {
         options.validate()?;
         let ClusterListeners { schedulers, members, stores, statuses } = listeners;
         let (schedulers_trigger, stop_schedulers) = shutdown();
+        let schedulers_trigger = Arc::new(schedulers_trigger);
 
         let schedulers =
             start_schedulers(&options.scheduler(), path, schedulers, members, &stop_schedulers)?;
@@ -146,7 +148,7 @@ impl Servers {
         };
         let (trigger, stop) = shutdown();
         let store = store::run(&config, listener, status, stop)?;
-        Ok(&self.stores.entry(position).or_insert((trigger, store)).1)
+        Ok(&self.stores.entry(position).or_insert((Arc::new(trigger), store)).1)
     }
 
     /// Stops the store at this position, if it runs.
@@ -177,11 +179,18 @@ impl Servers {
         join_all(led).map(drop).boxed()
     }
 
-    /// Resolves after a fatal error of any server, such as a failed disk.
+    /// Resolves after a fatal error of any server, such as a failed disk or a panic.
     pub fn failed(&self) -> BoxFuture<'static, ()> {
         let stores = self.stores().map(|store| store.failed().boxed());
         let schedulers = self.schedulers.iter().map(|scheduler| scheduler.failed().boxed());
         select_all(stores.chain(schedulers)).map(|_| ()).boxed()
+    }
+
+    /// Returns a task that shuts all servers down when one of them fails.
+    pub(crate) fn stop_on_failure(&self) -> BoxFuture<'static, ()> {
+        let stores = self.stores.values().map(|(trigger, _)| trigger);
+        let triggers = Vec::from_iter(stores.chain([&self.schedulers_trigger]).cloned());
+        self.failed().map(move |()| triggers.iter().for_each(|it| it.request())).boxed()
     }
 
     /// Stops all servers, and blocks until requests are answered and data is flushed.

@@ -145,13 +145,16 @@ impl EtcdHost {
             .map_err(io_error("start", "the thread of etcd's API"))?;
         let ((alive, failure), (sender, result), host) =
             (shutdown(), oneshot::channel(), self.clone());
-        runtime.spawn(async move {
-            let ended = host.run(place).await;
-            let _ = sender.send(
-                ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
-            );
-            drop(alive);
-        });
+        runtime.spawn(self.stop.supervisor().task(
+            "the background work of etcd's API",
+            async move {
+                let ended = host.run(place).await;
+                let _ = sender.send(
+                    ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
+                );
+                drop(alive);
+            },
+        ));
         Ok(RunningEtcd { handle: self.clone(), failure, runtime, result })
     }
 
@@ -274,9 +277,10 @@ impl EtcdHost {
             })
         });
         self.phase.send_modify(|_| {});
+        let supervisor = self.stop.supervisor().clone();
         let tasks = [
-            spawn_guarded(poll_fn(move |context| runner.poll(context))),
-            spawn_guarded(async move { member.run(&port).await }),
+            spawn_guarded(supervisor.task("a store loop", poll_fn(move |it| runner.poll(it)))),
+            spawn_guarded(supervisor.task("the sequencer", async move { member.run(&port).await })),
         ];
         tokio::select! {
             () = background::run(self, group) => {}
@@ -285,7 +289,7 @@ impl EtcdHost {
         }
         group.member.close();
         drop((tasks, end_streams));
-        crate::runtime::blocking(move || replicas.stop()).await;
+        crate::runtime::blocking(move || replicas.stop(&supervisor)).await;
         Ok(())
     }
 }

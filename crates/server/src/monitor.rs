@@ -30,7 +30,7 @@ use flate2::write::GzEncoder;
 use futures_util::FutureExt;
 pub use kiva_metrics::MetricsText;
 
-use crate::runtime::{RunningServer, Shutdown, blocking};
+use crate::runtime::{RunningServer, Shutdown, Supervisor, blocking};
 use ports::MonitoredPorts;
 pub(crate) use probe::Probe;
 use probe::ProbeCheck;
@@ -48,6 +48,7 @@ type MetricsSource = Arc<dyn Fn(&mut MetricsText) + Send + Sync>;
 pub struct Monitor {
     parts: Arc<Mutex<MonitorParts>>,
     ports: Arc<MonitoredPorts>,
+    supervisor: Supervisor,
     /// Held during a scrape, so that many of them take no more than one thread.
     scraping: Arc<tokio::sync::Mutex<()>>,
 }
@@ -62,8 +63,12 @@ impl Monitor {
     /// Creates the monitor of a server that is starting, and is no longer ready after `stop`.
     pub(crate) fn new(stop: Shutdown) -> Self {
         let ports = Arc::<MonitoredPorts>::default();
-        let monitor =
-            Self { parts: Arc::default(), ports: ports.clone(), scraping: Arc::default() };
+        let monitor = Self {
+            parts: Arc::default(),
+            ports: ports.clone(),
+            supervisor: stop.supervisor().clone(),
+            scraping: Arc::default(),
+        };
         monitor.add_metrics(process::metrics());
         monitor.add_metrics(move |out| ports.write_metrics(out));
         monitor.set_starting("the server is starting");
@@ -72,6 +77,11 @@ impl Monitor {
             false => Ok(()),
         });
         monitor
+    }
+
+    /// Returns the supervisor of the server's tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Names the step of the start that keeps the server from being ready.

@@ -22,7 +22,7 @@ use kiva_raftstore::snapshot::SnapshotDir;
 use kiva_raftstore::split::check::SizeBounds;
 
 use crate::monitor::{Monitor, Probe};
-use crate::runtime::{Shutdown, random_seed, shutdown};
+use crate::runtime::{Shutdown, Supervisor, random_seed, shutdown};
 use crate::start_error::{StartIoError, io_error};
 use crate::transport::{AddressResolver, LocalStore, Network, TransportOptions};
 
@@ -95,8 +95,12 @@ impl RunningReplicas {
         });
     }
 
-    /// Stops the loops once their proposals are durable, and flushes the engine.
-    pub(crate) fn stop(self) {
+    /// Stops the loops once their proposals are durable, and flushes the engine. Reports an
+    /// earlier failure of the threads to `supervisor`.
+    pub(crate) fn stop(self, supervisor: &Supervisor) {
+        if self.failure.is_requested() {
+            supervisor.fail("the storage");
+        }
         drop(self.threads);
         drop(self.network);
     }

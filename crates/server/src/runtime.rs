@@ -19,7 +19,7 @@
 //! Invariants:
 //!
 //! - Malformed input ends its connection, a panic in a handler ends its request; no other
-//!   connection or request is affected.
+//!   connection or request is affected. Any other panic fails the server, see [`Supervisor`].
 //! - After [`ShutdownTrigger::request`] no connection is accepted, and requests in progress have
 //!   [`SHUTDOWN_GRACE`] to complete. Handlers of endless streams watch [`Shutdown`] themselves.
 #![expect(
@@ -30,6 +30,7 @@
 mod background;
 mod front;
 mod security;
+mod supervisor;
 
 use std::convert::Infallible;
 use std::future::{Future, ready};
@@ -67,6 +68,7 @@ pub(crate) use front::FrontRuntimes;
 use front::{Affinity, FrontRuntime};
 use security::SecuredConnection;
 pub(crate) use security::{PortSecurity, is_due};
+pub use supervisor::{ServerFailure, Supervisor};
 
 use crate::access::UserTable;
 use crate::decompression;
@@ -85,14 +87,14 @@ use crate::service::store::BATCH_COMMANDS;
 #[derive(Debug)]
 pub struct ShutdownTrigger(watch::Sender<bool>);
 
-/// Signal to shut down. Clones watch the same trigger.
+/// Signal to shut down. Clones watch the same trigger, and have the same supervisor.
 #[derive(Clone, Debug)]
-pub struct Shutdown(watch::Receiver<bool>);
+pub struct Shutdown(watch::Receiver<bool>, Supervisor);
 
 /// Creates a trigger with its signal.
 pub fn shutdown() -> (ShutdownTrigger, Shutdown) {
     let (sender, receiver) = watch::channel(false);
-    (ShutdownTrigger(sender), Shutdown(receiver))
+    (ShutdownTrigger(sender), Shutdown(receiver, Supervisor::default()))
 }
 
 impl ShutdownTrigger {
@@ -112,6 +114,16 @@ impl Shutdown {
     /// True once the shutdown is requested.
     pub fn is_requested(&self) -> bool {
         *self.0.borrow() || self.0.has_changed().is_err()
+    }
+
+    /// Returns the supervisor of the server that this signal stops.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.1
+    }
+
+    /// Makes this the signal of a part of another server, which fails with it.
+    pub(crate) fn supervised_by(self, supervisor: Supervisor) -> Self {
+        Self(self.0, supervisor)
     }
 }
 
@@ -327,22 +339,24 @@ pub fn serve(
     };
 
     let make = Arc::new(make);
+    let supervisor = shutdown.supervisor().clone();
     let mut handles = Vec::new();
     let mut workers = Vec::new();
     for (position, runtime) in runtimes.enumerate() {
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_MAX);
         let (make, shutdown) = (Arc::clone(&make), shutdown.clone());
-        let handle =
-            thread::Builder::new().name(format!("{name}-{position}")).spawn(move || {
-                runtime.block_on(async { run_worker(receiver, make(), shutdown).await })
-            })?;
+        let run = supervisor.thread("a thread of a port", move || {
+            runtime.block_on(async { run_worker(receiver, make(), shutdown).await })
+        });
+        let handle = thread::Builder::new().name(format!("{name}-{position}")).spawn(run)?;
         handles.push(handle);
         workers.push(WorkerHandle { sender, load: Arc::default() });
     }
     let port = security.clone();
-    let handle = thread::Builder::new()
-        .name(format!("{name}-accept"))
-        .spawn(move || accepting.block_on(accept(listener, port, workers, shutdown)))?;
+    let run = supervisor.thread("the listener of a port", move || {
+        accepting.block_on(accept(listener, port, workers, shutdown));
+    });
+    let handle = thread::Builder::new().name(format!("{name}-accept")).spawn(run)?;
     handles.push(handle);
     Ok(RunningServer { address, security, threads: handles })
 }
@@ -372,7 +386,8 @@ pub(crate) fn spawn_read(read: Box<dyn FnOnce() + Send>) {
     });
 }
 
-/// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`].
+/// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`]. One that outlives
+/// a request has to be [supervised](Supervisor::task).
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(task);
 }

@@ -41,7 +41,7 @@ use crate::config::{SchedulerConfig, ServerConfigError};
 use crate::etcd::RunningEtcd;
 use crate::monitor::Monitor;
 use crate::replicas::RunningReplicas;
-use crate::runtime::{BackgroundRuntime, RunningServer, Shutdown, ShutdownTrigger};
+use crate::runtime::{BackgroundRuntime, RunningServer, ServerFailure, Shutdown, ShutdownTrigger};
 use crate::start_error::{StartIoError, io_error};
 use member_port::MemberPort;
 use start::MemberStart;
@@ -85,6 +85,9 @@ pub enum SchedulerStartError {
     /// Failure to load a backup of etcd.
     #[error("cannot restore: {0}")]
     Restore(#[from] kiva_etcd::backup::EtcdBackupError),
+    /// Failure of the running member.
+    #[error(transparent)]
+    Failed(#[from] ServerFailure),
     /// The existing members refuse this one.
     #[error("cannot join the scheduler: {reason}")]
     JoinRefused {
@@ -197,21 +200,25 @@ impl RunningScheduler {
         }
     }
 
-    /// Ready when the disk has failed or the member was removed: it should be stopped.
+    /// Ready when the disk has failed, a task has panicked, or the member was removed: it has to be
+    /// stopped.
     pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
         let failures = self
             .failures
             .clone()
             .map(|mut failure| async move { failure.requested().await }.boxed());
-        select_all(failures).map(|_| ())
+        let panicked = self.monitor().supervisor().failed().boxed();
+        select_all(failures.into_iter().chain([panicked])).map(|_| ())
     }
 
     /// Waits until the member has stopped after a requested shutdown: requests answered, region
-    /// heartbeats saved, memtables flushed.
+    /// heartbeats saved, memtables flushed. Returns the failure of the member, if it had one.
     pub fn join(self) -> Result<(), SchedulerStartError> {
+        let supervisor = self.monitor().supervisor().clone();
         self.serving.join();
         let last = self.port.scheduler().borrow().clone();
-        if let Some(scheduler) = last {
+        // The state that a panic has left behind is not saved.
+        if let Some(scheduler) = last.filter(|_| supervisor.check().is_ok()) {
             // A failure is ignored: another member may have taken over.
             let _ = self.background.block_on(async move { scheduler.maintain().await });
         }
@@ -219,8 +226,8 @@ impl RunningScheduler {
         self.background.join();
         let stopped = self.etcd.join();
         self.peers.join();
-        self.replicas.stop();
-        stopped
+        self.replicas.stop(&supervisor);
+        stopped.and(supervisor.check().map_err(Into::into))
     }
 }
 

@@ -28,13 +28,13 @@ use kiva_raftstore::open;
 use crate::config::{ServerConfigError, StoreConfig};
 use crate::monitor::Monitor;
 use crate::replicas::RunningReplicas;
-use crate::runtime::{BackgroundRuntime, RunningServer, Shutdown};
+use crate::runtime::{BackgroundRuntime, RunningServer, ServerFailure, Shutdown};
 use crate::scheduler_client::SchedulerClientError;
 use crate::start_error::{StartIoError, io_error};
 use start::StoreStart;
 use status::StatusServer;
 
-/// Errors that prevent a store from starting.
+/// Errors that prevent a store from starting or from a clean stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreStartError {
     /// Invalid settings.
@@ -61,6 +61,9 @@ pub enum StoreStartError {
     /// No scheduler answers, or it refuses the store.
     #[error(transparent)]
     Scheduler(#[from] SchedulerClientError),
+    /// Failure of the running store.
+    #[error(transparent)]
+    Failed(#[from] ServerFailure),
     /// The directory belongs to another cluster.
     #[error(
         "{path} belongs to cluster {found}, the scheduler's is {wanted}: give the store its own \
@@ -167,20 +170,26 @@ impl RunningStore {
         self.api
     }
 
-    /// Ready when the engine has failed: the store accepts no more writes and should be stopped.
+    /// Ready when the disk has failed or a task has panicked: the store has to be stopped.
     pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut failure = self.replicas.failure.clone();
-        async move { failure.requested().await }
+        let panicked = self.monitor.supervisor().failed();
+        async move {
+            tokio::select! {
+                () = failure.requested() => {}
+                () = panicked => {}
+            }
+        }
     }
 
     /// Waits until the store has stopped after a requested shutdown: requests answered, proposals
-    /// durable, memtables flushed.
+    /// durable, memtables flushed. Returns the failure of the store, if it had one.
     pub fn join(self) -> Result<(), StoreStartError> {
         self.serving.join();
         self.background.join();
-        self.replicas.stop();
+        self.replicas.stop(self.monitor.supervisor());
         self.status.into_iter().for_each(StatusServer::join);
-        Ok(())
+        Ok(self.monitor.supervisor().check()?)
     }
 }
 

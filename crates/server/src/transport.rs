@@ -53,7 +53,7 @@ pub use addresses::{AddressResolver, SchedulerAddressResolver, StoreAddressError
 pub use service::PeersService;
 
 use crate::limits::{PEER_QUEUE_MAX, SNAPSHOT_BYTES_PER_SECOND};
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, Supervisor};
 use link::StoreLink;
 pub(crate) use link::connect;
 use runtime::{TaskSpawner, TransportRuntime};
@@ -92,11 +92,13 @@ pub struct TransportOptions {
     pub snapshot_stall_max: Duration,
     /// Seed of the jitter between connection attempts.
     pub seed: u64,
+    /// Supervisor of the links.
+    pub supervisor: Supervisor,
 }
 
 impl TransportOptions {
     /// Default settings with a seed.
-    pub const fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self {
             dialer: Dialer::Tcp,
             address: None,
@@ -107,6 +109,7 @@ impl TransportOptions {
             snapshots_receiving_max: SNAPSHOTS_RECEIVING_MAX,
             snapshot_stall_max: SNAPSHOT_TIMEOUT,
             seed,
+            supervisor: Supervisor::default(),
         }
     }
 }
@@ -153,7 +156,7 @@ impl Network {
             addresses,
             inbox,
             clock,
-            spawner: tasks.spawner(),
+            spawner: tasks.spawner(options.supervisor.clone()),
             links: Mutex::default(),
             link_failures: Arc::default(),
             send_slots: Semaphore::new(options.snapshots_sending_max),

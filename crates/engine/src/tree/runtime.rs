@@ -29,7 +29,10 @@ impl BackgroundThreads {
             threads.0.push(thread);
         }
         let own = Arc::clone(shared);
-        let purge = Builder::new().name("kiva-purge".into()).spawn(move || own.purge.run());
+        let purge = Builder::new().name("kiva-purge".into()).spawn(move || {
+            let _guard = PoisonOnPanic(&own);
+            own.purge.run();
+        });
         threads.0.push(purge.inspect_err(|_| shared.background.close())?);
         Ok(threads)
     }

@@ -48,10 +48,8 @@ impl BackgroundRuntime {
     /// Waits until the background task has ended.
     pub fn join(mut self) {
         if let Some(task) = self.task.take() {
-            let ended = self.block_on(task);
-            if ended.is_err() {
-                tracing::error!("background task panicked");
-            }
+            // The supervisor of the task has reported a panic.
+            let _ = self.block_on(task);
         }
     }
 }

@@ -134,7 +134,7 @@ impl<'a> MemberStart<'a> {
             move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
         let address = super::local_addr(&listener)?;
         let make_front = || {
-            spawn(self.etcd.clone().run_inline());
+            spawn(self.stop.supervisor().task("a store loop", self.etcd.clone().run_inline()));
             make()
         };
         let serving = FrontRuntimes::start("etcd-members", 1, make_front)
@@ -193,6 +193,7 @@ impl<'a> MemberStart<'a> {
             transport: TransportOptions {
                 dialer: self.member_config.dialer.clone(),
                 address: Some(self.member_config.peer_address.clone()),
+                supervisor: self.stop.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
             placement: NoPlacement,
@@ -311,7 +312,8 @@ impl<'a> MemberStart<'a> {
             peer_route,
             etcd: self.etcd,
         };
-        background.spawn(task.run(self.stop, end, alive));
+        let work = task.run(self.stop, end, alive);
+        background.spawn(self.monitor.supervisor().task("the background work of the member", work));
         (background_end, ended)
     }
 }

@@ -8,6 +8,7 @@ use std::thread;
 use kiva_kv::BlockingPool;
 
 use crate::limits::READ_QUEUE_MAX;
+use crate::runtime::Supervisor;
 
 type ReadJob = Box<dyn FnOnce() + Send>;
 
@@ -18,13 +19,14 @@ pub(super) struct ReadPool {
 }
 
 impl ReadPool {
-    pub(super) fn start(threads: usize) -> io::Result<Self> {
+    pub(super) fn start(threads: usize, supervisor: &Supervisor) -> io::Result<Self> {
         let (jobs, queue) = sync_channel(READ_QUEUE_MAX);
         let queue = Arc::new(Mutex::new(queue));
         for number in 0..threads.max(1) {
             let queue = Arc::clone(&queue);
             let name = format!("read-{number}");
-            thread::Builder::new().name(name).spawn(move || work(&queue))?;
+            let run = supervisor.thread("a read thread", move || work(&queue));
+            thread::Builder::new().name(name).spawn(run)?;
         }
         Ok(Self { jobs })
     }
@@ -49,5 +51,19 @@ fn work(queue: &Mutex<Receiver<ReadJob>>) {
             Ok(job) => job(),
             Err(_) => return,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::ServerFailure;
+
+    #[tokio::test]
+    async fn a_panic_of_a_read_thread_fails_the_store() {
+        let supervisor = Supervisor::default();
+        ReadPool::start(2, &supervisor).unwrap().run(Box::new(|| panic!("a bug")));
+        supervisor.failed().await;
+        assert_eq!(supervisor.check(), Err(ServerFailure("a read thread")));
     }
 }

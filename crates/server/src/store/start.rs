@@ -254,6 +254,7 @@ impl<'a> StoreStart<'a> {
             transport: TransportOptions {
                 dialer: self.dialer.clone(),
                 address: Some(store.info.address.clone()),
+                supervisor: self.shutdown.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
             placement,
@@ -306,7 +307,7 @@ impl<'a> StoreStart<'a> {
         cluster_version: ClusterVersion,
         router: Router,
     ) -> Result<Executor, StoreStartError> {
-        let pool = ReadPool::start(self.config.read_threads())
+        let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
             .map_err(io_error("start", "the read threads"))?;
         let options = kiva_kv::Options {
             slow_query_threshold: self.config.slow_query_threshold(),
@@ -357,8 +358,9 @@ impl<'a> StoreStart<'a> {
         let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
         let make = move || {
             let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
-            spawn(wakeups.driver());
-            spawn(poll_fn(move |context| inline_runner.poll(context)));
+            let iterations = poll_fn(move |context| inline_runner.poll(context));
+            spawn(stop.supervisor().task("the delivery of answers", wakeups.driver()));
+            spawn(stop.supervisor().task("a store loop", iterations));
             let (executor, stop) = (executor.clone(), stop.clone());
             let service =
                 StoreService::new(cluster, executor.clone(), health.clone(), wakeups, stop);
@@ -407,6 +409,7 @@ impl<'a> StoreStart<'a> {
         health::watch_scheduler(monitor, &store.scheduler, clock.clone());
         let replay =
             health::watch_log_replay(monitor.clone(), running.router.clone(), clock.clone());
+        let replay = monitor.supervisor().task("the check of the log's replay", replay);
         background.block_on(async { spawn(replay) });
         let metrics = StoreMetrics {
             executor: executor.clone(),
@@ -480,7 +483,7 @@ impl<'a> StoreStart<'a> {
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
         let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));
-        background.spawn(async {
+        background.spawn(shutdown.supervisor().task("the background work of the store", async {
             let users = OptionFuture::from(users);
             tokio::join!(
                 reports,
@@ -492,7 +495,7 @@ impl<'a> StoreStart<'a> {
                 orphans,
                 reachability_check
             );
-        });
+        }));
         background.block_on(leaders);
         running
     }

@@ -5,6 +5,8 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::runtime::Supervisor;
+
 /// Single-threaded runtime of the transport. Dropping it ends its tasks.
 pub(super) struct TransportRuntime {
     /// Runtime of the thread; `None` only during drop.
@@ -13,7 +15,7 @@ pub(super) struct TransportRuntime {
 
 /// Handle to spawn tasks on the transport's thread. Tasks spawned after its end never run.
 #[derive(Clone)]
-pub(super) struct TaskSpawner(Handle);
+pub(super) struct TaskSpawner(Handle, Supervisor);
 
 impl TransportRuntime {
     pub(super) fn start() -> io::Result<Self> {
@@ -25,16 +27,16 @@ impl TransportRuntime {
         Ok(Self { runtime: Some(runtime) })
     }
 
-    pub(super) fn spawner(&self) -> TaskSpawner {
+    pub(super) fn spawner(&self, supervisor: Supervisor) -> TaskSpawner {
         let runtime = self.runtime.as_ref().expect("it exists until drop");
-        TaskSpawner(runtime.handle().clone())
+        TaskSpawner(runtime.handle().clone(), supervisor)
     }
 }
 
 impl TaskSpawner {
-    /// Spawns `task`.
+    /// Spawns `task`. A panic fails the server: Raft would wait for the task forever.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.spawn(task);
+        self.0.spawn(self.1.task("the transport", task));
     }
 }
 

@@ -59,7 +59,7 @@ struct EtcdRoutes {
 impl ClientFront {
     pub(crate) fn start(host: EtcdHandle) -> Arc<Self> {
         let wakeups = WakeBatch::default();
-        spawn(wakeups.driver());
+        spawn(host.stop.supervisor().task("the delivery of answers", wakeups.driver()));
         let http = match host.config.is_standalone() {
             // Everything else that changes such a member is subject to etcd's users and roles.
             true => http::routes(host.clone()),
