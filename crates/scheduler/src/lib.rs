@@ -39,6 +39,7 @@
 pub mod balance;
 pub mod check;
 pub mod cluster;
+pub mod cluster_time;
 pub mod config;
 pub mod coordinator;
 pub mod deadlock;
@@ -52,6 +53,7 @@ pub mod limits;
 pub mod log_loss;
 pub mod members;
 pub mod meta_storage;
+pub mod node_report;
 pub mod operator;
 pub mod operator_history;
 pub mod quota;

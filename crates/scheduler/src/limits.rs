@@ -17,6 +17,22 @@ pub const TIMESTAMP_AHEAD_MAX: Duration = Duration::from_secs(10);
 /// larger one the clock was or is wrong, and the oracle approaches it at double speed.
 pub const CLOCK_CORRECTION_MAX: Duration = Duration::from_secs(1);
 
+/// Largest difference at which two clocks still agree. It covers a window of timestamps, an
+/// election, and the delay of a report, and is far below any GC life time.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
+
+/// Longest wait of a new leader's first timestamp for the clocks of other nodes: two reports.
+pub const CLOCK_VOTE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Age at which the report of a node no longer counts. Nodes report once a second.
+pub const NODE_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Regions without a leader in one report. That many show an outage, and take 40 KB.
+pub const LEADERLESS_REPORTED_MAX: usize = 4_096;
+
+/// Characters that the scheduler keeps of the path of a hung disk.
+pub const DISK_PATH_MAX: usize = 256;
+
 /// Largest advance of the timestamp oracle on request. It covers a clock in the wrong time zone. An
 /// advance cannot be undone, and the oracle runs at half speed until the system clock catches up.
 pub const TIMESTAMP_ADVANCE_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -247,3 +263,4 @@ const _: () = assert!(TRANSFER_TIMEOUT.as_millis() > 2 * RESEND_FAST.as_millis()
 const _: () = assert!(IDS_LOW < IDS_BATCH);
 const _: () = assert!(MAINTENANCE_INTERVAL.as_millis() * 3 <= TIMESTAMP_WINDOW.as_millis());
 const _: () = assert!(TIMESTAMPS_MAX as u64 == Timestamp::PER_MS);
+const _: () = assert!(TIMESTAMP_WINDOW.as_millis() < CLOCK_SKEW_MAX.as_millis());

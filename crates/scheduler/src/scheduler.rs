@@ -4,7 +4,8 @@
 //! The other methods are in submodules: `registration` for starting stores, `placement` for
 //! heartbeats, operators and store logs, `config` for settings and rules, `rule_groups` for the
 //! rules and labels of clients, `members` for the scheduler's own members, `gc` for safe points,
-//! `quotas` for resource groups, `upgrade` for the cluster version and drains.
+//! `quotas` for resource groups, `time` for the reports of nodes and their clocks, `upgrade` for
+//! the cluster version and drains.
 
 mod auth;
 mod config;
@@ -15,6 +16,7 @@ mod placement;
 mod quotas;
 mod registration;
 mod rule_groups;
+mod time;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -28,6 +30,7 @@ use kiva_base::error::WaitFor;
 use kiva_base::{Clock, ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
 use kiva_engine::{Engine, EngineSnapshot};
 
+use crate::cluster_time::ClusterTime;
 use crate::coordinator::Coordinator;
 use crate::deadlock::DeadlockDetector;
 use crate::error::{Error, RequestError, SchedulerOpenError};
@@ -41,6 +44,7 @@ use crate::state::{self, ClusterMeta, State, StateCommand};
 use crate::storage::{LeadershipLost, LocalStorage, RecordStorage};
 use crate::store::{Store, StoreView};
 use crate::tso::TimestampOracle;
+use time::{NodeReports, Timekeeper};
 
 pub use gc::SafePointAdvance;
 pub use placement::{RegionOrder, StoreDescription};
@@ -83,7 +87,8 @@ struct Shared {
     /// Read by every lookup; write-locked briefly by heartbeats and saved changes.
     state: RwLock<State>,
     /// Held for a few dozen instructions per request for timestamps.
-    oracle: Mutex<TimestampOracle>,
+    timekeeper: Mutex<Timekeeper>,
+    node_reports: Mutex<NodeReports>,
     ids: Mutex<IdAllocator>,
     /// Held for one heartbeat or one patrol.
     coordinator: Mutex<Coordinator>,
@@ -116,11 +121,15 @@ impl Scheduler {
         flaws: SchedulerFlaws,
     ) -> Result<Self, SchedulerOpenError> {
         let state = state::load(view)?.ok_or(SchedulerOpenError::NoCluster)?;
-        Ok(Self::with_state(storage, state, clock, flaws))
+        let time = ClusterTime::new(state.window_end_ms(), clock.now(), clock.wall_ms());
+        let scheduler = Self::with_state(storage, state, time, clock, flaws);
+        // The only node of a cluster has nobody to wait for.
+        scheduler.vote_on_time();
+        Ok(scheduler)
     }
 
     /// Opens a scheduler without other members on `engine`, and creates the cluster if there is
-    /// none.
+    /// none. It starts with the time of its own clock.
     pub fn open_single(
         engine: Arc<dyn Engine>,
         clock: Arc<dyn Clock>,
@@ -142,16 +151,18 @@ impl Scheduler {
                 State::new(meta)
             }
         };
-        Ok(Self::with_state(Arc::new(LocalStorage(engine)), state, clock, options.flaws))
+        let time = ClusterTime::new(0, clock.now(), clock.wall_ms());
+        Ok(Self::with_state(Arc::new(LocalStorage(engine)), state, time, clock, options.flaws))
     }
 
     fn with_state(
         storage: Arc<dyn RecordStorage>,
         state: State,
+        time: ClusterTime,
         clock: Arc<dyn Clock>,
         flaws: SchedulerFlaws,
     ) -> Self {
-        let oracle = TimestampOracle::new(state.window_end_ms(), clock.now(), clock.wall_ms());
+        let timekeeper = Timekeeper::new(state.window_end_ms(), time, clock.now(), clock.wall_ms());
         Self {
             shared: Arc::new(Shared {
                 cluster_meta: state.cluster_meta(),
@@ -159,7 +170,8 @@ impl Scheduler {
                 is_closed: AtomicBool::new(false),
                 writer: WaitingMutex::default(),
                 quotas: Mutex::default(),
-                oracle: Mutex::new(oracle),
+                timekeeper: Mutex::new(timekeeper),
+                node_reports: Mutex::default(),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
                 state: RwLock::new(state),
                 coordinator: Mutex::new(Coordinator::default()),
@@ -240,6 +252,7 @@ impl Scheduler {
         loop {
             let mut drawn = self.allocate_timestamps(count)?;
             if drawn.is_none() {
+                self.wait_for_time().await;
                 let mut writer = self.writer().await?;
                 // Another request may have extended the window in the meantime.
                 drawn = self.allocate_timestamps(count)?;
@@ -255,10 +268,14 @@ impl Scheduler {
 
     /// Makes all later timestamps larger than `ts`, also those of later leaders. Saves.
     pub async fn advance_timestamp(&self, ts: Timestamp) -> Result<(), Error> {
-        let clock = &self.shared.clock;
-        if !self.shared.oracle().advance_past(ts, clock.now(), clock.wall_ms()) {
+        self.wait_for_time().await;
+        let mut writer = self.writer().await?;
+        let barriers = self.gc_barriers();
+        if !self.with_oracle(|oracle, now, time_ms| oracle.advance_past(ts, now, time_ms)) {
             return Err(RequestError::TimestampTooFar { ts }.into());
         }
+        self.keep_gc_barriers(&mut writer, barriers).await?;
+        drop(writer);
         // An allocated timestamp is below a saved window end, at which later leaders begin.
         self.timestamps(1).await.map(drop)
     }
@@ -272,18 +289,14 @@ impl Scheduler {
         if !(1..=TIMESTAMPS_MAX).contains(&count) {
             return Err(RequestError::TimestampCount { count });
         }
-        let clock = &self.shared.clock;
-        let (now, wall_ms) = (clock.now(), clock.wall_ms());
-        Ok(self.shared.oracle().allocate(count, now, wall_ms))
+        Ok(self.with_oracle(|oracle, now, time_ms| oracle.allocate(count, now, time_ms)))
     }
 
     async fn extend_window(&self, writer: &mut StateWriter) -> Result<(), Error> {
-        let clock = &self.shared.clock;
-        let (now, wall_ms) = (clock.now(), clock.wall_ms());
-        let next = self.shared.oracle().next_window(now, wall_ms);
+        let next = self.with_oracle(TimestampOracle::next_window);
         let end_ms = next.ok_or(RequestError::TimestampsExhausted)?;
         if self.shared.flaws.has(SchedulerFlaw::UnsavedTimestampWindow) {
-            self.shared.oracle().on_saved(end_ms);
+            self.shared.timekeeper().oracle.on_saved(end_ms);
         }
         self.save(writer, StateCommand::ExtendTimestampWindow { end_ms }).await?;
         self.shared.counters.timestamp_windows.fetch_add(1, Ordering::Relaxed);
@@ -428,10 +441,8 @@ impl Scheduler {
         self.tombstone_empty_stores(&mut writer).await?;
         self.save_operator_history(&mut writer).await?;
         self.expire_region_labels(&mut writer).await?;
-        let clock = &self.shared.clock;
-        let (now, wall_ms) = (clock.now(), clock.wall_ms());
-        let is_due = self.shared.oracle().is_window_due(now, wall_ms);
-        if is_due {
+        self.vote_on_time();
+        if self.is_time_settled() && self.with_oracle(TimestampOracle::is_window_due) {
             match self.extend_window(&mut writer).await {
                 // The requests that exhaust the timestamps get this error themselves.
                 Ok(()) | Err(Error::Rejected(_)) => {}
@@ -514,7 +525,9 @@ impl Scheduler {
 
     fn apply(&self, command: StateCommand) {
         match command {
-            StateCommand::ExtendTimestampWindow { end_ms } => self.shared.oracle().on_saved(end_ms),
+            StateCommand::ExtendTimestampWindow { end_ms } => {
+                self.shared.timekeeper().oracle.on_saved(end_ms)
+            }
             StateCommand::ReserveIds { end } => self.shared.ids().on_saved(end),
             _ => {}
         }
@@ -525,8 +538,8 @@ impl Scheduler {
 const POISONED: &str = "no panic while the lock is held";
 
 impl Shared {
-    fn oracle(&self) -> MutexGuard<'_, TimestampOracle> {
-        self.oracle.lock().expect(POISONED)
+    fn timekeeper(&self) -> MutexGuard<'_, Timekeeper> {
+        self.timekeeper.lock().expect(POISONED)
     }
 
     fn ids(&self) -> MutexGuard<'_, IdAllocator> {

@@ -18,7 +18,8 @@
 //! that is behind (after it was set back), and at double speed while that is far ahead (after it
 //! was set wrong). So a clock that jumps back stops nothing, and one that jumps a year ahead
 //! expires no locks and has no lasting effect once it is corrected. On start there is no reference,
-//! and the system clock is accepted.
+//! and the clock is accepted. The scheduler passes the [cluster time](crate::cluster_time) for the
+//! system clock, so all this takes a majority of wrong clocks.
 //!
 //! Invariants:
 //!
@@ -115,6 +116,12 @@ impl TimestampOracle {
             self.clock = SmoothedClock::new(ts.physical_ms() + 1, now);
         }
         is_near
+    }
+
+    /// Returns the physical part that a timestamp would have now.
+    pub fn now_ms(&mut self, now: Moment, wall_ms: u64) -> u64 {
+        self.clock.advance(now, wall_ms);
+        self.physical_ms()
     }
 
     /// Extends the window to an end that has been saved.

@@ -2,6 +2,9 @@
 //! with another binary.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
+#[path = "restart/clocks.rs"]
+mod clocks;
+
 use std::sync::Arc;
 use std::time::Duration;
 

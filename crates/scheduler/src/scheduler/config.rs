@@ -190,7 +190,7 @@ impl Scheduler {
         decide: impl FnOnce(&Keyspaces, u64) -> Result<Keyspace, RequestError>,
     ) -> Result<Keyspace, Error> {
         let mut writer = self.writer().await?;
-        let now_s = self.shared.clock.wall_ms() / 1_000;
+        let now_s = self.time_ms() / 1_000;
         let keyspace = decide(self.shared.state().keyspaces(), now_s)?;
         self.save(&mut writer, StateCommand::PutKeyspace(keyspace.clone())).await?;
         Ok(keyspace)

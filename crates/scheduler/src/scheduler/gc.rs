@@ -11,6 +11,7 @@ use crate::gc::{BarrierChange, GC_WORKER, GcBarrier, SafePoints};
 use crate::limits::SERVICE_NAME_MAX;
 use crate::state::StateCommand;
 use crate::storage::LeadershipLost;
+use crate::tso::TimestampOracle;
 
 /// Result of advancing a safe point.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,8 +49,23 @@ impl Scheduler {
         holds.map(|barrier| (barrier.clone(), barrier.ttl(now))).collect()
     }
 
+    /// Returns the time of barriers: that of the timestamps, which no step of a clock makes jump.
     fn now_s(&self) -> u64 {
-        self.shared.clock.wall_ms() / 1_000
+        self.with_oracle(TimestampOracle::now_ms) / 1_000
+    }
+
+    /// Gives barriers the TTLs back that they had before the timestamps were advanced. Saves.
+    pub(super) async fn keep_gc_barriers(
+        &self,
+        writer: &mut StateWriterGuard<'_>,
+        before: Vec<(GcBarrier, i64)>,
+    ) -> Result<(), Error> {
+        let now = self.now_s();
+        for (old, ttl) in before.into_iter().filter(|(old, ttl)| old.ttl(now) < *ttl) {
+            let barrier = GcBarrier::with_ttl(old.service, old.safe_point, ttl.unsigned_abs(), now);
+            self.save(writer, StateCommand::PutGcBarrier(barrier)).await?;
+        }
+        Ok(())
     }
 
     fn local_safe_point(&self) -> Timestamp {
@@ -88,7 +104,7 @@ impl Scheduler {
             return Ok(self.local_safe_point());
         }
         let keep_ms = u64::try_from(self.config().gc_life.as_millis()).unwrap_or(u64::MAX);
-        let own_ms = self.shared.clock.wall_ms().saturating_sub(keep_ms);
+        let own_ms = self.time_ms().saturating_sub(keep_ms);
         // A request with 0 only reads the safe point.
         if safe_point != Timestamp(0) && keep_ms != 0 && safe_point.physical_ms() < own_ms {
             self.let_client_collect(&mut writer).await?;
@@ -105,6 +121,7 @@ impl Scheduler {
         &self,
         target: Timestamp,
     ) -> Result<SafePointAdvance, Error> {
+        self.wait_for_time().await;
         let mut writer = self.writer().await?;
         // Also if the request is rejected: the client has its own idea of how long versions are
         // kept.
@@ -197,6 +214,7 @@ impl Scheduler {
         if is_collector && ttl != i64::MAX {
             return Err(RequestError::GcWorkerIsPermanent.into());
         }
+        self.wait_for_time().await;
         let mut writer = self.writer().await?;
         let now = self.now_s();
         if is_collector {
@@ -237,6 +255,7 @@ impl Scheduler {
         if ttl <= 0 {
             return Err(RequestError::BarrierTtl(ttl).into());
         }
+        self.wait_for_time().await;
         let mut writer = self.writer().await?;
         let safe_point = self.shared.state().safe_points().txn_safe_point();
         if at < safe_point {

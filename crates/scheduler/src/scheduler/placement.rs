@@ -40,7 +40,7 @@ impl Scheduler {
     /// Handles the heartbeat of a store.
     pub fn on_store_heartbeat(&self, id: u64, stats: StoreStats) -> Result<(), RequestError> {
         let id = self.active_store(id)?;
-        let (now, wall_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let (now, wall_ms) = (self.shared.clock.now(), self.time_ms());
         self.shared.state_mut().on_store_heartbeat(id, stats, wall_ms, now);
         Ok(())
     }
@@ -211,7 +211,7 @@ impl Scheduler {
         if ended.is_empty() {
             return Ok(());
         }
-        let (now, wall_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let (now, wall_ms) = (self.shared.clock.now(), self.time_ms());
         let first = self.shared.state().operator_history().next_number();
         let outcome = |(number, (at, view)): (u64, (Moment, OperatorView))| {
             let ago_ms = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);

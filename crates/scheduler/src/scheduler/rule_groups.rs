@@ -32,7 +32,7 @@ impl Scheduler {
     /// Changes label rules, all or none of them. Saves.
     pub async fn patch_region_labels(&self, patch: LabelPatch) -> Result<(), Error> {
         let mut writer = self.writer().await?;
-        let patch = self.region_labels().decide(patch, self.shared.clock.wall_ms())?;
+        let patch = self.region_labels().decide(patch, self.time_ms())?;
         if patch.is_empty() {
             return Ok(());
         }
@@ -45,7 +45,10 @@ impl Scheduler {
         &self,
         writer: &mut StateWriter,
     ) -> Result<(), LeadershipLost> {
-        match self.region_labels().next_expiry(self.shared.clock.wall_ms()) {
+        if !self.is_time_settled() {
+            return Ok(());
+        }
+        match self.region_labels().next_expiry(self.time_ms()) {
             Some(patch) => self.write(writer, StateCommand::PatchRegionLabels(patch)).await,
             None => Ok(()),
         }

@@ -1,0 +1,44 @@
+//! Reports of members and stores about their machines, sent once a second.
+
+use std::time::Duration;
+
+use kiva_base::RegionId;
+
+/// State of a node as only the node itself can see it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NodeReport {
+    /// System clock in Unix milliseconds; `None` from an older binary.
+    pub wall_ms: Option<u64>,
+    /// True for the report of the leader itself, whose clock has its vote already.
+    pub is_leader: bool,
+    /// Disk on which a write does not finish.
+    pub hung_disk: Option<HungDisk>,
+    /// Regions whose peer on this store has known no leader since the previous report.
+    pub leaderless: Vec<RegionId>,
+}
+
+/// Disk on which a write of the Raft log has been waiting for seconds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HungDisk {
+    /// Directory of the log.
+    pub path: String,
+    /// Time for which the write has been waiting.
+    pub waited: Duration,
+}
+
+impl std::fmt::Display for HungDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a write to {} has been waiting for {} s", self.path, self.waited.as_secs())
+    }
+}
+
+/// Last report of a node, as the leader judges it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeCondition {
+    /// The report.
+    pub report: NodeReport,
+    /// Time since it arrived.
+    pub age: Duration,
+    /// Milliseconds by which its clock is ahead of the cluster time, if the two disagree.
+    pub clock_skew_ms: Option<i64>,
+}

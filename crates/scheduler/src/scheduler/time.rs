@@ -1,0 +1,148 @@
+//! Reports of the nodes, and the [cluster time](crate::cluster_time) on which they vote.
+
+use std::collections::BTreeMap;
+use std::sync::MutexGuard;
+
+use kiva_base::Moment;
+use tracing::warn;
+
+use super::{POISONED, Scheduler};
+use crate::cluster_time::{ClockVote, ClusterTime, advanced, agree, offset_ms};
+use crate::limits::{CLOCK_VOTE_WAIT_MAX, LEADERSHIP_POLL_INTERVAL, NODE_REPORT_AGE_MAX};
+use crate::node_report::{NodeCondition, NodeReport};
+use crate::store::StoreState;
+use crate::tso::TimestampOracle;
+use crate::upgrade::ClusterNode;
+
+/// Number of members from which they can outvote one of them. Fewer are joined by the stores.
+const VOTING_MEMBERS_MIN: usize = 3;
+
+/// The oracle with the time that it follows.
+///
+/// Invariant: no window is saved, and so no timestamp allocated, while the time is unsettled.
+pub(super) struct Timekeeper {
+    pub(super) oracle: TimestampOracle,
+    time: ClusterTime,
+    /// Moment at which the first request began to wait for the time to settle.
+    waiting_since: Option<Moment>,
+}
+
+/// Last report of each node, with the moment of its arrival.
+pub(super) type NodeReports = BTreeMap<ClusterNode, (NodeReport, Moment)>;
+
+impl Timekeeper {
+    pub(super) fn new(window_end_ms: u64, time: ClusterTime, now: Moment, wall_ms: u64) -> Self {
+        Self {
+            oracle: TimestampOracle::new(window_end_ms, now, wall_ms),
+            time,
+            waiting_since: None,
+        }
+    }
+}
+
+impl Scheduler {
+    /// Handles the report of a known node. Returns the cluster time for it, once that is settled.
+    pub fn on_node_report(&self, node: ClusterNode, report: NodeReport) -> Option<u64> {
+        self.node_reports().insert(node, (report, self.shared.clock.now()));
+        self.vote_on_time();
+        self.is_time_settled().then(|| self.time_ms())
+    }
+
+    /// Returns the conditions of the nodes that have reported in the last seconds.
+    pub fn node_conditions(&self) -> BTreeMap<ClusterNode, NodeCondition> {
+        let (now, time_ms) = (self.shared.clock.now(), self.time_ms());
+        let condition = |(node, (report, at)): (&ClusterNode, &(NodeReport, Moment))| {
+            let clock_ms = report.wall_ms.map(|wall_ms| advanced(wall_ms, *at, now));
+            let clock_skew_ms =
+                clock_ms.filter(|it| !agree(*it, time_ms)).map(|it| offset_ms(it, time_ms));
+            (*node, NodeCondition { report: report.clone(), age: now.since(*at), clock_skew_ms })
+        };
+        self.node_reports().iter().map(condition).collect()
+    }
+
+    /// Returns the cluster time in Unix milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.with_oracle(|_, _, time_ms| time_ms)
+    }
+
+    /// Returns false while a new leader doubts its clock, and waits for those of other nodes.
+    pub fn is_time_settled(&self) -> bool {
+        self.shared.timekeeper().time.is_settled()
+    }
+
+    /// Calls `run` with the oracle, the present moment and the cluster time.
+    pub(super) fn with_oracle<T>(
+        &self,
+        run: impl FnOnce(&mut TimestampOracle, Moment, u64) -> T,
+    ) -> T {
+        let (now, wall_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let keeper = &mut *self.shared.timekeeper();
+        run(&mut keeper.oracle, now, keeper.time.read(now, wall_ms))
+    }
+
+    /// Waits until the time is settled, for [`CLOCK_VOTE_WAIT_MAX`] at most. That counts from the
+    /// first call and not from the election, because the stores may start much later.
+    pub(super) async fn wait_for_time(&self) {
+        while !self.is_time_settled() {
+            let now = self.shared.clock.now();
+            let since = *self.shared.timekeeper().waiting_since.get_or_insert(now);
+            if now.since(since) >= CLOCK_VOTE_WAIT_MAX {
+                warn!("no majority of the nodes confirms the time: going on without one");
+                return self.update_time(ClusterTime::settle);
+            }
+            self.shared.clock.sleep(LEADERSHIP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Updates the cluster time from the latest reports.
+    pub(super) fn vote_on_time(&self) {
+        self.update_time(ClusterTime::on_vote);
+    }
+
+    fn update_time(&self, update: fn(&mut ClusterTime, &ClockVote, Moment)) {
+        let window_end_ms = self.shared.state().window_end_ms();
+        let (vote, now) = self.clock_vote();
+        let keeper = &mut *self.shared.timekeeper();
+        let was_settled = keeper.time.is_settled();
+        update(&mut keeper.time, &vote, now);
+        if !was_settled {
+            let time_ms = keeper.time.read(now, vote.own_ms);
+            keeper.oracle = TimestampOracle::new(window_end_ms, now, time_ms);
+        }
+    }
+
+    fn clock_vote(&self) -> (ClockVote, Moment) {
+        let voters = self.clock_voters();
+        let reports = self.node_reports();
+        let (now, own_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
+        let reading = |node: &ClusterNode| {
+            let (report, at) = reports.get(node).filter(|(report, _)| !report.is_leader)?;
+            Some(advanced(report.wall_ms?, *at, now))
+        };
+        let others_ms = Vec::from_iter(voters.iter().filter_map(reading));
+        let silent = voters.len().saturating_sub(others_ms.len() + 1);
+        (ClockVote { own_ms, others_ms, silent }, now)
+    }
+
+    /// Returns the nodes whose clocks count, including the leader.
+    fn clock_voters(&self) -> Vec<ClusterNode> {
+        let state = self.shared.state();
+        let members = state.members().present().filter(|it| !it.client_address.is_empty());
+        let mut voters = Vec::from_iter(members.map(|member| ClusterNode::Member(member.id)));
+        if voters.len() < VOTING_MEMBERS_MIN {
+            let stores = state.stores().values().map(|view| &view.store);
+            let stores =
+                stores.filter(|it| matches!(it.state, StoreState::Up | StoreState::Offline));
+            voters.extend(stores.map(|store| ClusterNode::Store(store.id)));
+        }
+        voters
+    }
+
+    /// Returns the reports that still count.
+    fn node_reports(&self) -> MutexGuard<'_, NodeReports> {
+        let now = self.shared.clock.now();
+        let mut reports = self.shared.node_reports.lock().expect(POISONED);
+        reports.retain(|_, (_, at)| now.since(*at) < NODE_REPORT_AGE_MAX);
+        reports
+    }
+}
