@@ -36,6 +36,22 @@ groups:
           summary: "{{ $value }} regions have too few voters to serve their keys."
           action: "Start the disconnected stores: kiva ctl store list."
 
+      - alert: KivaDiskHung
+        expr: kiva_disk_hung == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A write to the disk of {{ $labels.instance }} does not finish."
+          action: "Check the disk and the kernel log. The server's /readyz names the directory."
+
+      - alert: KivaClockSkewed
+        expr: abs(kiva_clock_offset_seconds) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value }} seconds off the cluster's."
+          action: "Check NTP on that machine."
+
       - alert: KivaRegionsUnderReplicated
         expr: max(pd_regions_status{type="miss-peer-region-count"}) > 0
         for: 30m

@@ -143,6 +143,7 @@ fn settings(flags: &EtcdFlags, bound: &[String]) -> Result<SchedulerConfig, CliE
         data_dir,
         peer_addr,
         advertise_peer_addr: advertised,
+        quorum_reads: flags.is_set("quorum-reads")?,
         etcd,
         ..Default::default()
     };

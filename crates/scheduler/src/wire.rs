@@ -5,6 +5,7 @@
 //! valid. Encoding cannot fail.
 
 mod config;
+mod node_report;
 mod placement;
 mod rule_groups;
 
@@ -33,6 +34,7 @@ pub use kiva_api::wire::{
     WireError, encode_epoch as epoch_to_wire, encode_peer as peer_to_wire,
     encode_region as region_to_wire,
 };
+pub use node_report::{node_report_from_wire, node_report_to_wire};
 pub use placement::*;
 pub use rule_groups::*;
 

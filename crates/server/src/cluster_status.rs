@@ -1,24 +1,33 @@
 //! Status of the cluster as the leading scheduler sees it: the facts for [`kiva_status`], and the
 //! histories of one term.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kiva_base::{Clock, KeyRange, PeerRole, StoreId};
+use futures_util::future::join_all;
+use kiva_base::{KeyRange, PeerRole, StoreId};
+use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::cluster::{PeerHealth, StoreHealth};
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::gc::GcBarrier;
+use kiva_scheduler::node_report::NodeCondition;
 use kiva_scheduler::operator::{OperatorStatus, OperatorStep};
 use kiva_scheduler::operator_history::OperatorOutcome;
+use kiva_scheduler::upgrade::ClusterNode;
 use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
 use kiva_status::limits::ROWS_MAX;
 use kiva_status::{
-    ActivityHistory, BarrierSummary, ClusterFacts, HeatHistory, MemberState, MemberSummary,
-    OperatorSummary, RegionFacts, SlowCommand, StatusDocument, StoreActivity, StoreLiveness,
-    StoreSummary, VoterFacts, diagnose,
+    ActivityHistory, BarrierSummary, ClusterFacts, HeatHistory, MachineFacts, MemberState,
+    MemberSummary, OperatorSummary, RegionFacts, SlowCommand, StatusDocument, StoreActivity,
+    StoreLiveness, StoreSummary, VoterFacts, diagnose,
 };
+use tokio::time::timeout;
 
-use crate::clock::SystemClock;
+use crate::limits::{REPORT_OVERDUE, STORE_PROBE_TIMEOUT};
 use crate::runtime::blocking;
+
+type NodeConditions = BTreeMap<ClusterNode, NodeCondition>;
 
 /// Source of status documents during one term of leadership. Clones share the histories.
 ///
@@ -27,12 +36,13 @@ use crate::runtime::blocking;
 pub(crate) struct StatusSource {
     scheduler: Scheduler,
     leader: StoreId,
+    dialer: Dialer,
     histories: Arc<Mutex<(ActivityHistory, HeatHistory)>>,
 }
 
 impl StatusSource {
-    pub(crate) fn new(scheduler: Scheduler, leader: StoreId) -> Self {
-        Self { scheduler, leader, histories: Arc::default() }
+    pub(crate) fn new(scheduler: Scheduler, leader: StoreId, dialer: Dialer) -> Self {
+        Self { scheduler, leader, dialer, histories: Arc::default() }
     }
 
     /// Adds the report of a store, and a sample of the regions' load if one is due.
@@ -45,11 +55,11 @@ impl StatusSource {
         let this = self.clone();
         blocking(move || {
             let (commands, heat) = &mut *this.histories();
-            let now_ms = SystemClock.wall_ms();
+            let now_ms = this.scheduler.time_ms();
             commands.record(store.get(), now_ms, activity);
             slow.into_iter().for_each(|command| commands.record_slow(command));
             if heat.is_due(now_ms) {
-                let mut regions = this.regions();
+                let mut regions = this.regions(&NodeConditions::new());
                 commands.clear_outdated_load(now_ms, &mut regions);
                 heat.record(now_ms, &regions);
             }
@@ -59,13 +69,35 @@ impl StatusSource {
 
     /// Returns the current status. The scheduler itself does not know of restores.
     pub(crate) async fn document(&self, is_restoring: bool) -> StatusDocument {
+        let unreachable_stores = self.unreachable_stores().await;
         let this = self.clone();
         blocking(move || {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
-            diagnose(ClusterFacts { is_restoring, ..this.facts() }, commands, heat)
+            diagnose(
+                ClusterFacts { is_restoring, unreachable_stores, ..this.facts() },
+                commands,
+                heat,
+            )
         })
         .await
+    }
+
+    /// Returns the silent stores that may be running. Only a refused connection shows that a
+    /// process has ended; a machine that is switched off looks like one behind a firewall.
+    async fn unreachable_stores(&self) -> Vec<u64> {
+        let nodes = self.scheduler.node_conditions();
+        let stores = self.scheduler.stores();
+        let stores = stores.iter().filter(|view| view.store.state != StoreState::Lost);
+        let stores = stores.filter_map(|view| self.store(view, &nodes));
+        let probes = stores.filter(|it| !it.is_live() && it.regions > 0).map(|store| async move {
+            let opening = self.dialer.open(&store.address, HttpVersion::Http2);
+            match timeout(STORE_PROBE_TIMEOUT, opening).await {
+                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => None,
+                _ => Some(store.id),
+            }
+        });
+        join_all(Vec::from_iter(probes)).await.into_iter().flatten().collect()
     }
 
     fn histories(&self) -> MutexGuard<'_, (ActivityHistory, HeatHistory)> {
@@ -73,7 +105,8 @@ impl StatusSource {
     }
 
     fn facts(&self) -> ClusterFacts {
-        let (scheduler, time_ms) = (&self.scheduler, SystemClock.wall_ms());
+        let (scheduler, time_ms) = (&self.scheduler, self.scheduler.time_ms());
+        let nodes = scheduler.node_conditions();
         let operators = scheduler.operators().into_iter();
         let operators = operators.filter(|view| view.status == OperatorStatus::Running);
         let finished = scheduler.operator_history(ROWS_MAX).into_iter();
@@ -84,9 +117,11 @@ impl StatusSource {
             cluster_id: scheduler.cluster_id().get(),
             time_ms,
             members: scheduler.members().into_iter().map(|it| self.member(it)).collect(),
-            stores: scheduler.stores().iter().filter_map(|it| self.store(it)).collect(),
+            stores: scheduler.stores().iter().filter_map(|it| self.store(it, &nodes)).collect(),
+            unreachable_stores: Vec::new(),
+            machines: nodes.iter().filter_map(|(node, it)| self.machine(*node, it)).collect(),
             location_label: scheduler.config().location_labels.first().cloned(),
-            regions: self.regions(),
+            regions: self.regions(&nodes),
             operators: operators.map(|view| self.operator(&view)).collect(),
             finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
             gc_barriers: scheduler.gc_barriers().iter().map(|it| barrier(it, time_ms)).collect(),
@@ -103,9 +138,26 @@ impl StatusSource {
         MemberSummary { name: member.name, address: member.client_address, state }
     }
 
-    fn store(&self, view: &StoreView) -> Option<StoreSummary> {
-        // The end of its heartbeat stream reveals a killed store long before its silence does.
-        let has_hung_up = view.stream_ended > view.last_contact;
+    fn machine(&self, node: ClusterNode, condition: &NodeCondition) -> Option<MachineFacts> {
+        Some(MachineFacts {
+            node: match node {
+                ClusterNode::Store(id) => format!("store {id}"),
+                ClusterNode::Member(id) => {
+                    format!("scheduler member {}", self.scheduler.member(id.get()).ok()?.name)
+                }
+            },
+            is_leader: condition.report.is_leader,
+            clock_skew_ms: condition.clock_skew_ms,
+            hung_disk: condition.report.hung_disk.as_ref().map(ToString::to_string),
+        })
+    }
+
+    fn store(&self, view: &StoreView, nodes: &NodeConditions) -> Option<StoreSummary> {
+        // The end of its heartbeat stream reveals a killed store long before its silence does. But
+        // a stream that a live store has given up may end much later.
+        let report = nodes.get(&ClusterNode::Store(view.store.id));
+        let has_hung_up = view.stream_ended > view.last_contact
+            && report.is_none_or(|report| report.age >= REPORT_OVERDUE);
         let state = match (view.store.state, self.scheduler.store_health(view)) {
             (StoreState::Tombstone, _) => return None,
             (StoreState::Replaced, _) | (_, StoreHealth::Down) => StoreLiveness::Down,
@@ -133,14 +185,23 @@ impl StatusSource {
         })
     }
 
-    fn regions(&self) -> Vec<RegionFacts> {
+    fn regions(&self, nodes: &NodeConditions) -> Vec<RegionFacts> {
+        let leaderless = BTreeSet::from_iter(nodes.iter().flat_map(|(node, condition)| {
+            condition.report.leaderless.iter().map(|region| (*node, *region))
+        }));
+        let is_hung = |store| {
+            nodes.get(&ClusterNode::Store(store)).is_some_and(|it| it.report.hung_disk.is_some())
+        };
         let cluster = self.scheduler.cluster_view();
         let region = |report: Arc<RegionHeartbeat>| {
             let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
             let voters = voters.map(|peer| VoterFacts {
                 store: peer.store.get(),
                 is_working: report.down_seconds(peer.id).is_none()
-                    && cluster.peer_health(&report, peer) != PeerHealth::LostLog,
+                    && cluster.peer_health(&report, peer) != PeerHealth::LostLog
+                    && !is_hung(peer.store),
+                is_leaderless: leaderless
+                    .contains(&(ClusterNode::Store(peer.store), report.region.id)),
             });
             RegionFacts {
                 id: report.region.id.get(),

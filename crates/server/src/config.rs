@@ -80,6 +80,9 @@ pub struct SchedulerConfig {
     /// Time from the start of the last node with a new binary to the automatic finish of the
     /// upgrade, in milliseconds. The value of the leader counts. Default: 86400000, a day.
     pub upgrade_delay_ms: Option<u32>,
+    /// True if this member confirms timestamps and reads, also those of etcd's API, with a quorum
+    /// instead of its lease. For a virtual machine that may be paused or migrated. Default false.
+    pub quorum_reads: bool,
     /// Settings of etcd's API.
     pub etcd: EtcdConfig,
 }
@@ -101,6 +104,7 @@ impl Default for SchedulerConfig {
             initial_cluster: None,
             join: None,
             upgrade_delay_ms: None,
+            quorum_reads: false,
             etcd: EtcdConfig::default(),
         }
     }

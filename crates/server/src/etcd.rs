@@ -110,6 +110,8 @@ pub(crate) struct EtcdPlace {
     pub(crate) scheduler: Router,
     pub(crate) addresses: Arc<dyn AddressResolver>,
     pub(crate) transport: TransportOptions,
+    /// True if reads are confirmed by a quorum instead of a lease.
+    pub(crate) quorum_reads: bool,
 }
 
 /// Thread of the group.
@@ -260,6 +262,7 @@ impl EtcdHost {
         };
         let engine = place.open_engine(&self.config, is_founder)?;
         let (member, replicas) = place.open(&self.config, engine.clone())?;
+        replicas.watch_disk(&self.monitor);
         let (end_streams, streams) = shutdown();
         let peers = peer_service(
             member.clone(),
@@ -350,6 +353,7 @@ impl EtcdPlace {
             .map(|meta| meta.settings)
             .unwrap_or_default();
         let options = Options {
+            quorum_reads: self.quorum_reads,
             log_entries_max: config.log_entries_max,
             // A digest would read all data. `HashKV` compares the members on request.
             consistency_check_ticks: NEVER_TICKS,

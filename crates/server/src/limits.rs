@@ -248,6 +248,23 @@ pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between the version reports of a node: the delay of a new cluster version or a drain.
 pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
+/// not ready. Longer than a leader waits: that has a better disk to compare with.
+pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);
+
+/// Longest round trip after which the cluster time in an answer is still used.
+pub const CLUSTER_TIME_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Time without a report after which a store whose heartbeat stream has ended counts as gone: one
+/// interval and a half.
+pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
+
+/// Timeout of the connection by which the status tells a stopped store from an unreachable one.
+pub const STORE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Requests of a stream of timestamps that share one confirmation by a quorum.
+pub const TIMESTAMP_REQUESTS_BATCHED_MAX: usize = 1_024;
+
 /// Default time from the last new binary to the automatic finish of an upgrade, in milliseconds: a
 /// day's load shows most reasons to go back.
 pub const UPGRADE_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;

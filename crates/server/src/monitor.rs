@@ -11,6 +11,7 @@
 //! when it has started. So the paths answer while a server waits for others.
 
 pub mod log_level;
+mod machine;
 mod ports;
 mod probe;
 pub(crate) mod process;
@@ -31,6 +32,7 @@ use futures_util::FutureExt;
 pub use kiva_metrics::MetricsText;
 
 use crate::runtime::{RunningServer, Shutdown, Supervisor, blocking};
+pub(crate) use machine::MachineMonitor;
 use ports::MonitoredPorts;
 pub(crate) use probe::Probe;
 use probe::ProbeCheck;
@@ -48,6 +50,7 @@ type MetricsSource = Arc<dyn Fn(&mut MetricsText) + Send + Sync>;
 pub struct Monitor {
     parts: Arc<Mutex<MonitorParts>>,
     ports: Arc<MonitoredPorts>,
+    pub(crate) machine: Arc<MachineMonitor>,
     supervisor: Supervisor,
     /// Held during a scrape, so that many of them take no more than one thread.
     scraping: Arc<tokio::sync::Mutex<()>>,
@@ -66,6 +69,7 @@ impl Monitor {
         let monitor = Self {
             parts: Arc::default(),
             ports: ports.clone(),
+            machine: Arc::default(),
             supervisor: stop.supervisor().clone(),
             scraping: Arc::default(),
         };
@@ -75,6 +79,12 @@ impl Monitor {
         monitor.add_readiness("shutdown", move || match stop.is_requested() {
             true => Err("the server is shutting down".into()),
             false => Ok(()),
+        });
+        let machine = monitor.machine.clone();
+        monitor.add_metrics(move |out| machine.write_metrics(out));
+        let machine = monitor.machine.clone();
+        monitor.add_readiness("disk", move || {
+            machine.hung_disk().map_or(Ok(()), |disk| Err(disk.to_string()))
         });
         monitor
     }

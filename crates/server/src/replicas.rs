@@ -4,7 +4,7 @@
 //! replicas run.
 
 use std::future::ready;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,7 @@ const SNAPSHOT_FOLDER: &str = "snapshots";
 pub(crate) struct RunningReplicas {
     pub(crate) router: Router,
     pub(crate) log: Log,
+    log_path: PathBuf,
     /// Received snapshots.
     pub(crate) snapshots: SnapshotDir,
     /// Requested when the engine or the disk has failed.
@@ -67,6 +68,7 @@ impl RunningReplicas {
         let OpenedStore { router, inbox, loops, log } = opened;
         let network = Network::start(local, addresses, inbox, clock.clone(), transport)
             .map_err(io_error("start", "the transport thread"))?;
+        let log_path = path.join(LOG_FOLDER);
         let path = path.join(SNAPSHOT_FOLDER);
         let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
         let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
@@ -81,11 +83,17 @@ impl RunningReplicas {
         let (alive, failure) = shutdown();
         let threads = StoreThreads::start(loops.collect(), engine, log.clone(), clock, alive)
             .map_err(io_error("start", "the threads of the replicas"))?;
-        Ok(Self { router, log, snapshots, failure, threads, network })
+        Ok(Self { router, log, log_path, snapshots, failure, threads, network })
     }
 
-    /// Makes liveness depend on the engine. A failure of the log stops the server by itself.
+    /// Makes readiness depend on the disk of the log. A failure of it stops the server by itself.
+    pub(crate) fn watch_disk(&self, monitor: &Monitor) {
+        monitor.machine.add_log(&self.log_path, self.log.clone());
+    }
+
+    /// Like [`Self::watch_disk`], and makes liveness depend on the engine.
     pub(crate) fn watch_storage(&self, monitor: &Monitor) {
+        self.watch_disk(monitor);
         let engine = self.router.engine().clone();
         monitor.add_check(Probe::Liveness, "storage", move || {
             ready(match engine.health() {

@@ -204,6 +204,32 @@ fn ids(members: &[MemberDetail]) -> BTreeMap<String, u64> {
     members.map(|member| (member.name, member.id)).collect()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_share_a_quorum_read_get_separate_timestamps_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = start(dir.path(), "a", |config| config.quorum_reads = true);
+    let mut cluster = TestCluster { dir, members: [("a", first)].into(), last: 0 };
+    cluster.join("b", "a");
+    cluster.until("a", are_up(2)).await;
+    let mut client = MemberClient::at(cluster.address("a")).await.unwrap();
+    // The large ones do not fit into one millisecond together, and the last one is invalid.
+    let counts = Vec::from_iter((1..200).chain([200_000, 200_000, 1, 0]));
+    let request =
+        |&count| TsoRequest { header: client.header.clone(), count, ..Default::default() };
+    let requests = tokio_stream::iter(Vec::from_iter(counts.iter().map(request)));
+    let mut answers = client.pd.tso(requests).await.unwrap().into_inner();
+    let mut previous = (0, 0);
+    for count in counts.into_iter().filter(|count| *count > 0) {
+        let answer = answers.message().await.unwrap().unwrap();
+        let last = answer.timestamp.unwrap();
+        let first = (last.physical, last.logical + 1 - i64::from(count));
+        assert!(answer.count == count && first.1 >= 0 && first > previous, "{answer:?}");
+        previous = (last.physical, last.logical);
+    }
+    assert_eq!(answers.message().await.unwrap_err().code(), Code::InvalidArgument);
+    cluster.stop_all().await;
+}
+
 /// Covers 3C-members and 3C-leader-change: every member serves all requests, and after the leader
 /// has stopped no id or timestamp is repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,8 @@
 
 #[path = "scheduler/clients.rs"]
 mod clients;
+#[path = "scheduler/status.rs"]
+mod status;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -11,10 +11,13 @@ use crate::units::{count, micros, plural};
 
 /// Returns the bottleneck, given the keys per second of all regions.
 pub(crate) fn find(status: &StatusDocument, keys_per_s: u64) -> Bottleneck {
-    let reasons: [(_, &dyn Fn() -> Option<String>); 9] = [
+    let reasons: [(_, &dyn Fn() -> Option<String>); 10] = [
         ("no_leader", &|| {
             let regions = status.regions.unavailable + status.regions.leaderless;
             (regions > 0).then(|| format!("Requests wait for {}.", plural(regions, "leader")))
+        }),
+        ("no_reports", &|| {
+            (status.regions.unknown > 0).then(|| "Not known: too few stores report.".into())
         }),
         ("disk_full", &|| {
             let (id, _) = worst(status, |it| it.is_disk_full.into(), 1)?;

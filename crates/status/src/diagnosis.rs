@@ -7,7 +7,7 @@ use crate::document::{
     ClusterHealth, FaultTolerance, HotRegion, LoadPoint, MemberSummary, Severity, StatusDocument,
     StatusMessage,
 };
-use crate::facts::{ClusterFacts, RegionFacts, boundary_text};
+use crate::facts::{ClusterFacts, MachineFacts, RegionFacts, boundary_text};
 use crate::heat::HeatHistory;
 use crate::limits::ROWS_MAX;
 use crate::units::plural;
@@ -20,7 +20,7 @@ pub fn diagnose(
     heat: &HeatHistory,
 ) -> StatusDocument {
     activity.clear_outdated_load(facts.time_ms, &mut facts.regions);
-    let (regions, tolerance) = replication::assess(&facts);
+    let (regions, tolerance) = replication::assess(&mut facts);
     let ClusterFacts { time_ms, mut stores, mut operators, mut finished_operators, .. } = facts;
     let mut load = LoadPoint { time_ms, ..LoadPoint::default() };
     for store in stores.iter_mut().filter(|store| store.is_live()) {
@@ -58,9 +58,15 @@ pub fn diagnose(
     };
     let keys_per_s = facts.regions.iter().fold(0, |sum, it| it.load.keys().saturating_add(sum));
     status.limited_by = Some(bottleneck::find(&status, keys_per_s));
-    status.messages = messages::collect(&status);
+    status.messages = messages::collect(&status, &facts.machines);
     status.health = health(&status);
     status.summary = summary(&status, &tolerance);
+    // A leader with a hung disk resigns, unless the majority of the members needs that disk.
+    let is_leader_hung = facts.machines.iter().any(|it| it.is_leader && it.hung_disk.is_some());
+    if is_leader_hung && tolerance.members == 0 {
+        status.health = ClusterHealth::Unavailable;
+        status.summary = "Unavailable: the disk of the scheduler's leader hangs.".into();
+    }
     status.fault_tolerance = Some(tolerance);
     status
 }
@@ -71,6 +77,7 @@ pub fn without_leader(
     cluster_id: Option<u64>,
     time_ms: u64,
     members: Vec<MemberSummary>,
+    own: &MachineFacts,
 ) -> StatusDocument {
     let advice = match members.len() {
         0 => "Start the members of `--initial-cluster` or `--join`.".into(),
@@ -92,7 +99,7 @@ pub fn without_leader(
         time_ms,
         health: ClusterHealth::Unavailable,
         summary: "Unavailable: the scheduler has no leader, so transactions cannot start.".into(),
-        messages: vec![message],
+        messages: messages::of_machine(own).into_iter().chain([message]).collect(),
         members,
         ..StatusDocument::default()
     }
@@ -115,6 +122,8 @@ fn hottest(regions: &[RegionFacts]) -> Vec<HotRegion> {
 fn health(status: &StatusDocument) -> ClusterHealth {
     if status.regions.count == 0 || status.regions.unavailable > 0 {
         ClusterHealth::Unavailable
+    } else if status.regions.unknown > 0 {
+        ClusterHealth::Unknown
     } else if status.messages.iter().any(|message| message.severity <= Severity::Warning) {
         ClusterHealth::Degraded
     } else {
@@ -126,6 +135,13 @@ fn summary(status: &StatusDocument, tolerance: &FaultTolerance) -> String {
     let state = match status.health {
         ClusterHealth::Healthy => "Healthy",
         ClusterHealth::Degraded => "Degraded",
+        ClusterHealth::Unknown => {
+            let (unknown, all) = (status.regions.unknown, plural(status.regions.count, "region"));
+            return format!(
+                "Unknown: the scheduler does not reach the stores of {unknown} of {all}. They may \
+                 still serve clients."
+            );
+        }
         ClusterHealth::Unavailable if status.regions.count == 0 => {
             return "Unavailable: no store has joined yet.".into();
         }

@@ -64,6 +64,8 @@ pub enum ClusterHealth {
     Healthy,
     /// All keys are served, but something needs attention.
     Degraded,
+    /// The scheduler hears from too few stores to tell whether they serve their clients.
+    Unknown,
     /// Some or all requests cannot be served.
     #[default]
     Unavailable,
@@ -238,6 +240,8 @@ pub struct RegionTotals {
     pub size_bytes: u64,
     /// Regions without a majority of their voters.
     pub unavailable: usize,
+    /// Regions whose majority depends on stores that the scheduler does not reach.
+    pub unknown: usize,
     /// Other regions without a leader.
     pub leaderless: usize,
     /// Available regions with fewer working voters than their rules ask for.

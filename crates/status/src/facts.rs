@@ -16,6 +16,10 @@ pub struct ClusterFacts {
     pub members: Vec<MemberSummary>,
     /// Stores, without tombstones and without their activity.
     pub stores: Vec<StoreSummary>,
+    /// Ids of the silent stores that may be running: nothing shows that their process has ended.
+    pub unreachable_stores: Vec<u64>,
+    /// Clocks and disks of the members and stores that report.
+    pub machines: Vec<MachineFacts>,
     /// Label of the largest failure domain, if placement has one.
     pub location_label: Option<String>,
     /// All regions in key order.
@@ -30,6 +34,19 @@ pub struct ClusterFacts {
     pub is_restoring: bool,
     /// True while the cluster version is below that of the leader's binary.
     pub is_upgrading: bool,
+}
+
+/// Clock and disk of a member or a store.
+#[derive(Clone, Debug, Default)]
+pub struct MachineFacts {
+    /// Name in messages, such as "store 3".
+    pub node: String,
+    /// True for the leader of the scheduler.
+    pub is_leader: bool,
+    /// Milliseconds by which its clock is ahead of the cluster's, if the two disagree.
+    pub clock_skew_ms: Option<i64>,
+    /// Description of the write that waits, if its disk hangs.
+    pub hung_disk: Option<String>,
 }
 
 /// Region as its leader last reported it.
@@ -56,8 +73,11 @@ pub struct RegionFacts {
 pub struct VoterFacts {
     /// Id of its store.
     pub store: u64,
-    /// False if it does not respond to the leader, or has lost its log.
+    /// False if it does not respond to the leader, has lost its log, or its disk hangs.
     pub is_working: bool,
+    /// True if its store reports that it knows no leader. That is newer than the region's report,
+    /// which only a leader can renew.
+    pub is_leaderless: bool,
 }
 
 /// Returns a boundary of a region as users wrote it, escaped and shortened.

@@ -26,5 +26,5 @@ pub mod units;
 pub use activity::{ActivityHistory, SlowCommand, StoreActivity};
 pub use diagnosis::{diagnose, without_leader};
 pub use document::*;
-pub use facts::{ClusterFacts, RegionFacts, VoterFacts};
+pub use facts::{ClusterFacts, MachineFacts, RegionFacts, VoterFacts};
 pub use heat::HeatHistory;

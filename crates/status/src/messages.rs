@@ -2,7 +2,10 @@
 
 use crate::activity::StoreActivity;
 use crate::document::Severity::{self, Error, Notice, Warning};
-use crate::document::{MemberState, StatusDocument, StatusMessage, StoreLiveness, StoreSummary};
+use crate::document::{
+    MemberState, RegionTotals, StatusDocument, StatusMessage, StoreLiveness, StoreSummary,
+};
+use crate::facts::MachineFacts;
 use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
 use crate::units::{bytes, micros, plural, seconds};
 
@@ -10,10 +13,10 @@ use crate::units::{bytes, micros, plural, seconds};
 struct MessageList(Vec<StatusMessage>);
 
 /// Returns all problems, the worst first.
-pub(crate) fn collect(status: &StatusDocument) -> Vec<StatusMessage> {
-    let mut list = MessageList::default();
+pub(crate) fn collect(status: &StatusDocument, machines: &[MachineFacts]) -> Vec<StatusMessage> {
+    let mut list = MessageList(machines.iter().flat_map(of_machine).collect());
     for store in &status.stores {
-        list.check_store(store);
+        list.check_store(store, status.regions);
         if let Some(activity) = &store.activity {
             list.check_activity(store.id, activity);
             list.check_tls(store.id, activity, status.time_ms / 1_000);
@@ -29,6 +32,23 @@ pub(crate) fn collect(status: &StatusDocument) -> Vec<StatusMessage> {
         list.add(Warning, "member_disconnected", text, advice);
     }
     list.0.sort_by_key(|message| message.severity);
+    list.0
+}
+
+/// Returns the problems of a node's disk and clock.
+pub(crate) fn of_machine(machine: &MachineFacts) -> Vec<StatusMessage> {
+    let mut list = MessageList::default();
+    let node = &machine.node;
+    if let Some(write) = &machine.hung_disk {
+        let text = format!("The disk of {node} hangs: {write}.");
+        list.add(Error, "disk_hung", text, "Check the disk, and the kernel log of that machine.");
+    }
+    if let Some(skew_ms) = machine.clock_skew_ms {
+        let distance = seconds(skew_ms.unsigned_abs().saturating_add(500) / 1_000);
+        let side = if skew_ms > 0 { "ahead of" } else { "behind" };
+        let text = format!("The clock of {node} is {distance} {side} the cluster's.");
+        list.add(Warning, "clock_skewed", text, "It is ignored meanwhile. Check NTP.");
+    }
     list.0
 }
 
@@ -59,8 +79,18 @@ impl MessageList {
         if regions.unavailable > 0 {
             let text =
                 format!("No majority of replicas: {}.", plural(regions.unavailable, "region"));
-            let advice = "Start the missing stores. If their data is lost, restore a backup.";
+            let advice = if status.stores.iter().any(|it| !it.is_live() && it.regions > 0) {
+                "Start the missing stores again. If they are lost for good, run `kiva ctl recover`."
+            } else {
+                "All stores run. Check their disks, and that they reach each other's addresses."
+            };
             self.add(Error, "regions_unavailable", text, advice);
+        }
+        if regions.unknown > 0 {
+            let text = format!("No report from a majority: {}.", plural(regions.unknown, "region"));
+            let advice = "Check the machines of the silent stores, and their network to the \
+                          scheduler. If they are lost for good, run `kiva ctl recover`.";
+            self.add(Error, "regions_unknown", text, advice);
         }
         if regions.leaderless > 0 {
             let text = format!("No leader: {}.", plural(regions.leaderless, "region"));
@@ -94,8 +124,13 @@ impl MessageList {
         }
     }
 
-    fn check_store(&mut self, store: &StoreSummary) {
+    fn check_store(&mut self, store: &StoreSummary, regions: RegionTotals) {
         let StoreSummary { id, address, .. } = store;
+        // Only a majority can replace a replica.
+        let without_majority = (regions.unavailable + regions.unknown > 0 && store.regions > 0)
+            .then_some(
+                "Start it again, or reconnect it. If it is lost for good, run `kiva ctl recover`.",
+            );
         let silence = seconds(store.silence_s);
         match store.state {
             StoreLiveness::Up => {}
@@ -107,7 +142,9 @@ impl MessageList {
             StoreLiveness::Disconnected => {
                 let text =
                     format!("Store {id} at {address} is disconnected, last seen {silence} ago.");
-                let advice = "Start it again. After `store-down-ms`, its replicas are replaced.";
+                let advice = without_majority.unwrap_or(
+                    "Start it again. After `store-down-ms`, other stores take over its replicas.",
+                );
                 return self.add(Warning, "store_disconnected", text, advice);
             }
             StoreLiveness::Down => {
@@ -115,7 +152,7 @@ impl MessageList {
                 let advice = format!("Start it again, or use `kiva ctl store remove {id}`.");
                 // Without replicas it is only a leftover.
                 let severity = if store.regions == 0 { Notice } else { Warning };
-                return self.add(severity, "store_down", text, &advice);
+                return self.add(severity, "store_down", text, without_majority.unwrap_or(&advice));
             }
         }
         let (free, low) = (store.available_bytes, store.capacity_bytes / 100 * DISK_LOW_PERCENT);

@@ -2,31 +2,46 @@
 //!
 //! A region is available while a majority of its voters works. Its *margin* is the number of
 //! working voters above that majority, and the cluster tolerates the smallest margin of any region.
+//!
+//! A store that is silent towards the scheduler may still serve clients. So a region whose majority
+//! depends on such stores is unavailable only if they have stopped, or if a voter that does report
+//! finds no leader.
 
 use std::collections::BTreeMap;
 
-use crate::document::{FaultTolerance, MemberState, RegionTotals, StoreSummary};
-use crate::facts::ClusterFacts;
+use kiva_base::RegionLoad;
 
-/// Counts the regions by their state, and finds the fault tolerance.
-pub(crate) fn assess(facts: &ClusterFacts) -> (RegionTotals, FaultTolerance) {
+use crate::document::{FaultTolerance, MemberState, RegionTotals, StoreSummary};
+use crate::facts::{ClusterFacts, RegionFacts, VoterFacts};
+
+/// Counts the regions by their state, and finds the fault tolerance. Removes leaders that cannot be
+/// serving from the facts, with their load.
+pub(crate) fn assess(facts: &mut ClusterFacts) -> (RegionTotals, FaultTolerance) {
     let live = facts.stores.iter().filter(|store| store.is_live());
-    let locations = BTreeMap::from_iter(live.map(|it| (it.id, location(facts, it))));
+    let label = facts.location_label.as_ref();
+    let locations = BTreeMap::from_iter(live.map(|it| (it.id, location(label, it))));
+    let mut leaders = BTreeMap::<u64, usize>::new();
     let mut totals = RegionTotals { count: facts.regions.len(), ..RegionTotals::default() };
     let (mut margin_min, mut survives_location) = (None::<usize>, true);
     let mut working = Vec::new();
-    for region in &facts.regions {
+    for region in &mut facts.regions {
         totals.size_bytes = totals.size_bytes.saturating_add(region.size_bytes);
         working.clear();
-        let voters = region.voters.iter().filter(|voter| voter.is_working);
+        let voters = region.voters.iter().filter(|voter| voter.is_working && !voter.is_leaderless);
         working.extend(voters.filter_map(|voter| locations.get(&voter.store).copied()));
         let margin = margin(working.len(), region.voters.len());
-        if margin.is_none() {
-            totals.unavailable += 1;
-        } else {
-            let is_led = region.leader_store.is_some_and(|store| locations.contains_key(&store));
-            totals.leaderless += usize::from(!is_led);
+        region.leader_store.take_if(|store| margin.is_none() || !locations.contains_key(store));
+        match region.leader_store {
+            Some(store) => *leaders.entry(store).or_default() += 1,
+            None => region.load = RegionLoad::default(),
+        }
+        if margin.is_some() {
+            totals.leaderless += usize::from(region.leader_store.is_none());
             totals.under_replicated += usize::from(working.len() < region.voters_wanted);
+        } else if may_be_served(region, working.len(), &facts.unreachable_stores) {
+            totals.unknown += 1;
+        } else {
+            totals.unavailable += 1;
         }
         let margin = margin.unwrap_or(0);
         margin_min = Some(margin_min.map_or(margin, |least| least.min(margin)));
@@ -41,7 +56,18 @@ pub(crate) fn assess(facts: &ClusterFacts) -> (RegionTotals, FaultTolerance) {
         members: margin(count(&[MemberState::Leader, MemberState::Follower]), voting).unwrap_or(0),
         location: facts.location_label.clone().filter(|_| survives_location && totals.count > 0),
     };
+    for store in &mut facts.stores {
+        store.leaders = leaders.get(&store.id).copied().unwrap_or(0);
+    }
     (totals, tolerance)
+}
+
+/// Returns true if a region with too few `working` voters on live stores may have a majority.
+fn may_be_served(region: &RegionFacts, working: usize, unreachable: &[u64]) -> bool {
+    let may_work = |voter: &&VoterFacts| voter.is_working && unreachable.contains(&voter.store);
+    let at_most = working + region.voters.iter().filter(may_work).count();
+    margin(at_most, region.voters.len()).is_some()
+        && !region.voters.iter().any(|voter| voter.is_leaderless)
 }
 
 /// Returns the number of working voters above a majority; `None` without a majority.
@@ -49,7 +75,7 @@ fn margin(working: usize, voters: usize) -> Option<usize> {
     working.checked_sub(voters / 2 + 1)
 }
 
-fn location<'a>(facts: &ClusterFacts, store: &'a StoreSummary) -> Option<&'a str> {
-    let label = store.labels.iter().find(|(name, _)| Some(name) == facts.location_label.as_ref());
+fn location<'a>(label: Option<&String>, store: &'a StoreSummary) -> Option<&'a str> {
+    let label = store.labels.iter().find(|(name, _)| Some(name) == label);
     label.map(|(_, value)| value.as_str())
 }

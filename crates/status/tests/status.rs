@@ -18,7 +18,10 @@ fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
         id,
         range: KeyRange::new(start, "").expect("an unbounded range"),
         leader_store: stores.first().copied(),
-        voters: stores.iter().map(|&store| VoterFacts { store, is_working: true }).collect(),
+        voters: stores
+            .iter()
+            .map(|&store| VoterFacts { store, is_working: true, is_leaderless: false })
+            .collect(),
         voters_wanted: stores.len(),
         size_bytes: 1 << 20,
         load: RegionLoad::default(),
@@ -114,6 +117,67 @@ fn one_lost_store_of_three_degrades_and_two_make_unavailable() {
     it.facts.stores[2].state = StoreLiveness::Down;
     assert_eq!(it.status().summary, "Unavailable: 3 of 3 regions cannot be served.");
     assert_eq!(it.messages(), ["regions_unavailable", "store_disconnected", "store_down"]);
+}
+
+#[test]
+fn without_a_majority_nothing_leads_and_no_replacement_is_promised() {
+    let mut it = three();
+    let leaders = |it: &Described| Vec::from_iter(it.status().stores.iter().map(|it| it.leaders));
+    it.facts.regions[1].load.keys_written = 900;
+    assert_eq!((leaders(&it), it.status().hot_regions.len()), (vec![2, 1, 0], 1));
+    it.facts.stores[1].state = StoreLiveness::Disconnected;
+    assert_eq!((leaders(&it), it.status().hot_regions.len()), (vec![2, 0, 0], 0));
+    it.facts.stores[2].state = StoreLiveness::Down;
+    assert_eq!(leaders(&it), [0, 0, 0]);
+    for StatusMessage { advice, .. } in it.status().messages {
+        assert!(
+            advice.starts_with("Start ") && advice.ends_with("`kiva ctl recover`."),
+            "{advice}"
+        );
+    }
+}
+
+#[test]
+fn stores_that_reach_the_scheduler_but_not_each_other_are_unavailable() {
+    let mut it = three();
+    it.facts.regions[0].voters[2].is_leaderless = true;
+    assert_eq!(it.status().summary, "Degraded. It can lose 1 scheduler member, but no store.");
+    it.facts.regions[0].voters[1].is_leaderless = true;
+    assert_eq!(it.status().summary, "Unavailable: 1 of 3 regions cannot be served.");
+    assert!(it.status().messages[0].advice.contains("reach each other"));
+}
+
+#[test]
+fn stores_that_only_the_scheduler_does_not_reach_may_be_serving() {
+    let mut it = three();
+    it.facts.stores[1].state = StoreLiveness::Disconnected;
+    it.facts.stores[2].state = StoreLiveness::Disconnected;
+    it.facts.unreachable_stores = vec![2, 3];
+    assert_eq!((it.status().health, it.status().regions.unknown), (ClusterHealth::Unknown, 3));
+    assert_eq!((it.messages()[0].as_str(), it.limit().as_str()), ("regions_unknown", "no_reports"));
+    // The store that reports does not reach them either.
+    it.facts.regions[0].voters[0].is_leaderless = true;
+    assert_eq!(it.status().summary, "Unavailable: 1 of 3 regions cannot be served.");
+}
+
+#[test]
+fn a_hung_disk_and_a_wrong_clock_are_named() {
+    let mut it = three();
+    let hung_disk = Some("a write to /data/log has been waiting for 4 s".into());
+    let member =
+        MachineFacts { node: "scheduler member a".into(), hung_disk, ..Default::default() };
+    let clock_skew_ms = Some(-10_799_990);
+    let store = MachineFacts { node: "store 2".into(), clock_skew_ms, ..Default::default() };
+    it.facts.machines = vec![store, member.clone()];
+    let texts = Vec::from_iter(it.status().messages.into_iter().map(|message| message.text));
+    let disk =
+        "The disk of scheduler member a hangs: a write to /data/log has been waiting for 4 s.";
+    assert_eq!(texts, [disk, "The clock of store 2 is 3 h behind the cluster's."]);
+    assert_eq!(it.status().health, ClusterHealth::Degraded);
+    it.facts.machines[1].is_leader = true;
+    it.facts.members.truncate(1);
+    assert_eq!(it.status().health, ClusterHealth::Unavailable);
+    assert_eq!(without_leader(None, NOW_MS, Vec::new(), &member).messages[0].text, disk);
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn show(status: &StatusDocument, out: &mut Output) -> std::io::Result<()> {
     let colour = match status.health {
         ClusterHealth::Healthy => Colour::Green,
         ClusterHealth::Degraded => Colour::Yellow,
-        ClusterHealth::Unavailable => Colour::Red,
+        ClusterHealth::Unknown | ClusterHealth::Unavailable => Colour::Red,
     };
     out.coloured_line(colour, &printable(&status.summary))?;
     for message in &status.messages {

@@ -36,6 +36,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("restore-from", "FILE", "", "Snapshot of etcd or Kiva with the data of a new cluster"),
     ("config-file", "FILE", "", "These settings as YAML; replaces flags and variables"),
     ("election-timeout", "MS", "500", "Election timeout of a new cluster"),
+    ("quorum-reads", SWITCH, "", "Confirm reads without a lease, on a VM that may be paused"),
     ("auto-compaction-mode", "MODE", "periodic", "Or `revision`"),
     (
         "auto-compaction-retention",

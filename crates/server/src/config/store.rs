@@ -71,6 +71,9 @@ pub struct StoreConfig {
     /// True if the pessimistic locks of TiDB are replicated in any case, unless their region has a
     /// single replica. TiDB cannot retry a transaction that has lost a lock. Default true.
     pub replicate_sql_locks: bool,
+    /// True if the leaders of this store confirm every read with a quorum instead of their lease.
+    /// For a virtual machine that may be paused or migrated. Default false.
+    pub quorum_reads: bool,
     /// Threshold of the slow-query log in milliseconds; 0 disables it. Default 1,000.
     pub slow_query_ms: u64,
     /// Artificial delay of every sync of the log in microseconds, for benchmarks: with a known
@@ -100,6 +103,7 @@ impl Default for StoreConfig {
             region_max_load: DEFAULTS.region_load_max,
             replicate_pessimistic_locks: false,
             replicate_sql_locks: true,
+            quorum_reads: false,
             slow_query_ms: SLOW_QUERY_MS,
             sync_delay_us: 0,
         }

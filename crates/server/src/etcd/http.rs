@@ -53,6 +53,9 @@ async fn health(State(host): State<EtcdHandle>, query: QueryPairs) -> impl IntoR
 
 async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
     let is_local = has(query, "serializable", "true");
+    if let Some(disk) = host.monitor.machine.hung_disk().filter(|_| !is_local) {
+        return Some(format!("DISK HANGS:{disk}"));
+    }
     let Some(group) = host.group.get().filter(|it| is_local || it.member.leader().is_some()) else {
         return Some("RAFT NO LEADER".to_owned());
     };

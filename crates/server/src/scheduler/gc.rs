@@ -58,6 +58,7 @@ pub(super) async fn run(
         let api_version = scheduler.settings().api_version;
         let is_due = policy.gc_collector == GcCollector::Scheduler
             && !gc_life.is_zero()
+            && scheduler.is_time_settled()
             && api_version != ApiVersion::V1Ttl;
         // The setting may change at any time, so it is read in every iteration.
         let pause = (gc_life / 4).clamp(GC_INTERVAL.start, GC_INTERVAL.end);

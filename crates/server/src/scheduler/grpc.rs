@@ -7,6 +7,7 @@ use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
 use kiva_proto::kivapb::{EnrolRequest, EnrolResponse, IntroduceRequest, ReportVersionRequest};
 use kiva_proto::pdpb::RequestHeader;
+use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::wire::{self, WireError};
 use kiva_scheduler::{ClusterSettings, Member};
 use tonic::Status;
@@ -105,12 +106,13 @@ impl VersionReporter {
         Self { dialer, cluster, node, leader: None }
     }
 
-    /// Sends a report to the leader at this client address.
+    /// Sends a report to the leader at this client address. Returns the cluster time, or 0.
     pub(super) async fn report(
         &mut self,
         address: &str,
         report: VersionReport,
-    ) -> Result<(), Status> {
+        machine: NodeReport,
+    ) -> Result<u64, Status> {
         let channel = match self.leader.take() {
             Some((known, channel)) if known == address => channel,
             _ => connect(&self.dialer, address).await?,
@@ -120,7 +122,8 @@ impl VersionReporter {
             header: Some(RequestHeader { cluster_id: self.cluster.get(), ..Default::default() }),
             node: Some(self.node.encode()),
             versions: Some(report.encode()),
+            ..wire::node_report_to_wire(machine)
         };
-        ClusterClient::new(channel).report_version(request).await.map(drop)
+        Ok(ClusterClient::new(channel).report_version(request).await?.get_ref().time_ms)
     }
 }

@@ -18,7 +18,7 @@ use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident};
 use kiva_raftstore::open;
-
+use kiva_raftstore::options::Options;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::leadership::LeaderLoop;
 use tokio::sync::watch;
@@ -173,7 +173,8 @@ impl<'a> MemberStart<'a> {
     ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
-        let options = single_region(MEMBER_TICK);
+        let quorum_reads = self.config.quorum_reads;
+        let options = Options { quorum_reads, ..single_region(MEMBER_TICK) };
         let log = {
             let path = self.config.data_dir.join(LOG_FOLDER);
             let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
@@ -208,6 +209,7 @@ impl<'a> MemberStart<'a> {
             scheduler: replicas.router.clone(),
             addresses,
             transport,
+            quorum_reads,
         };
         Ok((replicas, self.etcd.start(place)?))
     }
@@ -239,7 +241,12 @@ impl<'a> MemberStart<'a> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
         let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
-        let page = StatusPage { leader: proxy.clone(), engine: self.engine.clone() };
+        let page = StatusPage {
+            leader: proxy.clone(),
+            engine: self.engine.clone(),
+            name: self.config.name.clone(),
+            machine: self.monitor.machine.clone(),
+        };
         let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
         let users = self.users.as_ref().map(|users| users.table.clone());
         let make = move || {
@@ -299,6 +306,7 @@ impl<'a> MemberStart<'a> {
                 ident,
                 engine: self.engine,
                 dialer: self.member_config.dialer.clone(),
+                machine: self.monitor.machine.clone(),
                 delay: Duration::from_millis(delay_ms.into()),
             },
             leader_loop: LeaderLoop::new(replica.router.clone(), self.clock),

@@ -17,7 +17,7 @@ use kiva_engine::Engine;
 use kiva_raftstore::meta::load_ident;
 use kiva_scheduler::{Member, state};
 use kiva_status::page::{self, JSON_PATH, POLICY, SCRIPT, SCRIPT_PATH, STYLE, STYLE_PATH};
-use kiva_status::{MemberState, MemberSummary, StatusDocument, without_leader};
+use kiva_status::{MachineFacts, MemberState, MemberSummary, StatusDocument, without_leader};
 use serde_json::json;
 use tokio::time::timeout;
 use tower::ServiceExt;
@@ -25,6 +25,7 @@ use tower::ServiceExt;
 use crate::clock::SystemClock;
 use crate::leader_proxy::LeaderProxy;
 use crate::limits::{STATUS_SIZE_MAX, STATUS_TIMEOUT};
+use crate::monitor::MachineMonitor;
 
 /// Sources of the page on one member.
 #[derive(Clone)]
@@ -32,6 +33,9 @@ pub(super) struct StatusPage {
     pub(super) leader: LeaderProxy,
     /// Engine with the member's identity, and the applied list of members.
     pub(super) engine: Arc<dyn Engine>,
+    /// Name of the member.
+    pub(super) name: String,
+    pub(super) machine: Arc<MachineMonitor>,
 }
 
 impl StatusPage {
@@ -79,7 +83,12 @@ impl StatusPage {
         let cluster = load_ident(&*snapshot).ok().flatten().map(|ident| ident.cluster.get());
         let members = state::load_members(&*snapshot);
         let members = members.iter().flat_map(|members| members.present()).map(summary).collect();
-        without_leader(cluster, SystemClock.wall_ms(), members)
+        let own = MachineFacts {
+            node: format!("scheduler member {}", self.name),
+            hung_disk: self.machine.hung_disk().map(|disk| disk.to_string()),
+            ..MachineFacts::default()
+        };
+        without_leader(cluster, SystemClock.wall_ms(), members, &own)
     }
 }
 

@@ -1,14 +1,15 @@
 //! Part of a member in upgrades: it saves the cluster version in its directory and reports its own
-//! versions. The leader also finishes an upgrade that is due.
+//! versions, together with its clock and disk. The leader also finishes an upgrade that is due.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, VersionReport};
-use kiva_base::ClusterVersion;
+use kiva_base::{Clock, ClusterVersion};
 use kiva_engine::Engine;
 use kiva_net::Dialer;
 use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
+use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::load_version;
 use tokio::time::sleep;
 
@@ -16,6 +17,7 @@ use super::SchedulerStartError;
 use super::grpc::VersionReporter;
 use super::member_port::MemberPort;
 use crate::limits::VERSION_REPORT_INTERVAL;
+use crate::monitor::MachineMonitor;
 use crate::runtime::blocking;
 
 /// Background work of a member for upgrades.
@@ -23,6 +25,7 @@ pub(super) struct UpgradeTask {
     pub(super) ident: StoreIdent,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) dialer: Dialer,
+    pub(super) machine: Arc<MachineMonitor>,
     /// Time from the last new binary to the automatic finish.
     pub(super) delay: Duration,
 }
@@ -33,6 +36,7 @@ impl UpgradeTask {
         let node = ClusterNode::Member(self.ident.store);
         let mut reporter = VersionReporter::new(self.dialer.clone(), self.ident.cluster, node);
         let mut in_use = ClusterVersion::OLDEST;
+        let mut leads = port.scheduler();
         loop {
             in_use = match self.save_version(in_use).await {
                 Ok(version) => version,
@@ -41,17 +45,32 @@ impl UpgradeTask {
                 }
             };
             let report = VersionReport { binary: ClusterVersion::CURRENT, in_use };
-            let own = port.scheduler().borrow().clone();
-            if let Some(scheduler) = own {
+            let (machine, sent) = (self.machine.report(), self.machine.clock.now());
+            let own = leads.borrow_and_update().clone();
+            if let Some(scheduler) = &own {
                 // Both fail only if the member is losing its leadership.
                 let _ = scheduler.on_version_report(node, report);
+                let machine = NodeReport { is_leader: true, ..machine.clone() };
+                let time_ms = scheduler.on_node_report(node, machine);
+                self.machine.clock.on_cluster_time(time_ms.unwrap_or(0), sent);
                 let _ = scheduler.finish_upgrade_after(self.delay).await;
-            } else if let Some(leader) = port.other_members().first()
-                && let Err(status) = reporter.report(leader, report).await
-            {
-                tracing::debug!(%status, "versions not reported");
             }
-            sleep(VERSION_REPORT_INTERVAL).await;
+            let reporting = async {
+                if own.is_none()
+                    && let Some(leader) = port.other_members().first()
+                {
+                    match reporter.report(leader, report, machine).await {
+                        Ok(time_ms) => self.machine.clock.on_cluster_time(time_ms, sent),
+                        Err(status) => tracing::debug!(%status, "versions not reported"),
+                    }
+                }
+                sleep(VERSION_REPORT_INTERVAL).await;
+            };
+            // A new leader may need this clock before its first timestamp.
+            tokio::select! {
+                () = reporting => {}
+                Ok(()) = leads.changed() => {}
+            }
         }
     }
 

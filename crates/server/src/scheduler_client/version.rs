@@ -1,18 +1,22 @@
-//! Reports of a store's versions. The answers have the cluster version, and the state of a drain.
+//! Reports of a store's versions and its machine. The answers have the cluster version, the cluster
+//! time, and the state of a drain.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kiva_api::placement::{ClusterNode, VersionReport};
-use kiva_base::{ClusterVersion, StoreId};
+use kiva_base::{Clock, ClusterVersion, RegionId, StoreId};
 use kiva_kv::Executor;
 use kiva_proto::kivapb::{ReportVersionRequest, ReportVersionResponse};
 use kiva_raftstore::meta::raise_cluster_version;
+use kiva_scheduler::node_report::NodeReport;
+use kiva_scheduler::wire::node_report_to_wire;
 use tokio::time::sleep;
 
 use super::{SchedulerClientError, SchedulerConnection, check_header, rpc_error};
 use crate::limits::VERSION_REPORT_INTERVAL;
-use crate::monitor::Monitor;
+use crate::monitor::{MachineMonitor, Monitor};
 use crate::runtime::{Shutdown, blocking};
 
 /// State of the task that reports the versions of a store.
@@ -23,10 +27,13 @@ pub(crate) struct VersionTask {
     pub(crate) executor: Executor,
     /// True while the scheduler drains this store.
     pub(crate) is_draining: Arc<AtomicBool>,
+    pub(crate) machine: Arc<MachineMonitor>,
+    /// Regions that had no leader at the last report.
+    pub(crate) leaderless: BTreeSet<RegionId>,
 }
 
 impl VersionTask {
-    /// Makes the store unready during a drain, and publishes its versions.
+    /// Makes the store unready during a drain, and publishes what it reports.
     pub(crate) fn register(&self, monitor: &Monitor) {
         let is_draining = self.is_draining.clone();
         monitor.add_readiness("drain", move || match is_draining.load(Ordering::Relaxed) {
@@ -38,6 +45,8 @@ impl VersionTask {
             out.gauge("kiva_cluster_version", "Cluster version in use, and that of the binary.")
                 .sample(&[("type", "in_use")], u64::from(executor.cluster_version().0))
                 .sample(&[("type", "binary")], u64::from(ClusterVersion::CURRENT.0));
+            out.gauge("kiva_peers_without_leader", "Peers of this store that wait for a leader.")
+                .sample(&[], executor.router().leaderless_regions().len());
         });
     }
 
@@ -62,14 +71,21 @@ impl VersionTask {
 
     async fn report(&mut self) -> Result<ReportVersionResponse, SchedulerClientError> {
         let (binary, in_use) = (ClusterVersion::CURRENT, self.executor.cluster_version());
+        // An election that is over within a second is not worth a report.
+        let regions = BTreeSet::from_iter(self.executor.router().leaderless_regions());
+        let leaderless = regions.intersection(&self.leaderless).copied().collect();
+        self.leaderless = regions;
+        let sent = self.machine.clock.now();
         let request = ReportVersionRequest {
             header: self.scheduler.header(),
             node: Some(ClusterNode::Store(self.store).encode()),
             versions: Some(VersionReport { binary, in_use }.encode()),
+            ..node_report_to_wire(NodeReport { leaderless, ..self.machine.report() })
         };
         let response = self.scheduler.cluster_service.report_version(request).await;
         let response = response.map_err(rpc_error("ReportVersion"))?.into_inner();
         check_header("ReportVersion", &response.header)?;
+        self.machine.clock.on_cluster_time(response.time_ms, sent);
         Ok(response)
     }
 

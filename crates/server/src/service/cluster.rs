@@ -3,7 +3,7 @@
 //! the cluster.
 
 use kiva_api::placement::{ClusterNode, ConfigChange, MemberDetail, OperatorInfo};
-use kiva_base::{Clock, ClusterVersion, StoreId};
+use kiva_base::{ClusterVersion, StoreId};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
 use kiva_proto::kivapb::{self, *};
@@ -14,7 +14,6 @@ use kiva_scheduler::{Error, JoinRequest, RegionOrder, RequestError, wire};
 use tonic::{Request, Response, Status};
 
 use super::scheduler::SchedulerService;
-use crate::clock::SystemClock;
 use crate::limits::{OUTCOMES_LISTED_MAX, REGIONS_LISTED_MAX};
 
 #[tonic::async_trait]
@@ -94,7 +93,7 @@ impl Cluster for SchedulerService {
         self.check(&report.header)?;
         let (header, store) = self.respond(self.scheduler.store(report.store_id))?;
         if let Some(view) = store {
-            let (activity, slow) = super::activity::from_wire(&report, SystemClock.wall_ms());
+            let (activity, slow) = super::activity::from_wire(&report, self.scheduler.time_ms());
             self.status.record(view.store.id, activity, slow).await;
         }
         Ok(Response::new(ReportActivityResponse { header }))

@@ -127,7 +127,7 @@ impl SchedulerService {
         shutdown: Shutdown,
     ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
-        let status = StatusSource::new(scheduler.clone(), leader_id);
+        let status = StatusSource::new(scheduler.clone(), leader_id, dialer.clone());
         let policy_versions = watch::Sender::default();
         Self {
             scheduler,

@@ -35,12 +35,15 @@ impl SchedulerService {
         request: ReportVersionRequest,
     ) -> Result<ReportVersionResponse, Status> {
         self.check(&request.header)?;
+        let machine = wire::node_report_from_wire(&request);
         let node = ClusterNode::decode(request.node).map_err(malformed)?;
         let report = VersionReport::decode(request.versions.unwrap_or_default());
-        let (header, _) =
+        let (header, accepted) =
             self.respond(self.scheduler.on_version_report(node, report.map_err(malformed)?))?;
+        let time_ms = accepted.and_then(|()| self.scheduler.on_node_report(node, machine));
         Ok(ReportVersionResponse {
             header,
+            time_ms: time_ms.unwrap_or(0),
             cluster_version: self.scheduler.cluster_version().0,
             is_draining: matches!(node, ClusterNode::Store(id) if self.scheduler.is_draining(id)),
         })

@@ -1,5 +1,6 @@
 //! Steps of a store's start, in their order.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ use super::metrics::StoreMetrics;
 use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
 use crate::access::UserTable;
-use crate::clock::SystemClock;
+use crate::clock::{ConfirmedClock, SystemClock};
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
@@ -138,7 +139,8 @@ impl<'a> StoreStart<'a> {
         &self,
         cluster: &FoundCluster,
     ) -> Result<StoreDirectory, StoreStartError> {
-        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, self.clock.clone()));
+        let clock = Arc::new(ConfirmedClock(self.monitor.machine.clock.clone()));
+        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, clock));
         let path = self.config.data_dir.join(ENGINE_FOLDER);
         fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
         let options = kiva_engine::tree::Options {
@@ -232,6 +234,7 @@ impl<'a> StoreStart<'a> {
         let loops = kiva_raftstore::runtime::loops(self.config.cores());
         let options = Options {
             region_bounds: self.config.region_bounds(),
+            quorum_reads: self.config.quorum_reads,
             region_load_max: self.config.region_max_load,
             boundary: kiva_kv::split::boundary,
             expiry_filter: kiva_kv::digest_filter(api),
@@ -320,7 +323,8 @@ impl<'a> StoreStart<'a> {
             cluster_version,
             ..kiva_kv::Options::new(random_seed())
         };
-        Ok(Executor::new(api, router, self.clock.clone(), Arc::new(pool), options))
+        let clock = self.monitor.machine.clock.clone();
+        Ok(Executor::new(api, router, clock, Arc::new(pool), options))
     }
 
     /// Fetches the users and roles, so that the first clients need not try again.
@@ -468,6 +472,8 @@ impl<'a> StoreStart<'a> {
             store: ident.store,
             executor: executor.clone(),
             is_draining: Arc::default(),
+            machine: self.monitor.machine.clone(),
+            leaderless: BTreeSet::new(),
         };
         versions.register(&self.monitor);
         let heartbeats = HeartbeatTask {

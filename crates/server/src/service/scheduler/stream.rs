@@ -5,12 +5,15 @@
 //! leave in one frame. On shutdown it answers a limited number of further requests, and ends with
 //! `UNAVAILABLE`; clients then look for another member.
 
-use futures_util::stream;
+use std::collections::VecDeque;
+
+use futures_util::{FutureExt, stream};
 use kiva_base::{Clock, Timestamp};
 use kiva_proto::pdpb::{
     RegionHeartbeatRequest, RegionHeartbeatResponse, Timestamp as WireTimestamp, TsoRequest,
     TsoResponse,
 };
+use kiva_scheduler::limits::TIMESTAMPS_MAX;
 use kiva_scheduler::{Error, Instruction, RequestError, wire};
 use tonic::codegen::BoxStream;
 use tonic::{Status, Streaming};
@@ -18,7 +21,7 @@ use tonic::{Status, Streaming};
 use super::SchedulerService;
 use super::leader_streams::StreamRegistration;
 use crate::clock::SystemClock;
-use crate::limits::DRAINED_REQUESTS_MAX;
+use crate::limits::{DRAINED_REQUESTS_MAX, TIMESTAMP_REQUESTS_BATCHED_MAX};
 use crate::runtime::Shutdown;
 
 /// Answers each request with the number of timestamps it asks for, in order.
@@ -27,12 +30,14 @@ pub(super) fn timestamps(
     requests: Streaming<TsoRequest>,
 ) -> BoxStream<TsoResponse> {
     let incoming = RequestStream::new(requests, service.shutdown.clone());
-    Box::pin(stream::try_unfold((service, incoming), |(service, mut incoming)| async move {
-        let Some(request) = incoming.next().await? else {
-            return Ok(None);
-        };
-        let response = answer(&service, request).await?;
-        Ok(Some((response, (service, incoming))))
+    let state = (service, incoming, VecDeque::new());
+    Box::pin(stream::try_unfold(state, |(service, mut incoming, mut responses)| async move {
+        if responses.is_empty()
+            && let Some(request) = incoming.next().await?
+        {
+            answer(&service, request, &mut incoming, &mut responses).await?;
+        }
+        Ok(responses.pop_front().map(|response| (response, (service, incoming, responses))))
     }))
 }
 
@@ -58,16 +63,43 @@ where
     }))
 }
 
-async fn answer(service: &SchedulerService, request: TsoRequest) -> Result<TsoResponse, Status> {
+/// Answers a request for timestamps. If that has to wait for the other members, the requests that
+/// have arrived behind it share the wait, and are answered too.
+async fn answer(
+    service: &SchedulerService,
+    request: TsoRequest,
+    incoming: &mut RequestStream<TsoRequest>,
+    responses: &mut VecDeque<TsoResponse>,
+) -> Result<(), Status> {
     service.check(&request.header)?;
     let (count, began) = (request.count, SystemClock.now());
-    let last = match service.scheduler.try_timestamps(count) {
-        Ok(Some(last)) => last,
-        Ok(None) => service.scheduler.timestamps(count).await.map_err(ends_stream)?,
-        Err(refusal) => return Err(ends_stream(refusal.into())),
+    let mut respond = |count, last| {
+        service.scheduler.counters().timestamp_requests.record_duration(SystemClock.now() - began);
+        let timestamp = Some(timestamp_to_wire(last));
+        responses.push_back(TsoResponse { header: service.header(), count, timestamp });
     };
-    service.scheduler.counters().timestamp_requests.record_duration(SystemClock.now() - began);
-    Ok(TsoResponse { header: service.header(), count, timestamp: Some(timestamp_to_wire(last)) })
+    let at_once = service.scheduler.try_timestamps(count).map_err(|it| ends_stream(it.into()))?;
+    if let Some(last) = at_once {
+        respond(count, last);
+        return Ok(());
+    }
+    let mut counts = vec![count];
+    let mut total = count;
+    while counts.len() < TIMESTAMP_REQUESTS_BATCHED_MAX
+        && let Some(next) = incoming.next_ready_if(|next| {
+            (1..=TIMESTAMPS_MAX - total).contains(&next.count)
+                && service.check(&next.header).is_ok()
+        })
+    {
+        counts.push(next.count);
+        total += next.count;
+    }
+    let last = service.scheduler.timestamps(total).await.map_err(ends_stream)?;
+    for count in counts {
+        total -= count;
+        respond(count, Timestamp(last.0 - u64::from(total)));
+    }
+    Ok(())
 }
 
 /// Splits a timestamp into its physical and logical part.
@@ -162,15 +194,31 @@ struct RequestStream<T> {
     shutdown: Shutdown,
     /// Requests that are still accepted after a shutdown was requested.
     left: usize,
+    /// Result of [`Self::next`] that was looked at, and not taken.
+    peeked: Option<Result<Option<T>, Status>>,
 }
 
 impl<T> RequestStream<T> {
     fn new(requests: Streaming<T>, shutdown: Shutdown) -> Self {
-        Self { requests, shutdown, left: DRAINED_REQUESTS_MAX }
+        Self { requests, shutdown, left: DRAINED_REQUESTS_MAX, peeked: None }
+    }
+
+    /// Next request, if it has arrived and is wanted.
+    fn next_ready_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        match self.next().now_or_never()? {
+            Ok(Some(request)) if is_wanted(&request) => Some(request),
+            other => {
+                self.peeked = Some(other);
+                None
+            }
+        }
     }
 
     /// Next request; `None` when the client has ended the stream.
     async fn next(&mut self) -> Result<Option<T>, Status> {
+        if let Some(peeked) = self.peeked.take() {
+            return peeked;
+        }
         let is_over = self.shutdown.is_requested() && self.left == 0;
         if is_over {
             return Err(not_leader());
