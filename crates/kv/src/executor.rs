@@ -243,7 +243,7 @@ impl Executor {
         self.shared.admission.is_full(class)
     }
 
-    /// Runs a job on the pool for long reads. Fails if the store is shutting down.
+    /// Runs a job on the pool for long reads. Fails if the job panics.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -253,7 +253,7 @@ impl Executor {
             // The caller may have disconnected.
             let _ = sender.send(job());
         }));
-        answer.await.map_err(|_| RegionError::Other("store is shutting down".into()))
+        answer.await.map_err(|_| RegionError::Other("the read has failed; see the log".into()))
     }
 
     pub(crate) fn latches(&self) -> &Latches {

@@ -1,6 +1,7 @@
 //! Threads of a store for long reads.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -48,7 +49,13 @@ fn work(queue: &Mutex<Receiver<ReadJob>>) {
         // lock.
         let job = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
         match job {
-            Ok(job) => job(),
+            // A job belongs to one request. If its panic failed the store, the retries of one
+            // client could take down one store after the other.
+            Ok(job) => {
+                if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                    tracing::error!("a read has panicked: failing its request");
+                }
+            }
             Err(_) => return,
         }
     }
@@ -57,13 +64,15 @@ fn work(queue: &Mutex<Receiver<ReadJob>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::ServerFailure;
 
-    #[tokio::test]
-    async fn a_panic_of_a_read_thread_fails_the_store() {
+    #[test]
+    fn a_panic_in_a_read_costs_neither_the_thread_nor_the_store() {
         let supervisor = Supervisor::default();
-        ReadPool::start(2, &supervisor).unwrap().run(Box::new(|| panic!("a bug")));
-        supervisor.failed().await;
-        assert_eq!(supervisor.check(), Err(ServerFailure("a read thread")));
+        let pool = ReadPool::start(1, &supervisor).unwrap();
+        pool.run(Box::new(|| panic!("a bug")));
+        let (sender, ran_on) = sync_channel(1);
+        pool.run(Box::new(move || sender.send(thread::current()).unwrap()));
+        assert_eq!(ran_on.recv().unwrap().name(), Some("read-0"));
+        assert_eq!(supervisor.check(), Ok(()));
     }
 }
