@@ -243,7 +243,7 @@ impl Executor {
         self.shared.admission.is_full(class)
     }
 
-    /// Runs a job on the pool for long reads. Fails if the job panics.
+    /// Runs a job on the pool for long reads. Fails if the job panics or is dropped.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,

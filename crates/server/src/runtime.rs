@@ -386,8 +386,8 @@ pub(crate) fn spawn_read(read: Box<dyn FnOnce() + Send>) {
     });
 }
 
-/// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`]. One that outlives
-/// a request has to be [supervised](Supervisor::task).
+/// Spawns `task` on this runtime. The task must end by itself, or on [`Shutdown`]. One that
+/// outlives a request has to be [supervised](Supervisor::task).
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(task);
 }

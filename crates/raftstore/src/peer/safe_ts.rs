@@ -108,8 +108,8 @@ impl PeerFsm {
         info.term == found.term && self.read_delegate.holds_lease(&info, now)
     }
 
-    /// Asks a quorum to confirm the candidate, unless an earlier one is still waiting. This does not
-    /// count as a read, so the region can hibernate.
+    /// Asks a quorum to confirm the candidate, unless an earlier one is still waiting. This does
+    /// not count as a read, so the region can hibernate.
     pub(crate) fn confirm_by_quorum(&mut self, found: &SafeTsCandidate) {
         let is_current = self.is_serving() && self.node.term().0 == found.term.0;
         if is_current
