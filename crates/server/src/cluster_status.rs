@@ -88,7 +88,8 @@ impl StatusSource {
     async fn unreachable_stores(&self) -> Vec<u64> {
         let nodes = self.scheduler.node_conditions();
         let stores = self.scheduler.stores();
-        let stores = stores.iter().filter(|view| view.store.state != StoreState::Lost);
+        // Another store answers at the address of a replaced one.
+        let stores = stores.iter().filter(|view| view.store.state != StoreState::Replaced);
         let stores = stores.filter_map(|view| self.store(view, &nodes));
         let probes = stores.filter(|it| !it.is_live() && it.regions > 0).map(|store| async move {
             let opening = self.dialer.open(&store.address, HttpVersion::Http2);
@@ -143,7 +144,7 @@ impl StatusSource {
             node: match node {
                 ClusterNode::Store(id) => format!("store {id}"),
                 ClusterNode::Member(id) => {
-                    format!("scheduler member {}", self.scheduler.member(id.get()).ok()?.name)
+                    MachineFacts::member_node(&self.scheduler.member(id.get()).ok()?.name)
                 }
             },
             is_leader: condition.report.is_leader,

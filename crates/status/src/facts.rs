@@ -49,6 +49,13 @@ pub struct MachineFacts {
     pub hung_disk: Option<String>,
 }
 
+impl MachineFacts {
+    /// Returns the name in messages of the scheduler member with this name.
+    pub fn member_node(name: &str) -> String {
+        format!("scheduler member {name}")
+    }
+}
+
 /// Region as its leader last reported it.
 #[derive(Clone, Debug)]
 pub struct RegionFacts {

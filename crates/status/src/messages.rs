@@ -25,6 +25,11 @@ pub(crate) fn collect(status: &StatusDocument, machines: &[MachineFacts]) -> Vec
     list.check_regions(status);
     list.check_maintenance(status);
     for member in status.members.iter().filter(|it| it.state == MemberState::Disconnected) {
+        // A member whose disk hangs cannot answer the leader, but it runs, and is named above.
+        let node = MachineFacts::member_node(&member.name);
+        if machines.iter().any(|it| it.node == node && it.hung_disk.is_some()) {
+            continue;
+        }
         let text =
             format!("Scheduler member {} at {} is disconnected.", member.name, member.address);
         let advice =

@@ -169,12 +169,14 @@ fn a_hung_disk_and_a_wrong_clock_are_named() {
     let clock_skew_ms = Some(-10_799_990);
     let store = MachineFacts { node: "store 2".into(), clock_skew_ms, ..Default::default() };
     it.facts.machines = vec![store, member.clone()];
+    it.facts.members[0].state = MemberState::Disconnected;
     let texts = Vec::from_iter(it.status().messages.into_iter().map(|message| message.text));
     let disk =
         "The disk of scheduler member a hangs: a write to /data/log has been waiting for 4 s.";
     assert_eq!(texts, [disk, "The clock of store 2 is 3 h behind the cluster's."]);
     assert_eq!(it.status().health, ClusterHealth::Degraded);
     it.facts.machines[1].is_leader = true;
+    it.facts.members[0].state = MemberState::Leader;
     it.facts.members.truncate(1);
     assert_eq!(it.status().health, ClusterHealth::Unavailable);
     assert_eq!(without_leader(None, NOW_MS, Vec::new(), &member).messages[0].text, disk);

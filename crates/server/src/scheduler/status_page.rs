@@ -84,7 +84,7 @@ impl StatusPage {
         let members = state::load_members(&*snapshot);
         let members = members.iter().flat_map(|members| members.present()).map(summary).collect();
         let own = MachineFacts {
-            node: format!("scheduler member {}", self.name),
+            node: MachineFacts::member_node(&self.name),
             hung_disk: self.machine.hung_disk().map(|disk| disk.to_string()),
             ..MachineFacts::default()
         };
