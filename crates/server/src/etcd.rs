@@ -109,6 +109,8 @@ pub(crate) struct EtcdPlace {
     pub(crate) scheduler: Router,
     pub(crate) addresses: Arc<dyn AddressResolver>,
     pub(crate) transport: TransportOptions,
+    /// True if reads are confirmed by a quorum instead of a lease.
+    pub(crate) quorum_reads: bool,
 }
 
 /// Thread of the group.
@@ -143,13 +145,16 @@ impl EtcdHost {
             .map_err(io_error("start", "the thread of etcd's API"))?;
         let ((alive, failure), (sender, result), host) =
             (shutdown(), oneshot::channel(), self.clone());
-        runtime.spawn(async move {
-            let ended = host.run(place).await;
-            let _ = sender.send(
-                ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
-            );
-            drop(alive);
-        });
+        runtime.spawn(self.stop.supervisor().task(
+            "the background work of etcd's API",
+            async move {
+                let ended = host.run(place).await;
+                let _ = sender.send(
+                    ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
+                );
+                drop(alive);
+            },
+        ));
         Ok(RunningEtcd { handle: self.clone(), failure, runtime, result })
     }
 
@@ -255,6 +260,7 @@ impl EtcdHost {
         };
         let engine = place.open_engine(&self.config, is_founder)?;
         let (member, replicas) = place.open(&self.config, engine.clone())?;
+        replicas.watch_disk(&self.monitor);
         let (end_streams, streams) = shutdown();
         let peers = peer_service(
             member.clone(),
@@ -272,9 +278,10 @@ impl EtcdHost {
             })
         });
         self.phase.send_modify(|_| {});
+        let supervisor = self.stop.supervisor().clone();
         let tasks = [
-            spawn_guarded(poll_fn(move |context| runner.poll(context))),
-            spawn_guarded(async move { member.run(&port).await }),
+            spawn_guarded(supervisor.task("a store loop", poll_fn(move |it| runner.poll(it)))),
+            spawn_guarded(supervisor.task("the sequencer", async move { member.run(&port).await })),
         ];
         tokio::select! {
             () = background::run(self, group) => {}
@@ -283,7 +290,7 @@ impl EtcdHost {
         }
         group.member.close();
         drop((tasks, end_streams));
-        crate::runtime::blocking(move || replicas.stop()).await;
+        crate::runtime::blocking(move || replicas.stop(&supervisor)).await;
         Ok(())
     }
 }
@@ -344,6 +351,7 @@ impl EtcdPlace {
             .map(|meta| meta.settings)
             .unwrap_or_default();
         let options = Options {
+            quorum_reads: self.quorum_reads,
             log_entries_max: config.log_entries_max,
             // A digest would read all data. `HashKV` compares the members on request.
             consistency_check_ticks: NEVER_TICKS,

@@ -11,6 +11,7 @@
 //! when it has started. So the paths answer while a server waits for others.
 
 pub mod log_level;
+mod machine;
 mod ports;
 mod probe;
 pub(crate) mod process;
@@ -30,7 +31,8 @@ use flate2::write::GzEncoder;
 use futures_util::FutureExt;
 pub use kiva_metrics::MetricsText;
 
-use crate::runtime::{RunningServer, Shutdown, blocking};
+use crate::runtime::{RunningServer, Shutdown, Supervisor, blocking};
+pub(crate) use machine::MachineMonitor;
 use ports::MonitoredPorts;
 pub(crate) use probe::Probe;
 use probe::ProbeCheck;
@@ -48,6 +50,8 @@ type MetricsSource = Arc<dyn Fn(&mut MetricsText) + Send + Sync>;
 pub struct Monitor {
     parts: Arc<Mutex<MonitorParts>>,
     ports: Arc<MonitoredPorts>,
+    pub(crate) machine: Arc<MachineMonitor>,
+    supervisor: Supervisor,
     /// Held during a scrape, so that many of them take no more than one thread.
     scraping: Arc<tokio::sync::Mutex<()>>,
 }
@@ -62,8 +66,13 @@ impl Monitor {
     /// Creates the monitor of a server that is starting, and is no longer ready after `stop`.
     pub(crate) fn new(stop: Shutdown) -> Self {
         let ports = Arc::<MonitoredPorts>::default();
-        let monitor =
-            Self { parts: Arc::default(), ports: ports.clone(), scraping: Arc::default() };
+        let monitor = Self {
+            parts: Arc::default(),
+            ports: ports.clone(),
+            machine: Arc::default(),
+            supervisor: stop.supervisor().clone(),
+            scraping: Arc::default(),
+        };
         monitor.add_metrics(process::metrics());
         monitor.add_metrics(move |out| ports.write_metrics(out));
         monitor.set_starting("the server is starting");
@@ -71,7 +80,18 @@ impl Monitor {
             true => Err("the server is shutting down".into()),
             false => Ok(()),
         });
+        let machine = monitor.machine.clone();
+        monitor.add_metrics(move |out| machine.write_metrics(out));
+        let machine = monitor.machine.clone();
+        monitor.add_readiness("disk", move || {
+            machine.hung_disk().map_or(Ok(()), |disk| Err(disk.to_string()))
+        });
         monitor
+    }
+
+    /// Returns the supervisor of the server's tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
     }
 
     /// Names the step of the start that keeps the server from being ready.

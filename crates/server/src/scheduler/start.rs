@@ -18,7 +18,7 @@ use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
 use kiva_raftstore::open;
-
+use kiva_raftstore::options::Options;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::leadership::LeaderLoop;
 use kiva_scheduler::replica::is_member_region;
@@ -139,7 +139,7 @@ impl<'a> MemberStart<'a> {
             move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
         let address = super::local_addr(&listener)?;
         let make_front = || {
-            spawn(self.etcd.clone().run_inline());
+            spawn(self.stop.supervisor().task("a store loop", self.etcd.clone().run_inline()));
             make()
         };
         let serving = FrontRuntimes::start("etcd-members", 1, make_front)
@@ -178,7 +178,8 @@ impl<'a> MemberStart<'a> {
     ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
-        let options = single_region(MEMBER_TICK);
+        let quorum_reads = self.config.quorum_reads;
+        let options = Options { quorum_reads, ..single_region(MEMBER_TICK) };
         let log = {
             let path = self.config.data_dir.join(LOG_FOLDER);
             let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
@@ -198,6 +199,7 @@ impl<'a> MemberStart<'a> {
             transport: TransportOptions {
                 dialer: self.member_config.dialer.clone(),
                 address: Some(self.member_config.peer_address.clone()),
+                supervisor: self.stop.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
             placement: NoPlacement,
@@ -212,6 +214,7 @@ impl<'a> MemberStart<'a> {
             scheduler: replicas.router.clone(),
             addresses,
             transport,
+            quorum_reads,
         };
         Ok((replicas, self.etcd.start(place)?))
     }
@@ -243,7 +246,12 @@ impl<'a> MemberStart<'a> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
         let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
-        let page = StatusPage { leader: proxy.clone(), engine: self.engine.clone() };
+        let page = StatusPage {
+            leader: proxy.clone(),
+            engine: self.engine.clone(),
+            name: self.config.name.clone(),
+            machine: self.monitor.machine.clone(),
+        };
         let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
         let users = self.users.as_ref().map(|users| users.table.clone());
         let make = move || {
@@ -303,6 +311,7 @@ impl<'a> MemberStart<'a> {
                 ident,
                 engine: self.engine,
                 dialer: self.member_config.dialer.clone(),
+                machine: self.monitor.machine.clone(),
                 delay: Duration::from_millis(delay_ms.into()),
             },
             leader_loop: LeaderLoop::new(replica.router.clone(), self.clock),
@@ -316,7 +325,8 @@ impl<'a> MemberStart<'a> {
             peer_route,
             etcd: self.etcd,
         };
-        background.spawn(task.run(self.stop, end, alive));
+        let work = task.run(self.stop, end, alive);
+        background.spawn(self.monitor.supervisor().task("the background work of the member", work));
         (background_end, ended)
     }
 }

@@ -1,5 +1,6 @@
 //! Steps of a store's start, in their order.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -33,7 +34,7 @@ use super::metrics::StoreMetrics;
 use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
 use crate::access::UserTable;
-use crate::clock::SystemClock;
+use crate::clock::{ConfirmedClock, SystemClock};
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
@@ -141,7 +142,8 @@ impl<'a> StoreStart<'a> {
         &self,
         cluster: &FoundCluster,
     ) -> Result<StoreDirectory, StoreStartError> {
-        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, self.clock.clone()));
+        let clock = Arc::new(ConfirmedClock(self.monitor.machine.clock.clone()));
+        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, clock));
         let path = self.config.data_dir.join(ENGINE_FOLDER);
         fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
         let options = kiva_engine::tree::Options {
@@ -239,6 +241,7 @@ impl<'a> StoreStart<'a> {
         let loops = kiva_raftstore::runtime::loops(self.config.cores());
         let options = Options {
             region_bounds: self.config.region_bounds(),
+            quorum_reads: self.config.quorum_reads,
             region_load_max: self.config.region_max_load,
             boundary: kiva_kv::split::boundary,
             expiry_filter: kiva_kv::digest_filter(api),
@@ -261,6 +264,7 @@ impl<'a> StoreStart<'a> {
             transport: TransportOptions {
                 dialer: self.dialer.clone(),
                 address: Some(store.info.address.clone()),
+                supervisor: self.shutdown.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
             placement,
@@ -313,7 +317,7 @@ impl<'a> StoreStart<'a> {
         cluster_version: ClusterVersion,
         router: Router,
     ) -> Result<Executor, StoreStartError> {
-        let pool = ReadPool::start(self.config.read_threads())
+        let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
             .map_err(io_error("start", "the read threads"))?;
         let options = kiva_kv::Options {
             slow_query_threshold: self.config.slow_query_threshold(),
@@ -326,7 +330,8 @@ impl<'a> StoreStart<'a> {
             cluster_version,
             ..kiva_kv::Options::new(random_seed())
         };
-        Ok(Executor::new(api, router, self.clock.clone(), Arc::new(pool), options))
+        let clock = self.monitor.machine.clock.clone();
+        Ok(Executor::new(api, router, clock, Arc::new(pool), options))
     }
 
     /// Fetches the users and roles, so that the first clients need not try again.
@@ -364,8 +369,9 @@ impl<'a> StoreStart<'a> {
         let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
         let make = move || {
             let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
-            spawn(wakeups.driver());
-            spawn(poll_fn(move |context| inline_runner.poll(context)));
+            let iterations = poll_fn(move |context| inline_runner.poll(context));
+            spawn(stop.supervisor().task("the delivery of answers", wakeups.driver()));
+            spawn(stop.supervisor().task("a store loop", iterations));
             let (executor, stop) = (executor.clone(), stop.clone());
             let service =
                 StoreService::new(cluster, executor.clone(), health.clone(), wakeups, stop);
@@ -414,6 +420,7 @@ impl<'a> StoreStart<'a> {
         health::watch_scheduler(monitor, &store.scheduler, clock.clone());
         let replay =
             health::watch_log_replay(monitor.clone(), running.router.clone(), clock.clone());
+        let replay = monitor.supervisor().task("the check of the log's replay", replay);
         background.block_on(async { spawn(replay) });
         let metrics = StoreMetrics {
             executor: executor.clone(),
@@ -472,6 +479,8 @@ impl<'a> StoreStart<'a> {
             store: ident.store,
             executor: executor.clone(),
             is_draining: Arc::default(),
+            machine: self.monitor.machine.clone(),
+            leaderless: BTreeSet::new(),
         };
         versions.register(&self.monitor);
         let heartbeats = HeartbeatTask {
@@ -487,7 +496,7 @@ impl<'a> StoreStart<'a> {
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
         let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));
-        background.spawn(async {
+        background.spawn(shutdown.supervisor().task("the background work of the store", async {
             let users = OptionFuture::from(users);
             tokio::join!(
                 reports,
@@ -499,7 +508,7 @@ impl<'a> StoreStart<'a> {
                 orphans,
                 reachability_check
             );
-        });
+        }));
         background.block_on(leaders);
         running
     }
