@@ -11,11 +11,14 @@
 //!   Dialer::Local ── memory ──▶ Listener::Local  ─┘
 //! ```
 //!
+//! Every outgoing connection has [`ConnectionDeadlines`].
+//!
 //! The servers of a local network open no sockets, and its clients reach nothing outside of the
 //! process.
 
 mod causes;
 mod coalesce;
+mod deadlines;
 mod dialer;
 mod listener;
 mod local;
@@ -24,6 +27,7 @@ mod tls;
 
 pub use causes::{root_cause, with_causes};
 pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
+pub use deadlines::ConnectionDeadlines;
 pub use dialer::Dialer;
 pub use listener::{Acceptor, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};

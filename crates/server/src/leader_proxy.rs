@@ -17,20 +17,18 @@ use axum::http::{Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
 use futures_util::future::BoxFuture;
-use kiva_net::Dialer;
+use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_scheduler::LeadershipLost;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
 use crate::access::{FORWARDED, mark_forwarded};
 use crate::http;
-use crate::limits::{
-    LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, LINK_PING_INTERVAL, LINK_TIMEOUT, REQUEST_SIZE_MAX,
-};
+use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, LINK_TIMEOUT, REQUEST_SIZE_MAX};
 use crate::runtime::{PortService, is_grpc};
 use crate::service::is_client_streaming;
 pub(crate) use request_budget::RequestBudget;
@@ -157,11 +155,7 @@ impl LeaderProxy {
         if let Some((_, channel)) = known.filter(|(known, _)| known == address) {
             return Some(channel);
         }
-        let endpoint = Endpoint::from_shared(http::url(address)).ok()?;
-        let endpoint = endpoint
-            .connect_timeout(LINK_TIMEOUT)
-            .http2_keep_alive_interval(LINK_PING_INTERVAL)
-            .keep_alive_timeout(LINK_TIMEOUT);
+        let endpoint = ConnectionDeadlines::PROXY.endpoint(http::url(address)).ok()?;
         let channel = timeout(LINK_TIMEOUT, self.dialer.connect(&endpoint)).await.ok()?.ok()?;
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         *connection = Some((address.to_owned(), channel.clone()));

@@ -192,6 +192,9 @@ pub const SCHEDULER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout of a call to the scheduler.
 pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Wait for an answer of the scheduler after which a store asks the other members for the leader.
+pub const SCHEDULER_SLOW_CALL: Duration = Duration::from_millis(300);
+
 /// Timeout for a fresh timestamp, with which a store checks that a read timestamp is not in the
 /// future. Reads go on without a scheduler.
 pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -303,16 +306,13 @@ pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Timeout for each step of a connection to another store: address lookup, connect, stream. With
 /// the longest backoff this bounds the delay until a returning store hears from this one, which
 /// must stay below the cost of a lost leader.
-pub const LINK_TIMEOUT: Duration = Duration::from_millis(500);
+pub const LINK_TIMEOUT: Duration = kiva_net::ConnectionDeadlines::PEER.connect;
 
 /// First backoff after a store has become unreachable.
 pub const LINK_BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// Longest backoff. A failed attempt costs some packets.
 pub const LINK_BACKOFF_MAX: Duration = Duration::from_millis(500);
-
-/// Interval and timeout of pings to another store. A network failure is detected within their sum.
-pub const LINK_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest wait of a client for requested splits: several times their duration, and less than the
 /// timeout of clients, which repeat the request for the missing ones.

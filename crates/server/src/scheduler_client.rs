@@ -162,14 +162,6 @@ impl SchedulerConnection {
         SchedulerAddressResolver::new(self.cluster, self.pd.clone())
     }
 
-    /// Fetches the current members of the scheduler, to which calls can fail over.
-    async fn refresh_members(&mut self) -> Result<(), Status> {
-        let request = GetMembersRequest { header: self.header() };
-        let answer = self.pd.get_members(request).await?.into_inner();
-        self.channel.add_members(answer.members.into_iter().flat_map(|member| member.client_urls));
-        Ok(())
-    }
-
     /// Region as the scheduler knows it; `None` for an unknown id.
     async fn region(&mut self, region: RegionId) -> Result<Option<Region>, SchedulerClientError> {
         let request = GetRegionByIdRequest {
@@ -517,26 +509,20 @@ pub(crate) struct HeartbeatTask {
     pub(crate) reports: ReportReceiver,
     /// Source of the amount of written data.
     pub(crate) executor: Executor,
+    /// Kind of the failure that was logged last, during an outage.
+    pub(crate) logged_failure: Option<Code>,
 }
 
 /// Sends store and region heartbeats until `shutdown`: at once, then at every interval, and at once
 /// after each reconnection to the scheduler. Operator steps in the responses go to the store loops.
 pub(crate) async fn run_heartbeats(mut task: HeartbeatTask, mut shutdown: Shutdown) {
-    let mut lost = false;
     // Latest report of every region led here, to be repeated after a reconnection.
     let mut latest = BTreeMap::new();
     while !shutdown.is_requested() {
-        let wait = match task.run_stream(&mut latest, &mut shutdown).await {
+        let wait = match task.run_on_one_member(&mut latest, &mut shutdown).await {
             Ok(()) => Duration::ZERO,
             Err(status) => {
-                match status.code() {
-                    _ if lost => {}
-                    Code::FailedPrecondition => {
-                        tracing::warn!("store is decommissioned and can be stopped");
-                    }
-                    _ => tracing::warn!(error = %status.message(), "scheduler unavailable"),
-                }
-                lost = true;
+                task.log_failure(&status);
                 SCHEDULER_RETRY_PAUSE
             }
         };
@@ -549,13 +535,55 @@ pub(crate) async fn run_heartbeats(mut task: HeartbeatTask, mut shutdown: Shutdo
 }
 
 impl HeartbeatTask {
+    /// Logs the first failure of an outage, and a later one of another kind.
+    fn log_failure(&mut self, status: &Status) {
+        let kind = match status.code() {
+            code @ (Code::FailedPrecondition | Code::PermissionDenied) => code,
+            _ => Code::Unavailable,
+        };
+        if self.logged_failure.replace(kind) == Some(kind) {
+            return;
+        }
+        let error = status.message();
+        match kind {
+            Code::FailedPrecondition => {
+                tracing::warn!("store is decommissioned and can be stopped")
+            }
+            Code::PermissionDenied => {
+                tracing::warn!(%error, "scheduler does not accept this store")
+            }
+            _ => tracing::warn!(%error, "scheduler unavailable"),
+        }
+    }
+
+    /// Finds a member, and reports to it until another one takes its place.
+    async fn run_on_one_member(
+        &mut self,
+        latest: &mut BTreeMap<RegionId, RegionReport>,
+        shutdown: &mut Shutdown,
+    ) -> Result<(), Status> {
+        let SchedulerConnection { channel, cluster, .. } = self.scheduler.clone();
+        let member = tokio::select! {
+            member = channel.choose_member(cluster) => member?,
+            () = shutdown.requested() => return Ok(()),
+        };
+        // The last stream may have ended between two pending reports.
+        self.reports.pending_reports.added.notify_one();
+        tokio::select! {
+            biased;
+            ended = self.run_stream(latest, shutdown) => ended,
+            () = channel.superseded(member, cluster) => {
+                Err(Status::unavailable("its member does not answer, or no longer leads"))
+            }
+        }
+    }
+
     /// Runs one connection. Returns its error when it breaks, or `Ok` when the store stops.
     async fn run_stream(
         &mut self,
         latest: &mut BTreeMap<RegionId, RegionReport>,
         shutdown: &mut Shutdown,
     ) -> Result<(), Status> {
-        self.scheduler.refresh_members().await?;
         let (regions, requests) = mpsc::channel(REPORTS_QUEUED_MAX);
         let streaming = self.scheduler.pd.region_heartbeat(ReceiverStream::new(requests));
         let mut answers = timeout(SCHEDULER_TIMEOUT, streaming)
@@ -599,6 +627,8 @@ impl HeartbeatTask {
             let position = self.log.position();
             let reported = self.scheduler.report_log(self.ident.store, position, None).await;
             reported.map_err(|error| Status::unavailable(error.to_string()))?;
+            self.scheduler.channel.refresh_members(self.scheduler.cluster).await?;
+            self.logged_failure = None;
             let pause = sleep(STORE_HEARTBEAT_INTERVAL);
             tokio::pin!(pause);
             let mut slowness_checks = interval(SLOWNESS_POLL_INTERVAL);

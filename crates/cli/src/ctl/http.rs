@@ -4,12 +4,11 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request, StatusCode};
 use kiva_client::{ProbeResult, probe_address_over};
-use kiva_net::Dialer;
+use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_server::http::url;
 use kiva_server::limits::STATUS_SIZE_MAX;
 use serde_json::Value;
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
 use tower::ServiceExt;
 
 use crate::connection::ConnectionArgs;
@@ -50,7 +49,8 @@ impl<'a> JsonClient<'a> {
         let error =
             |status, why: &str| CliError::new(status, printable(&format!("{address}: {why}")));
         let connecting = async {
-            let endpoint = Endpoint::from_shared(url(address)).map_err(root_cause)?;
+            let endpoint =
+                ConnectionDeadlines::CONTROL.endpoint(url(address)).map_err(root_cause)?;
             self.dialer.connect(&endpoint).await.map_err(root_cause)
         };
         let channel = self.in_time(connecting).await;

@@ -2,7 +2,7 @@
 
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::{ClusterId, ClusterVersion, StoreId};
-use kiva_net::Dialer;
+use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
 use kiva_proto::kivapb::{EnrolRequest, EnrolResponse, IntroduceRequest, ReportVersionRequest};
@@ -10,11 +10,11 @@ use kiva_proto::pdpb::RequestHeader;
 use kiva_scheduler::wire::{self, WireError};
 use kiva_scheduler::{ClusterSettings, Member};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::bootstrap::MemberConfig;
 use crate::http;
-use crate::limits::{LINK_TIMEOUT, SCHEDULER_TIMEOUT};
+use crate::limits::SCHEDULER_TIMEOUT;
 
 /// Reasons why a member could not join.
 #[derive(Debug, thiserror::Error)]
@@ -41,9 +41,8 @@ pub(super) struct Enrolled {
 
 pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, Status> {
     let wrong = |error: tonic::transport::Error| Status::unavailable(error.to_string());
-    let endpoint = Endpoint::from_shared(http::url(address)).map_err(wrong)?;
-    let endpoint = endpoint.timeout(SCHEDULER_TIMEOUT).connect_timeout(LINK_TIMEOUT);
-    dialer.connect(&endpoint).await.map_err(wrong)
+    let endpoint = ConnectionDeadlines::PEER.endpoint(http::url(address)).map_err(wrong)?;
+    dialer.connect(&endpoint.timeout(SCHEDULER_TIMEOUT)).await.map_err(wrong)
 }
 
 /// Asks the member at a peer address for its client address; `None` when it has no cluster yet.

@@ -54,7 +54,16 @@ impl PolicyPoller {
         let query = known.map(|version| format!("?store={}&version={version}", self.store));
         let request = Request::get(format!("{POLICY_PATH}{}", query.unwrap_or_default()));
         let request = request.body(tonic::body::Body::empty())?;
-        let (head, body) = self.scheduler.channel.clone().oneshot(request).await?.into_parts();
+        let channel = &self.scheduler.channel;
+        let switches = channel.switches();
+        let (head, body) = channel.clone().oneshot(request).await?.into_parts();
+        if head.status != StatusCode::NOT_MODIFIED {
+            // The answer does not name its cluster, and the users of another must not get access.
+            channel.refresh_members(self.scheduler.cluster).await?;
+            if switches.has_changed()? {
+                return Err("the member has changed during the request".into());
+            }
+        }
         match head.status {
             StatusCode::OK => Ok(Some(serde_json::from_slice(
                 &to_bytes(Body::new(body), POLICY_JSON_SIZE_MAX).await?,

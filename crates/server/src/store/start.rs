@@ -484,6 +484,7 @@ impl<'a> StoreStart<'a> {
             clock: self.clock.clone(),
             reports,
             executor,
+            logged_failure: None,
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
         let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));

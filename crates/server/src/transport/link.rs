@@ -4,20 +4,20 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kiva_base::StoreId;
-use kiva_net::Dialer;
+use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::kivapb::peers_client::PeersClient;
 use kiva_raftstore::transport::Feedback;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::Shared;
 use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::queue::TransportQueue;
 use super::service::STOPPING;
-use crate::limits::{LINK_PING_INTERVAL, LINK_TIMEOUT};
+use crate::limits::LINK_TIMEOUT;
 
 /// Queue for a store, and the signals for the task that sends it.
 pub(super) struct StoreLink {
@@ -169,12 +169,6 @@ async fn run_stream(
 /// Opens a new connection to a store.
 pub(crate) async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, LinkError> {
     let failed = |source| LinkError::Connect { address: address.to_owned(), source };
-    let endpoint = Endpoint::from_shared(crate::http::url(address))
-        .map_err(failed)?
-        .connect_timeout(LINK_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(LINK_PING_INTERVAL)
-        .keep_alive_timeout(LINK_PING_INTERVAL)
-        .keep_alive_while_idle(true);
+    let endpoint = ConnectionDeadlines::PEER.endpoint(crate::http::url(address)).map_err(failed)?;
     dialer.connect(&endpoint).await.map_err(failed)
 }
