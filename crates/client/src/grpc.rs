@@ -1,31 +1,26 @@
 //! Implementation of the ports over gRPC.
 //!
 //! [`stores`] sends single commands and [`batch`] sends many in the messages of one stream; both
-//! share a few connections per store. [`scheduler`] finds the leader of the scheduler. [`probe`]
-//! identifies other servers at a scheduler's address.
+//! share a few connections per store. [`scheduler`] calls the leader of the scheduler, which
+//! [`leader`] finds. [`probe`] identifies other servers at a scheduler's address.
 
 pub(crate) mod batch;
+pub(crate) mod leader;
 pub(crate) mod probe;
 pub(crate) mod scheduler;
 pub(crate) mod stores;
 
 use std::error::Error;
 use std::io;
-use std::time::Duration;
 
-use kiva_net::Dialer;
+use kiva_base::RegionError;
+use kiva_net::{ConnectionDeadlines, Dialer};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::error::ConnectError;
 use crate::rpc::CallError;
 
-/// Timeout for opening a connection: a few round trips around the world.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
-/// Keepalive interval and timeout of a connection with pending requests. Their sum is the time to
-/// notice a crashed machine, by when its regions have new leaders. A store that is merely busy
-/// answers a ping at once.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(700));
 /// HTTP/2 windows of a stream and a connection, in bytes. Large enough for a scan page.
 const HTTP2_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
 
@@ -37,13 +32,9 @@ pub(crate) fn endpoint(dialer: &Dialer, address: &str) -> Result<Endpoint, Conne
     let wrong = |reason| ConnectError::Address { address: address.to_owned(), reason };
     let bare = kiva_base::address::parse(dialer.strip_https(address));
     let bare = bare.map_err(|error| wrong(error.to_string()))?;
-    let endpoint = Endpoint::from_shared(format!("http://{bare}"));
+    let endpoint = ConnectionDeadlines::CLIENT.endpoint(format!("http://{bare}"));
     let endpoint = endpoint.map_err(|error| wrong(format!("is not an address: {error}")))?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEP_ALIVE.0)
-        .keep_alive_timeout(KEEP_ALIVE.1)
         .initial_stream_window_size(HTTP2_WINDOWS.0)
         .initial_connection_window_size(HTTP2_WINDOWS.1)
         .max_frame_size(HTTP2_FRAME_SIZE))
@@ -61,6 +52,10 @@ pub(crate) fn call_error(status: &Status, name: &'static str) -> CallError {
     }
     match status.code() {
         Code::Unimplemented => CallError::Unserved(name),
+        // A store of another cluster has the address now. Batch streams report it like this too.
+        Code::InvalidArgument if status.message().starts_with("the request is for cluster") => {
+            CallError::Region(RegionError::Other(describe(status)))
+        }
         // Refusals of the call itself, before its execution.
         Code::InvalidArgument
         | Code::FailedPrecondition

@@ -176,23 +176,37 @@ impl RegionCache {
         read(&self.unreachable).get(&store).is_some_and(|until| now < *until)
     }
 
-    /// Chooses the peer to ask in a region last led by `leader`: the leader, or, while its store is
-    /// unreachable, the other peers in turn. They learn of a new leader before the scheduler does.
+    /// Chooses the peer to ask in a region last led by `leader`: the leader, or, while it is
+    /// unknown or its store unreachable, the other peers in turn. They learn of a new leader before
+    /// the scheduler does.
     pub(crate) fn choose_peer(
         &self,
         region: &Region,
-        leader: Peer,
+        leader: Option<Peer>,
         now: Moment,
         attempt: u32,
-    ) -> Peer {
-        if !self.is_unreachable(leader.store, now) {
+    ) -> Option<Peer> {
+        let is_reachable = |peer: &&Peer| !self.is_unreachable(peer.store, now);
+        if leader.as_ref().is_some_and(|leader| is_reachable(&leader)) {
             return leader;
         }
-        let is_reachable = |peer: &&Peer| !self.is_unreachable(peer.store, now);
         let others: Vec<_> = region.peers.iter().filter(is_reachable).copied().collect();
         let chosen =
             (attempt as usize).checked_rem(others.len()).and_then(|attempt| others.get(attempt));
-        chosen.copied().unwrap_or(leader)
+        chosen.copied().or(leader)
+    }
+
+    /// Chooses the peer to ask after that of `route` has known no leader: it may be cut off from a
+    /// majority that has one. Returns `None` once per turn through the peers, so that the scheduler
+    /// is asked too: the region may have moved.
+    pub(crate) fn next_peer(&self, route: &Route, now: Moment, attempt: u32) -> Option<Peer> {
+        let peers = &route.region.peers;
+        if (attempt as usize + 1).is_multiple_of(peers.len()) {
+            return None;
+        }
+        let position = peers.iter().position(|peer| peer.id == route.leader.id)?;
+        let mut others = peers[position + 1..].iter().chain(&peers[..position]);
+        others.find(|peer| !self.is_unreachable(peer.store, now)).copied()
     }
 }
 
@@ -237,6 +251,8 @@ fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
 pub(crate) enum RecoveryAction<'a> {
     /// Send the request to this peer, the new leader.
     FollowLeader(Peer),
+    /// Send the request to another peer, after a delay.
+    TryNextPeer,
     /// Cache these regions, led by the store that answered, and retry without a delay.
     UpdateRegions(&'a [Region]),
     /// Drop the route, ask the scheduler, and retry with this delay.
@@ -256,9 +272,7 @@ pub(crate) fn recovery_action(error: &RegionError) -> RecoveryAction<'_> {
         RegionError::NotLeader { leader: Some(leader), .. } => {
             RecoveryAction::FollowLeader(*leader)
         }
-        RegionError::NotLeader { leader: None, .. } => {
-            RecoveryAction::InvalidateRoute(BackoffKind::Soon)
-        }
+        RegionError::NotLeader { leader: None, .. } => RecoveryAction::TryNextPeer,
         RegionError::EpochNotMatch { current } if current.is_empty() => {
             RecoveryAction::InvalidateRoute(BackoffKind::Hint)
         }

@@ -210,6 +210,7 @@ impl ClientCore {
                 RecoveryAction::FollowLeader(leader) => {
                     self.follow_leader_hint(route, leader, retry).await
                 }
+                RecoveryAction::TryNextPeer => return self.try_next_peer(route, retry).await,
                 RecoveryAction::UpdateRegions(regions) => self.update_regions(route, regions),
                 RecoveryAction::InvalidateRoute(kind) => {
                     self.regions.invalidate(route);
@@ -297,6 +298,20 @@ impl ClientCore {
         }
     }
 
+    /// Routes the region to another peer after a `NotLeader` error without a hint, and backs off.
+    async fn try_next_peer(
+        &self,
+        route: &Arc<Route>,
+        retry: &mut RetryState,
+    ) -> Result<(), ClientRequestError> {
+        match self.regions.next_peer(route, self.clock.now(), retry.backoff.attempts()) {
+            Some(peer) => _ = self.follow_leader_hint(route, peer, retry).await,
+            None => self.regions.invalidate(route),
+        }
+        let cause = RetryCause::NoLeader { region: route.region.id.get() };
+        self.back_off(BackoffKind::Soon, cause, retry).await
+    }
+
     /// Caches the regions that an `EpochNotMatch` error lists.
     fn update_regions(&self, route: &Arc<Route>, regions: &[kiva_base::Region]) -> BackoffKind {
         self.regions.invalidate(route);
@@ -367,23 +382,22 @@ impl ClientCore {
             let found = self
                 .call_scheduler(retry, |scheduler| scheduler.region_by_key(key.clone()))
                 .await?;
-            let cause = match found {
-                None => RetryCause::NoRegion,
-                Some(RegionInfo { region, leader: None }) => {
-                    RetryCause::NoLeader { region: region.id.get() }
-                }
-                Some(RegionInfo { region, leader: Some(leader) }) => {
-                    let (now, attempt) = (self.clock.now(), retry.backoff.attempts());
-                    let leader = self.regions.choose_peer(&region, leader, now, attempt);
-                    let store = self.store(leader.store, retry).await?;
-                    let route = Arc::new(Route { region, leader, store });
-                    // The cache keeps newer routes that overlap. This one is still the best guess
-                    // for this key; the store will correct it.
-                    self.regions.insert(route.clone());
-                    return Ok(route);
-                }
+            let Some(RegionInfo { region, leader }) = found else {
+                self.back_off(BackoffKind::Soon, RetryCause::NoRegion, retry).await?;
+                continue;
             };
-            self.back_off(BackoffKind::Soon, cause, retry).await?;
+            let (now, attempt) = (self.clock.now(), retry.backoff.attempts());
+            let Some(leader) = self.regions.choose_peer(&region, leader, now, attempt) else {
+                let cause = RetryCause::NoLeader { region: region.id.get() };
+                self.back_off(BackoffKind::Soon, cause, retry).await?;
+                continue;
+            };
+            let store = self.store(leader.store, retry).await?;
+            let route = Arc::new(Route { region, leader, store });
+            // The cache keeps newer routes that overlap. This one is still the best guess
+            // for this key; the store will correct it.
+            self.regions.insert(route.clone());
+            return Ok(route);
         }
     }
 

@@ -18,6 +18,7 @@ use tokio::runtime::Handle;
 use crate::consistency_check::ReplicaDigest;
 use crate::error::ConnectError;
 use crate::grpc::endpoint;
+use crate::grpc::leader::PinnedCluster;
 use crate::grpc::scheduler::GrpcScheduler;
 use crate::grpc::stores::GrpcStores;
 use crate::options::Options;
@@ -46,8 +47,10 @@ impl Ports {
         let clock: Arc<dyn Clock> =
             Arc::new(TokioClock { started: Instant::now(), runtime: own.clone() });
         let spawn: Arc<dyn Spawn> = Arc::new(TokioSpawner { runtime });
+        let cluster = PinnedCluster::default();
         let stores = GrpcStores::new(
             dialer.clone(),
+            cluster.clone(),
             options.wire,
             options.connections,
             clock.clone(),
@@ -59,7 +62,7 @@ impl Ports {
         };
         Ok(Self {
             stores,
-            scheduler: Arc::new(GrpcScheduler::new(dialer, addresses, own)),
+            scheduler: Arc::new(GrpcScheduler::new(dialer, addresses, cluster, own)),
             clock,
             spawn,
         })

@@ -9,12 +9,12 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kiva_net::{ByteStream, Dialer, HttpVersion, MaybeTlsStream, TlsHandshakeError};
+use kiva_net::{
+    ByteStream, ConnectionDeadlines, Dialer, HttpVersion, MaybeTlsStream, TlsHandshakeError,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
-
-use super::CONNECT_TIMEOUT;
 
 /// Version endpoints of a scheduler and of etcd.
 const VERSIONS: [&str; 2] = ["/pd/api/v1/version", "/version"];
@@ -65,7 +65,8 @@ pub async fn probe_address_over(dialer: &Dialer, address: &str) -> ProbeResult {
     }
     let mut result = ProbeResult::Waiting("accepts connections but does not answer".into());
     for path in VERSIONS {
-        let stream = match timeout(CONNECT_TIMEOUT, dialer.open(bare, HttpVersion::Http1)).await {
+        let opening = dialer.open(bare, HttpVersion::Http1);
+        let stream = match timeout(ConnectionDeadlines::CLIENT.connect, opening).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 return ProbeResult::Waiting("refuses connections".into());

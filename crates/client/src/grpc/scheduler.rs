@@ -1,6 +1,6 @@
-//! Calls to the scheduler: finds the leader, and keeps a stream for timestamps.
+//! Calls to the leader of the scheduler, and a stream for timestamps.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,25 +12,22 @@ use kiva_base::{RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
 use kiva_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use kiva_proto::keyspacepb::{GetAllKeyspacesRequest, LoadKeyspaceRequest};
-use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::{
     self, AddOperatorRequest, CancelOperatorRequest, ChangeStoreRequest, ChangeWaysRequest,
     DescribeRegionRequest, DescribeStoreRequest, EnrolRequest, ListMembersRequest,
     ListOperatorsRequest, ListOutcomesRequest, ListRegionsRequest, RemoveMemberRequest,
     RemoveStoreRequest,
 };
-use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{
     self, GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest, GetMembersResponse,
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, RequestHeader, ScanRegionsRequest,
     ScatterRegionRequest, SplitRegionsRequest, TsoRequest, TsoResponse, UpdateGcSafePointRequest,
 };
 use tokio::runtime::Handle;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::{channel, describe};
-use crate::limits::MESSAGE_SIZE_MAX;
+use super::describe;
+use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster};
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerCallError as Error,
@@ -40,9 +37,6 @@ use crate::rpc::{
 use crate::runtime::within;
 use crate::wire;
 
-/// Timeout of a call. A scheduler answers from memory.
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Scheduler port over gRPC. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct GrpcScheduler {
@@ -50,50 +44,30 @@ pub(crate) struct GrpcScheduler {
     shared: Arc<Shared>,
 }
 
-/// Two kinds of locks: the leader is read by every call and held for a clone; the timestamp stream
-/// is held by one call at a time, from its request to the response.
 struct Shared {
-    dialer: Dialer,
-    /// Known member addresses: first the configured ones, then those reported by members.
-    addresses: RwLock<Vec<String>>,
-    leader: RwLock<Option<LeaderConnection>>,
+    finder: Arc<LeaderFinder>,
+    /// Held by one call at a time, from its request to the response.
     tso: tokio::sync::Mutex<Option<TsoStream>>,
-}
-
-/// Connection to the leader of the scheduler.
-#[derive(Clone)]
-struct LeaderConnection {
-    client: PdClient<Channel>,
-    channel: Channel,
-    cluster: u64,
-}
-
-impl LeaderConnection {
-    /// Client of the service that only Kiva's schedulers have.
-    fn cluster_client(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
-    }
 }
 
 struct TsoStream {
     requests: mpsc::Sender<TsoRequest>,
     responses: Streaming<TsoResponse>,
-    cluster: u64,
+    /// Kept as a whole, because a connection without its channel sends no pings.
+    leader: LeaderConnection,
 }
 
 impl GrpcScheduler {
     /// Creates a port for these member addresses, one of which is enough. Connects with the first
     /// call. Calls run within `runtime`, by default that of the caller.
-    pub(crate) fn new(dialer: Dialer, addresses: Vec<String>, runtime: Option<Handle>) -> Self {
-        Self {
-            runtime,
-            shared: Arc::new(Shared {
-                dialer,
-                addresses: RwLock::new(addresses),
-                leader: RwLock::new(None),
-                tso: tokio::sync::Mutex::new(None),
-            }),
-        }
+    pub(crate) fn new(
+        dialer: Dialer,
+        addresses: Vec<String>,
+        cluster: PinnedCluster,
+        runtime: Option<Handle>,
+    ) -> Self {
+        let finder = Arc::new(LeaderFinder::new(dialer, addresses, cluster));
+        Self { runtime, shared: Arc::new(Shared { finder, tso: tokio::sync::Mutex::new(None) }) }
     }
 
     /// Calls the leader once. After a failure the next call looks for the leader again.
@@ -105,17 +79,13 @@ impl GrpcScheduler {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send,
     {
-        let shared = self.shared.clone();
+        let finder = self.shared.finder.clone();
         let called = async move {
             let called = async {
-                let leader = shared.leader().await?;
+                let leader = finder.leader().await?;
                 call(leader).await
             };
-            let outcome = with_timeout(called).await;
-            if matches!(outcome, Err(Error::Unreachable(_))) {
-                shared.reset_leader();
-            }
-            outcome
+            finder.attempt(called).await
         };
         within(self.runtime.as_ref(), Box::pin(called))
     }
@@ -132,79 +102,7 @@ impl GrpcScheduler {
     }
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| {
-        let waited = CALL_TIMEOUT.as_millis();
-        Err(Error::Unreachable(format!("no answer in {waited} ms")))
-    })
-}
-
 impl Shared {
-    async fn leader(&self) -> Result<LeaderConnection, Error> {
-        let cached = self.leader.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(leader) = cached {
-            return Ok(leader);
-        }
-        let leader = self.find_leader().await?;
-        let mut cached = self.leader.write().unwrap_or_else(PoisonError::into_inner);
-        *cached = Some(leader.clone());
-        Ok(leader)
-    }
-
-    fn reset_leader(&self) {
-        let mut cached = self.leader.write().unwrap_or_else(PoisonError::into_inner);
-        *cached = None;
-    }
-
-    /// Asks the members one after another for the leader, then connects to it.
-    async fn find_leader(&self) -> Result<LeaderConnection, Error> {
-        let addresses = self.addresses.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut last = Error::Unreachable("no address".into());
-        // The error message has to name every configured address.
-        let mut unreachable = Vec::new();
-        for address in addresses {
-            let (leader, members) = match fetch_members(&self.dialer, &address).await {
-                Ok(answer) => answer,
-                Err(Error::Unreachable(reason)) => {
-                    unreachable.push(reason);
-                    last = Error::Unreachable(unreachable.join("; "));
-                    continue;
-                }
-                Err(error) => {
-                    last = error;
-                    continue;
-                }
-            };
-            let urls = |member: &kiva_proto::pdpb::Member| member.client_urls.clone();
-            self.add_addresses(members.members.iter().flat_map(urls).collect());
-            let Some(member) = members.leader else {
-                last = Error::Unreachable(format!("{address} reports no leader"));
-                continue;
-            };
-            let leads = urls(&member);
-            if leads.is_empty() || leads.iter().any(|url| is_same_address(url, &address)) {
-                return Ok(leader);
-            }
-            for url in leads {
-                match fetch_members(&self.dialer, &url).await {
-                    Ok((leader, _)) => return Ok(leader),
-                    Err(error) => last = error,
-                }
-            }
-        }
-        Err(last)
-    }
-
-    /// Appends unknown member addresses.
-    fn add_addresses(&self, urls: Vec<String>) {
-        let mut cached = self.addresses.write().unwrap_or_else(PoisonError::into_inner);
-        for url in urls {
-            if !cached.iter().any(|address| is_same_address(address, &url)) {
-                cached.push(url);
-            }
-        }
-    }
-
     /// Fetches timestamps over the stream, which is opened if necessary.
     async fn timestamps(&self, count: u32) -> Result<Timestamp, Error> {
         let mut slot = self.tso.lock().await;
@@ -214,7 +112,8 @@ impl Shared {
             Some(stream) => stream,
             None => self.open_tso().await?,
         };
-        let request = TsoRequest { header: header(stream.cluster), count, ..Default::default() };
+        let request =
+            TsoRequest { header: header(stream.leader.cluster), count, ..Default::default() };
         if stream.requests.try_send(request).is_err() {
             return Err(Error::Unreachable("the stream has ended".into()));
         }
@@ -230,45 +129,24 @@ impl Shared {
     }
 
     async fn open_tso(&self) -> Result<TsoStream, Error> {
-        let mut leader = self.leader().await?;
+        let mut leader = self.finder.leader().await?;
         // At most one request is in flight.
         let (requests, outgoing) = mpsc::channel(1);
         let responses = leader.client.tso(outgoing).await.map_err(call_failed)?;
-        Ok(TsoStream { requests, responses: responses.into_inner(), cluster: leader.cluster })
+        Ok(TsoStream { requests, responses: responses.into_inner(), leader })
     }
 }
 
-/// Asks a member for the list of members. Returns the connection as well, for reuse.
-async fn fetch_members(
-    dialer: &Dialer,
-    address: &str,
-) -> Result<(LeaderConnection, GetMembersResponse), Error> {
-    let channel = channel(dialer, address).map_err(|error| Error::Refused(error.to_string()))?;
-    let mut client = PdClient::new(channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX);
-    let answer = client
-        .get_members(GetMembersRequest::default())
-        .await
-        .map_err(|status| {
-            let reason = format!("{address}: {}", describe(&status));
-            match status.code() {
-                Code::Unauthenticated | Code::PermissionDenied => Error::Refused(reason),
-                _ => Error::Unreachable(reason),
-            }
-        })?
-        .into_inner();
+/// Fetches the members, and verifies their cluster. A connection reopens by itself, perhaps to
+/// another cluster, so this also precedes the calls that cannot name theirs.
+async fn fetch_members(leader: &mut LeaderConnection) -> Result<GetMembersResponse, Error> {
+    let request = GetMembersRequest { header: header(leader.cluster) };
+    let answer = leader.client.get_members(request).await.map_err(call_failed)?.into_inner();
     wire::header(answer.header.clone())?;
-    let cluster = answer.header.as_ref().map_or(0, |header| header.cluster_id);
-    let leader = LeaderConnection { client, channel, cluster };
-    Ok((leader, answer))
-}
-
-/// True if two addresses differ only in notation.
-fn is_same_address(one: &str, other: &str) -> bool {
-    let bare = |address: &str| {
-        let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
-        bare.trim_end_matches('/').to_owned()
-    };
-    bare(one) == bare(other)
+    if answer.header.as_ref().is_some_and(|header| header.cluster_id != leader.cluster) {
+        return Err(Error::Unreachable("another cluster has the address of its leader".into()));
+    }
+    Ok(answer)
 }
 
 fn header(cluster_id: u64) -> Option<RequestHeader> {
@@ -278,6 +156,10 @@ fn header(cluster_id: u64) -> Option<RequestHeader> {
 /// Classifies a failed call. After most errors another member may succeed.
 fn call_failed(status: Status) -> Error {
     match status.code() {
+        // The search for the leader finds out whether the cluster still exists elsewhere.
+        Code::FailedPrecondition if status.message().contains("mismatch cluster id") => {
+            Error::Unreachable(describe(&status))
+        }
         Code::Unimplemented
         | Code::InvalidArgument
         | Code::FailedPrecondition
@@ -300,13 +182,7 @@ fn upgrade_call_failed(status: Status) -> Error {
 impl SchedulerPort for GrpcScheduler {
     fn timestamps(&self, count: u32) -> SchedulerFuture<Timestamp> {
         let shared = self.shared.clone();
-        let called = async move {
-            let outcome = with_timeout(shared.timestamps(count)).await;
-            if matches!(outcome, Err(Error::Unreachable(_))) {
-                shared.reset_leader();
-            }
-            outcome
-        };
+        let called = async move { shared.finder.attempt(shared.timestamps(count)).await };
         within(self.runtime.as_ref(), Box::pin(called))
     }
 
@@ -394,13 +270,9 @@ impl SchedulerPort for GrpcScheduler {
     }
 
     fn members(&self) -> SchedulerFuture<MemberList> {
-        self.call(|mut leader| async move {
-            let request = GetMembersRequest { header: header(leader.cluster) };
-            let answer = leader.client.get_members(request).await.map_err(call_failed)?;
-            let answer = answer.into_inner();
-            wire::header(answer.header.clone())?;
-            Ok(MemberList::decode(answer)?)
-        })
+        self.call(
+            |mut leader| async move { Ok(MemberList::decode(fetch_members(&mut leader).await?)?) },
+        )
     }
 
     fn keyspace(&self, name: String) -> SchedulerFuture<u32> {
@@ -484,6 +356,7 @@ impl SchedulerPort for GrpcScheduler {
 
     fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {
         self.call(|mut leader| async move {
+            fetch_members(&mut leader).await?;
             let request = pdpb::LoadGlobalConfigRequest { names: vec![name], config_path: path };
             let answer = leader.client.load_global_config(request).await;
             let item = answer.map_err(call_failed)?.into_inner().items.pop();
@@ -503,6 +376,7 @@ impl SchedulerPort for GrpcScheduler {
         value: Option<Bytes>,
     ) -> SchedulerFuture<()> {
         self.call(|mut leader| async move {
+            fetch_members(&mut leader).await?;
             let kind = if value.is_some() { pdpb::EventType::Put } else { pdpb::EventType::Delete };
             let (kind, payload) = (kind as i32, value.unwrap_or_default());
             let changes =
@@ -779,16 +653,5 @@ impl SchedulerPort for GrpcScheduler {
             wire::header(answer.header.take())?;
             Ok(StoreDetail::decode(answer)?)
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn two_spellings_of_an_address_are_equal() {
-        assert!(is_same_address("http://127.0.0.1:2379/", "127.0.0.1:2379"));
-        assert!(!is_same_address("127.0.0.1:2379", "127.0.0.1:2380"));
     }
 }

@@ -16,6 +16,7 @@ use kiva_proto::kivapb::DigestRequest;
 use kiva_proto::kivapb::changes_client::ChangesClient;
 use kiva_proto::kivapb::raw_snapshots_client::RawSnapshotsClient;
 use kiva_proto::kivapb::replicas_client::ReplicasClient;
+use kiva_proto::kvrpcpb;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use kiva_proto::tikvpb::tikv_client::TikvClient;
@@ -23,6 +24,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::batch::BatchStream;
+use super::leader::PinnedCluster;
 use super::{call_error, channel};
 use crate::consistency_check::ReplicaDigest;
 use crate::limits::{BATCH_MESSAGE_SIZE, MESSAGE_SIZE_MAX};
@@ -37,6 +39,7 @@ use kiva_api::wire::{EncodedRequest, decode_response};
 pub(crate) struct GrpcStores {
     connections: RwLock<BTreeMap<StoreId, Arc<StoreConnections>>>,
     dialer: Dialer,
+    cluster: PinnedCluster,
     wire: Wire,
     connections_per_store: usize,
     clock: Arc<dyn Clock>,
@@ -57,6 +60,7 @@ struct StoreConnections {
 impl GrpcStores {
     pub(crate) fn new(
         dialer: Dialer,
+        cluster: PinnedCluster,
         wire: Wire,
         connections: usize,
         clock: Arc<dyn Clock>,
@@ -65,11 +69,19 @@ impl GrpcStores {
         Self {
             connections: RwLock::default(),
             dialer,
+            cluster,
             wire,
             connections_per_store: connections.max(1),
             clock,
             spawn,
         }
+    }
+
+    /// Encodes a context that names the cluster. Ids of stores and regions repeat between clusters,
+    /// so a store of another one would otherwise execute the command.
+    fn encode_context(&self, context: &Context, timeout: Duration) -> kvrpcpb::Context {
+        let cluster_id = self.cluster.get().copied().unwrap_or_default();
+        kvrpcpb::Context { cluster_id, ..encode_context(context, timeout) }
     }
 
     fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
@@ -136,7 +148,7 @@ impl StorePort for GrpcStores {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let name = command.name();
-        let outgoing = command.encode(encode_context(context, timeout));
+        let outgoing = command.encode(self.encode_context(context, timeout));
         let connections = match self.connections_to(store) {
             Ok(connections) => connections,
             Err(error) => return Box::pin(std::future::ready(Err(error))),
@@ -170,7 +182,7 @@ impl StorePort for GrpcStores {
         request: &ScanChanges,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
-        let request = request.encode(encode_context(context, timeout));
+        let request = request.encode(self.encode_context(context, timeout));
         let channel = self.channel_to(store);
         let called = async move {
             let mut client =

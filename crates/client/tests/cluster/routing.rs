@@ -38,6 +38,53 @@ fn without_a_hint_the_route_is_reloaded_after_a_backoff() {
     assert!(world.elapsed() > Duration::ZERO);
 }
 
+/// The old leader is cut off from its peers, and the scheduler has not heard of the new one.
+#[test]
+fn without_a_hint_the_other_peers_are_asked() {
+    let world = World::raw(&["m", "t"]);
+    let raw = world.client().raw();
+    world.run(raw.get("a")).unwrap();
+    let stale = world.state().regions.clone();
+    world.state().scheduler_regions = Some(stale);
+    world.state().set_leader(1, 3);
+    let error = RegionError::NotLeader { region: region(), leader: None };
+    world.fault("RawGet", Fault::Refuse(error));
+    world.trace();
+    world.run(raw.get("a")).unwrap();
+    let trace = world.trace();
+    assert_eq!(trace, ["s1 RawGet r1 a: refused", "s2 RawGet r1 a: not leader", "s3 RawGet r1 a"]);
+}
+
+#[test]
+fn the_scheduler_is_asked_again_after_a_turn_through_the_peers() {
+    let world = World::raw(&["m", "t"]);
+    let raw = world.client().raw();
+    world.run(raw.get("a")).unwrap();
+    for _ in 0..3 {
+        let error = RegionError::NotLeader { region: region(), leader: None };
+        world.fault("RawGet", Fault::Refuse(error));
+    }
+    world.trace();
+    world.run(raw.get("a")).unwrap();
+    let trace = world.trace();
+    assert!(
+        trace
+            .ends_with(&["s3 RawGet r1 a: refused", "region?", "s1 RawGet r1 a"].map(String::from)),
+        "{trace:?}"
+    );
+}
+
+#[test]
+fn a_leader_that_the_scheduler_does_not_know_is_found_through_the_peers() {
+    let world = World::raw(&["m", "t"]);
+    let mut stale = world.state().regions.clone();
+    stale[0].leader = None;
+    world.state().scheduler_regions = Some(stale);
+    world.state().set_leader(1, 3);
+    assert_eq!(world.run(world.client().raw().get("a")), Ok(None));
+    assert_eq!(world.trace().last().map(String::as_str), Some("s3 RawGet r1 a"));
+}
+
 #[test]
 fn a_split_is_learned_from_epoch_not_match() {
     let world = World::raw(&[]);
