@@ -1,9 +1,9 @@
-//! Unavailability after the loss of a leader's store, as a table.
+//! Unavailability after faults of stores and of whole hosts, as a table.
 //!
 //! The rounds are played by a test of `cli`, `tests/failover`, which describes them; its short form
 //! runs with all other tests. This chore builds the binary and plays the long form against it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,8 +15,10 @@ pub(crate) struct Plan {
     rounds: usize,
     /// Separated by commas; all of them when empty.
     faults: String,
-    /// The official client plays instead of ours.
-    is_official: bool,
+    with_our_client: bool,
+    with_official_client: bool,
+    /// Binary under test; built if `None`.
+    binary: Option<PathBuf>,
     /// Timeout of one call of the client.
     timeout_ms: u64,
 }
@@ -24,17 +26,26 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
         // The official client waits two seconds unless told otherwise.
-        let mut plan =
-            Self { rounds: 30, faults: String::new(), is_official: false, timeout_ms: 2_000 };
+        let mut plan = Self {
+            rounds: 30,
+            faults: String::new(),
+            with_our_client: true,
+            with_official_client: false,
+            binary: None,
+            timeout_ms: 2_000,
+        };
         for pair in crate::pairs(flags) {
             let (flag, value) = pair?;
             match flag {
                 "--rounds" => plan.rounds = value.parse().context("--rounds")?,
                 "--faults" => plan.faults = value.clone(),
                 "--client" => {
-                    ensure!(["ours", "official"].contains(&value.as_str()), "ours or official");
-                    plan.is_official = value == "official";
+                    let is_known = ["ours", "official", "both"].contains(&value.as_str());
+                    ensure!(is_known, "ours, official or both");
+                    plan.with_our_client = value != "official";
+                    plan.with_official_client = value != "ours";
                 }
+                "--binary" => plan.binary = Some(std::path::absolute(value).context("--binary")?),
                 "--timeout-ms" => plan.timeout_ms = value.parse().context("--timeout-ms")?,
                 _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
             }
@@ -46,11 +57,11 @@ impl Plan {
 
 /// Builds, plays, and lets the test print its table; false when a round went wrong.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::build(root)?;
-    let client = match plan.is_official {
-        true => Some(compat::client(root)?),
-        false => None,
-    };
+    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
+    let mut clients = Vec::from_iter(plan.with_our_client.then(|| "ours".to_owned()));
+    if plan.with_official_client {
+        clients.push(compat::client(root)?.display().to_string());
+    }
     let test = ["test", "--package", "kiva-cli", "--locked", "--test", "failover", "--"];
     let status = Command::new(ci::cargo_path())
         .args(test)
@@ -59,7 +70,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         .env("KIVA_BIN", binary)
         .env("KIVA_FAILOVER_ROUNDS", plan.rounds.to_string())
         .env("KIVA_FAILOVER_FAULTS", &plan.faults)
-        .env("KIVA_FAILOVER_CLIENT", client.unwrap_or_default())
+        .env("KIVA_FAILOVER_CLIENTS", clients.join(","))
         .env("KIVA_FAILOVER_CLIENT_TIMEOUT_MS", plan.timeout_ms.to_string())
         .status()
         .context("cargo could not be started")?;
@@ -77,7 +88,12 @@ mod tests {
         assert_eq!((plan.rounds, plan.faults.as_str()), (3, "kill,cut"));
         assert_eq!(parse(&[]).unwrap().rounds, 30);
         assert!(parse(&["--rounds", "0"]).is_err());
-        assert!(parse(&["--client", "official"]).unwrap().is_official);
+        let clients = |value| {
+            let plan = parse(&["--client", value]).unwrap();
+            (plan.with_our_client, plan.with_official_client)
+        };
+        assert_eq!(clients("official"), (false, true));
+        assert_eq!(clients("both"), (true, true));
         assert!(parse(&["--client", "theirs"]).is_err());
         let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
         assert!(error.contains("--fast"), "{error}");

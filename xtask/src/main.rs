@@ -85,13 +85,19 @@ cargo xtask backup [--mib N] [--rate N] [--rate-limit SIZE] [--binary KIVA]
     then a backup of 3 stores and a restore into 4, while the command, a store
     and the scheduler are killed; every key and sum is compared; takes five
     times the size of disk
-cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official]
-                     [--timeout-ms N]
+cargo xtask failover [--rounds N] [--faults FAULT,...] [--client ours|official|both]
+                     [--timeout-ms N] [--binary PATH]
     kill, pause, cut, deaf, mute, apart, replace, split: 30 rounds each of the store
     that leads, one of three under load, and the time without a write;
     scheduler: the same of the member that leads, and the time without a timestamp;
     move: two stores join three with 400 MB, and one is emptied, without an error;
-    those that cut the network need Linux and root, and are skipped otherwise;
+    kv:FAULT and etcd:FAULT, or kv and etcd for all of them: three hosts, and the rounds
+    in which clients write again within 5 s. FAULT is isolate, long, dead-host,
+    cut-peers, deaf, mute, closed-ports, no-dialing, bridge, blackout, rolling, loss,
+    freeze, clock or disk; for kv also no-scheduler, cut-store, dark-store,
+    cut-all-stores, clock-election or disk-store;
+    those that cut the network need Linux and root, those of hosts also nft and cc,
+    and are skipped otherwise;
     --timeout-ms: how long a call of the official client may take, 2000 if unset
 ";
 

@@ -1,6 +1,6 @@
 //! Client of the load: the client library, or another client as a process.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::process::Stdio;
 
 use bytes::Bytes;
@@ -24,16 +24,24 @@ pub(crate) enum ClientKind {
 }
 
 impl ClientKind {
-    /// Returns the kind set by `KIVA_FAILOVER_CLIENT` and `KIVA_FAILOVER_CLIENT_TIMEOUT_MS`.
-    pub(crate) fn from_env() -> Self {
-        let named = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        match named("KIVA_FAILOVER_CLIENT") {
-            None => Self::Kiva,
-            Some(path) => {
-                let timeout = named("KIVA_FAILOVER_CLIENT_TIMEOUT_MS");
-                let timeout_ms = timeout.map(|value| value.into_string().expect("a number"));
-                Self::Program { path, timeout_ms: timeout_ms.unwrap_or_else(|| "2000".to_owned()) }
-            }
+    /// Returns the kinds in `KIVA_FAILOVER_CLIENTS`, separated by commas: `ours`, or the path of a
+    /// program, whose timeout is `KIVA_FAILOVER_CLIENT_TIMEOUT_MS`.
+    pub(crate) fn from_env() -> Vec<Self> {
+        let named =
+            |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
+        let timeout_ms = named("KIVA_FAILOVER_CLIENT_TIMEOUT_MS", "2000");
+        let kind = |name: &str| match name {
+            "ours" => Self::Kiva,
+            path => Self::Program { path: path.into(), timeout_ms: timeout_ms.clone() },
+        };
+        named("KIVA_FAILOVER_CLIENTS", "ours").split(',').map(kind).collect()
+    }
+
+    /// Returns the name for a table.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Kiva => "Kiva's client",
+            Self::Program { .. } => "official client",
         }
     }
 }
@@ -61,16 +69,7 @@ impl TestClient {
                 Self::Kiva(cluster.client(options).await)
             }
             ClientKind::Program { path, timeout_ms } => {
-                let mut process = Command::new(path)
-                    .args([cluster.scheduler(), timeout_ms])
-                    .stdin(Stdio::piped())
-                    .stdout(Stdio::piped())
-                    .kill_on_drop(true)
-                    .spawn()
-                    .unwrap_or_else(|error| panic!("start {}: {error}", path.display()));
-                let requests = process.stdin.take().expect("piped");
-                let answers = BufReader::new(process.stdout.take().expect("piped")).lines();
-                Self::Program(Box::new(Program { _process: process, requests, answers }))
+                Self::Program(Box::new(Program::start(path, cluster.scheduler(), timeout_ms)))
             }
         }
     }
@@ -99,7 +98,20 @@ async fn run_operation(client: &Client, key: Key, action: KvOp) -> OpOutcome {
 }
 
 impl Program {
-    async fn run_operation(&mut self, key: Key, action: KvOp) -> OpOutcome {
+    pub(crate) fn start(path: &OsStr, scheduler: &str, timeout_ms: &str) -> Self {
+        let mut process = Command::new(path)
+            .args([scheduler, timeout_ms])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap_or_else(|error| panic!("start {}: {error}", path.display()));
+        let requests = process.stdin.take().expect("piped");
+        let answers = BufReader::new(process.stdout.take().expect("piped")).lines();
+        Self { _process: process, requests, answers }
+    }
+
+    pub(crate) async fn run_operation(&mut self, key: Key, action: KvOp) -> OpOutcome {
         let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
         let line = match &action {
             KvOp::Put(value) => format!("put {key} {}\n", String::from_utf8_lossy(value)),

@@ -38,7 +38,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Kill,
         Self::Pause,
         Self::Partition,
@@ -51,18 +51,7 @@ impl Fault {
         Self::Move,
     ];
 
-    /// Returns the faults listed in `KIVA_FAILOVER_FAULTS`, or all.
-    pub(crate) fn from_env() -> Vec<Self> {
-        let named = std::env::var("KIVA_FAILOVER_FAULTS").unwrap_or_default();
-        let named: Vec<_> = named.split(',').filter(|name| !name.is_empty()).collect();
-        for name in &named {
-            assert!(Self::ALL.iter().any(|fault| fault.name() == *name), "no fault `{name}`");
-        }
-        let is_selected = |fault: &Self| named.is_empty() || named.contains(&fault.name());
-        Self::ALL.into_iter().filter(is_selected).collect()
-    }
-
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
             Self::Pause => "pause",

@@ -16,7 +16,7 @@
 //!
 //! Another cluster has three scheduler members and no store. Its leader is killed while clients
 //! request timestamps ([`members`]). In a third one there are no faults: stores join and leave
-//! under load ([`rebalance`]).
+//! under load ([`rebalance`]). [`hosts`] has the faults of whole hosts, and a table of its own.
 //!
 //! After each round the histories of writers and readers, with a final read of every key, must be
 //! linearizable. So a lost acknowledged write or a stale read fails the test. At the end the keys
@@ -29,6 +29,7 @@
 mod client;
 mod cluster;
 mod fault;
+mod hosts;
 mod load;
 mod members;
 mod net;
@@ -40,6 +41,7 @@ mod table;
 use client::ClientKind;
 use cluster::Cluster;
 use fault::Fault;
+use hosts::{HostScenario, HostTable};
 use net::Net;
 use table::Table;
 
@@ -99,15 +101,39 @@ async fn regions_rebalance_under_load_without_errors() {
 }
 
 /// Long version for `cargo xtask failover`: `KIVA_FAILOVER_ROUNDS` rounds of each fault in
-/// `KIVA_FAILOVER_FAULTS`, separated by commas, with the client in `KIVA_FAILOVER_CLIENT`.
+/// `KIVA_FAILOVER_FAULTS`, separated by commas, with the clients in `KIVA_FAILOVER_CLIENTS`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes and measures: `cargo xtask failover` runs it"]
 async fn table_of_what_each_fault_costs() {
     let rounds = std::env::var("KIVA_FAILOVER_ROUNDS").ok();
     let rounds = rounds.map_or(30, |rounds| rounds.parse().expect("a number of rounds"));
-    let mut table = Table::default();
-    for fault in Fault::from_env() {
-        run(fault, rounds, &ClientKind::from_env(), &mut table).await;
+    let names = std::env::var("KIVA_FAILOVER_FAULTS").unwrap_or_default();
+    let names: Vec<_> = names.split(',').filter(|name| !name.is_empty()).collect();
+    for name in &names {
+        let is_known = Fault::ALL.iter().any(|fault| fault.name() == *name)
+            || HostScenario::all().any(|scenario| scenario.is_selected_by(name));
+        assert!(is_known, "no fault `{name}`");
     }
-    println!("\n{table}");
+    let clients = ClientKind::from_env();
+
+    let is_selected = |fault: &Fault| names.is_empty() || names.contains(&fault.name());
+    let faults: Vec<_> = Fault::ALL.into_iter().filter(is_selected).collect();
+    for client in clients.iter().filter(|_| !faults.is_empty()) {
+        let mut table = Table::default();
+        for fault in &faults {
+            run(*fault, rounds, client, &mut table).await;
+        }
+        println!("\n{}: {table}", client.name());
+    }
+
+    let mut table = HostTable::default();
+    for scenario in HostScenario::all() {
+        if names.is_empty() || names.iter().any(|name| scenario.is_selected_by(name)) {
+            hosts::run(scenario, rounds, &clients, &mut table).await;
+        }
+    }
+    if !table.is_empty() {
+        println!("\n{table}");
+    }
+    assert_eq!(table.lost_writes(), 0, "acknowledged writes were lost");
 }

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The queueing discipline `blackhole` at either end of a cable drops all packets silently, like a
-//! broken switch: connections are neither refused nor reset.
+//! broken switch: connections are neither refused nor reset. Rules of nftables in a namespace drop
+//! packets by sender and port, just as silently.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -68,6 +69,16 @@ impl Net {
         Ok(Self::Namespaces(net))
     }
 
+    /// Creates the namespaces, each with an empty firewall.
+    pub(crate) fn namespaces_with_firewall() -> Result<Self, String> {
+        let net = Self::namespaces()?;
+        let chain =
+            |hook| format!("add chain ip faults {hook} {{ type filter hook {hook} priority 0; }}");
+        let commands = format!("add table ip faults; {}; {}", chain("input"), chain("output"));
+        (0..STORES).try_for_each(|host| net.try_nft(host, &commands))?;
+        Ok(net)
+    }
+
     /// Returns the listen address of the scheduler.
     pub(crate) fn scheduler(&self) -> String {
         match self {
@@ -98,6 +109,40 @@ impl Net {
     pub(crate) fn partition(&self, store: usize, partition: Partition, on: bool) {
         let Self::Namespaces(net) = self else { panic!("loopback cannot be partitioned") };
         net.partition(store, partition, on).expect("a namespace of this test");
+    }
+
+    /// Drops the packets between these hosts that match `packets`, an expression of nftables.
+    pub(crate) fn drop_packets(&self, from: &[usize], to: &[usize], packets: &str) {
+        let senders = Vec::from_iter(from.iter().map(|host| self.store(*host))).join(", ");
+        let rule = format!("add rule ip faults input ip saddr {{ {senders} }} {packets} drop");
+        to.iter().for_each(|host| self.nft(*host, &rule));
+    }
+
+    /// Drops all packets to a port, also those of clients.
+    pub(crate) fn close_port(&self, host: usize, port: u16) {
+        self.nft(host, &format!("add rule ip faults input tcp dport {port} drop"));
+    }
+
+    /// Drops all packets that enter or leave a host.
+    pub(crate) fn isolate(&self, host: usize) {
+        self.nft(
+            host,
+            "add rule ip faults input iif eth0 drop; add rule ip faults output oif eth0 drop",
+        );
+    }
+
+    /// Empties all firewalls.
+    pub(crate) fn repair(&self) {
+        (0..STORES).for_each(|host| self.nft(host, "flush table ip faults"));
+    }
+
+    fn nft(&self, host: usize, commands: &str) {
+        self.try_nft(host, commands).expect("a firewall of this test");
+    }
+
+    fn try_nft(&self, host: usize, commands: &str) -> Result<(), String> {
+        let Self::Namespaces(net) = self else { panic!("loopback has no firewall") };
+        run(&format!("ip netns exec {} nft {commands}", net.namespace(host)))
     }
 }
 
@@ -168,7 +213,7 @@ impl Drop for Namespaces {
 }
 
 /// Runs a system command.
-fn run(command: &str) -> Result<(), String> {
+pub(crate) fn run(command: &str) -> Result<(), String> {
     let mut words = command.split(' ');
     let program = words.next().expect("a command has a name");
     let output = Command::new(program)

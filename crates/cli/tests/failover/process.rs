@@ -28,7 +28,7 @@ pub(crate) struct Process {
 }
 
 /// Returns the binary to test: that of this build, or `KIVA_BIN`.
-fn binary() -> OsString {
+pub(crate) fn binary() -> OsString {
     std::env::var_os("KIVA_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_kiva").into())
 }
 
