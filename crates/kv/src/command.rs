@@ -11,7 +11,7 @@ use kiva_base::{
 };
 use kiva_engine::{EngineSnapshot, WriteBatch};
 use kiva_raftstore::router::RequestContext;
-use kiva_txn::{Outcome, ReadRules};
+use kiva_txn::{Outcome, ReadRules, StoredTs};
 
 use crate::admission::AdmissionClass;
 use crate::error::{Error, Refusal};
@@ -157,6 +157,11 @@ pub trait Command: Send + 'static {
     /// Returns the timestamp to which max-ts must be raised before the snapshot is taken.
     fn max_ts(&self) -> Option<Timestamp> {
         None
+    }
+
+    /// Returns the timestamps that the command may store.
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::default()
     }
 
     /// Returns the start timestamp of the transaction, or the read timestamp. Zero without a

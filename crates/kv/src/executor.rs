@@ -148,7 +148,7 @@ impl Executor {
     /// Sets the source for checks of timestamps from the future. Without a source such timestamps
     /// are accepted.
     pub fn set_timestamp_source(&self, source: Arc<dyn TimestampSource>) {
-        self.shared.concurrency.future_ts().set_source(source);
+        self.shared.concurrency.future_ts().set_source(source, self.shared.clock.clone());
     }
 
     /// Returns the API version of the cluster.
@@ -566,9 +566,10 @@ impl Shared {
         if !command.frees_space() {
             self.router.check_disk_space()?;
         }
-        if let Some(ts) = command.max_ts() {
-            self.concurrency.future_ts().check(ts).await?;
-        }
+        let mut stored = command.stored_ts();
+        // Calculated commit timestamps lie above max-ts.
+        stored.largest = stored.largest.max(command.max_ts().unwrap_or_default());
+        self.concurrency.future_ts().check_stored(stored).await?;
         let keys = command.latches(self.api);
         timer.enter_stage(CommandStage::Latches);
         let latches =

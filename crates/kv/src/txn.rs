@@ -12,7 +12,7 @@ use kiva_txn::{
     BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus, Cleanup, Commit,
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
-    ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, TxnDecision,
+    ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, StoredTs, TxnDecision,
     TxnStatus, ValueFamily,
 };
 
@@ -50,6 +50,10 @@ macro_rules! command {
 
             fn max_ts(&self) -> Option<Timestamp> {
                 Requirements::max_ts(self)
+            }
+
+            fn stored_ts(&self) -> StoredTs {
+                Requirements::stored_ts(self)
             }
 
             $(fn start_ts(&self) -> Timestamp {
@@ -193,6 +197,10 @@ impl Command for Prewrite {
 
     fn max_ts(&self) -> Option<Timestamp> {
         Requirements::max_ts(self)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        Requirements::stored_ts(self)
     }
 
     fn start_ts(&self) -> Timestamp {

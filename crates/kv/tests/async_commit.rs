@@ -85,11 +85,21 @@ fn a_timestamp_from_the_future_is_rejected_without_raising_max_ts() {
     );
 }
 
+/// Without the scheduler, the time since its last timestamp tells which ones can exist.
 #[test]
 fn reads_continue_while_the_scheduler_is_unavailable() {
     let store = leader_store();
     store.executor.set_timestamp_source(Arc::new(FixedTimestamp(None)));
-    assert_eq!(read(&store, "k", 1 << 60), None);
+    let at = |physical_ms| Timestamp::new(physical_ms, 0).0;
+    assert_eq!(read(&store, "k", at(store.clock.wall_ms())), None);
+    // The scheduler's clock is far ahead of that of the store.
+    deliver_timestamp(&store, at(9_000_000));
+    store.clock.advance(Duration::from_secs(60));
+    assert_eq!(read(&store, "k", at(9_060_000)), None);
+
+    let get = Get { key: "k".into(), version: Timestamp(1 << 60) };
+    let reply = block_on(store.executor.read(&store.ctx, get));
+    assert!(matches!(reply, Err(Error::Region(RegionError::ServerIsBusy { .. }))), "{reply:?}");
 }
 
 /// Writes a key. The write waits until the scheduler has handed out `ts`.

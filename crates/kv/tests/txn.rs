@@ -4,6 +4,8 @@
 mod changes;
 #[path = "txn/flashback.rs"]
 mod flashback;
+#[path = "txn/future_ts.rs"]
+mod future_ts;
 #[path = "txn/import.rs"]
 mod import;
 mod support;

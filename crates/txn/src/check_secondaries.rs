@@ -14,7 +14,7 @@ use crate::flaw::{self, TxnFlaw};
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
@@ -27,6 +27,10 @@ impl Requirements for CheckSecondaries {
     /// be written at the start timestamp.
     fn max_ts(&self) -> Option<Timestamp> {
         crate::raises_max_ts(self.start_ts)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::rollback(self.start_ts)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
@@ -33,6 +33,15 @@ impl Requirements for CheckStatus {
             .into_iter()
             .filter_map(crate::raises_max_ts)
             .max()
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        // A pushed `min_commit_ts` is covered by the check of max-ts.
+        if self.rollback_if_not_exist {
+            StoredTs::rollback(self.lock_ts)
+        } else {
+            StoredTs::of([self.lock_ts])
+        }
     }
 }
 
@@ -100,7 +109,9 @@ fn check_lock(
     }
     let caller = request.caller_start_ts;
     if !lock.min_commit_ts.is_zero() && caller != Timestamp::MAX && caller >= lock.min_commit_ts {
-        lock.min_commit_ts = caller.next().max(request.current_ts);
+        // No transaction could commit after a push to `MAX`.
+        let current_ts = crate::raises_max_ts(request.current_ts).unwrap_or_default();
+        lock.min_commit_ts = caller.next().max(current_ts);
         if !flaw::has(TxnFlaw::PushedMinCommitTsNotSaved) {
             writer.put_lock(key, &lock);
         }

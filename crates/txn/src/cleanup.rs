@@ -8,7 +8,7 @@ use kiva_engine::EngineSnapshot;
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
@@ -19,6 +19,10 @@ impl Requirements for Cleanup {
 
     fn max_ts(&self) -> Option<Timestamp> {
         crate::raises_max_ts(self.start_ts)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::rollback(self.start_ts)
     }
 }
 

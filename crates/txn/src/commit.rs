@@ -16,13 +16,17 @@ use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::write::Write;
 use crate::writer::MvccWriter;
 
 impl Requirements for Commit {
     fn keys(&self) -> Vec<EncodedKey> {
         self.keys.iter().map(Key::encode).collect()
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.commit_ts])
     }
 }
 

@@ -9,12 +9,16 @@ use kiva_engine::EngineSnapshot;
 use crate::limits::encode_key;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::MvccReader;
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::writer::MvccWriter;
 
 impl Requirements for Heartbeat {
     fn keys(&self) -> Vec<EncodedKey> {
         vec![self.primary.encode()]
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.min_commit_ts])
     }
 }
 

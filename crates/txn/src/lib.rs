@@ -92,6 +92,7 @@
 //! - A batch touches only the keys returned by [`Requirements::keys`]. The caller
 //!   holds their latches from before the snapshot until the batch is applied.
 //! - The caller raises max-ts to [`Requirements::max_ts`] before it takes the snapshot.
+//! - The caller refuses a request whose [`Requirements::stored_ts`] lie in the future.
 //! - Bytes that this crate did not write are a [`TxnError`], never a panic.
 //!
 //! # Async commit and 1PC
@@ -180,7 +181,7 @@ pub use pessimistic_lock::{pessimistic_lock, pessimistic_rollback};
 pub use prewrite::{prewrite, prewrite_into};
 pub use read_rules::{Isolation, ReadRules};
 pub use record::ValueFamily;
-pub use requirements::Requirements;
+pub use requirements::{Requirements, StoredTs};
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
 pub use rollback::rollback;
 pub use scan::{ScanStream, scan};

@@ -65,3 +65,7 @@ pub(crate) fn encode_key(key: &Key) -> Result<EncodedKey, KeyError> {
     }
     Ok(key.encode())
 }
+
+/// Largest distance in milliseconds at which a rollback record stands in for an older one that it
+/// may have replaced. Far longer than a prewrite can be in flight.
+pub const ROLLBACK_REACH_MS: u64 = 3_600_000;

@@ -33,7 +33,7 @@ use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::read_rules::add_value_size;
 use crate::reader::{MvccReader, OwnRecord};
 use crate::record::ValueFamily;
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::writer::MvccWriter;
 
 impl Requirements for PessimisticLock {
@@ -46,6 +46,10 @@ impl Requirements for PessimisticLock {
     fn max_ts(&self) -> Option<Timestamp> {
         let asserts = self.keys.iter().any(|(_, assertion)| *assertion == Assertion::NotExist);
         (reads_values(self) || asserts).then_some(self.for_update_ts).and_then(crate::raises_max_ts)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.start_ts, self.for_update_ts, self.min_commit_ts])
     }
 }
 
@@ -126,7 +130,11 @@ fn lock_key(
     let mut over = None;
     let must_be_absent = assertion == Assertion::NotExist;
     let reads_value = reads_values(request) || must_be_absent;
-    let newest = if own.is_none() || reads_value { reader.newest_record(&encoded)? } else { None };
+    let newest = if own.is_none() || reads_value {
+        reader.newest_record_for(&encoded, for_update_ts.max(request.start_ts))?
+    } else {
+        None
+    };
     if own.is_none() {
         match reader.own_record_given(&encoded, request.start_ts, newest.as_ref())? {
             OwnRecord::Nothing => {}

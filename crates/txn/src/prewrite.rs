@@ -50,7 +50,7 @@ use crate::limits::encode_key;
 use crate::outcome::{Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
 use crate::record::ValueFamily;
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::write::{Write, WriteKind};
 use write_locks::AcceptedMutations;
 
@@ -67,6 +67,10 @@ impl Requirements for Prewrite {
             .any(|m| matches!(m.op, MutationOp::Insert(_) | MutationOp::CheckNotExists))
             .then_some(self.start_ts)
             .and_then(crate::raises_max_ts)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.start_ts, self.for_update_ts, self.min_commit_ts])
     }
 }
 
@@ -225,13 +229,13 @@ impl<'a> PrewriteChecker<'a> {
                 // The client does not know of this lock, nor of a newer write that it may have
                 // ignored.
                 if action == PessimisticAction::ConstraintCheck {
-                    let newest = self.reader.newest_record(&key)?;
+                    let newest = self.newest_record(&key)?;
                     if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
                         return Ok(KeyCheck::Refuse(conflict));
                     }
                 }
                 if self.must_check_assertion(mutation, false) {
-                    self.check_assertion(mutation, &key, self.reader.newest_record(&key)?)?;
+                    self.check_assertion(mutation, &key, self.newest_record(&key)?)?;
                 }
                 self.accepted.add(mutation, key, Some(lock));
                 return Ok(KeyCheck::Continue);
@@ -267,7 +271,7 @@ impl<'a> PrewriteChecker<'a> {
             || self.request.mode.calculates_commit_ts()
                 && self.reader.own_record(&key, start_ts)? != OwnRecord::Nothing;
         let newest = match checks_records {
-            true => self.reader.newest_record(&key)?,
+            true => self.newest_record(&key)?,
             false => None,
         };
         if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
@@ -292,6 +296,10 @@ impl<'a> PrewriteChecker<'a> {
         Ok(KeyCheck::Continue)
     }
 
+    fn newest_record(&self, key: &EncodedKey) -> Result<Option<(Timestamp, Write)>, TxnError> {
+        self.reader.newest_record_for(key, self.request.start_ts.max(self.request.for_update_ts))
+    }
+
     /// Prewrites a key on which a pessimistic transaction has no lock, because it never locked the
     /// key or lost the lock.
     fn prewrite_without_lock(
@@ -301,7 +309,7 @@ impl<'a> PrewriteChecker<'a> {
         action: PessimisticAction,
     ) -> Result<KeyCheck, TxnError> {
         let Prewrite { start_ts, for_update_ts, .. } = *self.request;
-        let newest = self.reader.newest_record(&key)?;
+        let newest = self.newest_record(&key)?;
         let has_newer_write = match (&newest, action) {
             (None, _) => false,
             (Some((commit_ts, _)), PessimisticAction::PessimisticCheck) => *commit_ts >= start_ts,
@@ -405,7 +413,7 @@ impl<'a> PrewriteChecker<'a> {
         data: Option<(Timestamp, Write)>,
     ) -> Result<KeyCheck, TxnError> {
         if self.request.skip_constraint_check {
-            let newest = self.reader.newest_record(key)?;
+            let newest = self.newest_record(key)?;
             if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
                 return self.refuse_unless_committed(key, |_| KeyCheck::Refuse(conflict));
             }

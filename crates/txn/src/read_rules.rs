@@ -119,7 +119,7 @@ impl ReadRules {
         if self.isolation != Isolation::ReadCommittedCheckTs {
             return Ok(Ok(()));
         }
-        Ok(match reader.newest_record(encoded)? {
+        Ok(match reader.newest_record_for(encoded, version)? {
             Some((commit_ts, write)) if commit_ts > version => {
                 Err(newer_write_conflict(version, key, write.start_ts, commit_ts))
             }

@@ -16,7 +16,7 @@ use crate::classify::is_txn_record;
 use crate::lock::Lock;
 use crate::outcome::TxnError;
 use crate::record::ValueFamily;
-use crate::write::{Write, WriteKind};
+use crate::write::{Write, WriteKind, is_out_of_reach};
 
 /// Reader for MVCC data in one snapshot.
 #[derive(Clone, Copy)]
@@ -86,6 +86,22 @@ impl<'a> MvccReader<'a> {
     /// Returns the newest write record of any kind.
     pub fn newest_record(&self, key: &EncodedKey) -> Result<Option<(Timestamp, Write)>, TxnError> {
         self.records(key, Timestamp::MAX).next()
+    }
+
+    /// Returns the newest write record that can be a conflict for a transaction at `ts`. That is
+    /// any but a rollback [far above](is_out_of_reach).
+    pub(crate) fn newest_record_for(
+        &self,
+        key: &EncodedKey,
+        ts: Timestamp,
+    ) -> Result<Option<(Timestamp, Write)>, TxnError> {
+        let mut records = self.records(key, Timestamp::MAX);
+        while let Some((commit_ts, write)) = records.next()? {
+            if write.kind != WriteKind::Rollback || !is_out_of_reach(commit_ts, ts) {
+                return Ok(Some((commit_ts, write)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the newest put or delete at or below `at`.

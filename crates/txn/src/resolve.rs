@@ -25,7 +25,7 @@ use crate::commit::{check_commit_ts, commit_key};
 use crate::limits::{RESOLVE_KEY_BYTES_MAX, RESOLVE_LOCKS_EXAMINED_MAX, RESOLVE_LOCKS_MAX};
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord, decode_lock_entry};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::rollback::roll_back_key;
 use crate::writer::MvccWriter;
 
@@ -65,6 +65,17 @@ impl Resolve {
 impl Requirements for Resolve {
     fn keys(&self) -> Vec<EncodedKey> {
         self.locks.iter().map(|lock| lock.key.encode()).collect()
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        let mut stored = StoredTs::default();
+        for LockToResolve { start_ts, decision, .. } in &self.locks {
+            stored.largest = stored.largest.max(*start_ts).max(decision.commit_version());
+            if *decision == TxnDecision::RolledBack && !self.skip_missing {
+                stored.rolled_back = stored.rolled_back.max(*start_ts);
+            }
+        }
+        stored
     }
 }
 

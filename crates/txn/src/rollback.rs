@@ -6,7 +6,8 @@
 //! **Collapsing.** A key on which many transactions fail would accumulate a record for each. A
 //! newer rollback therefore replaces the next older one: a late prewrite of the older transaction
 //! then conflicts with the newer record. A *protected* record stays, because it is the only trace
-//! of the decision on the primary.
+//! of the decision on the primary. A rollback more than an hour later neither replaces nor
+//! conflicts, so a record with a wrong timestamp cannot block its key for ever.
 //!
 //! **Overlapped rollback.** If another transaction has committed at exactly the start timestamp,
 //! its commit record stays and gets a flag for the rollback.
@@ -22,13 +23,17 @@ use crate::limits::encode_key;
 use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
-use crate::write::{Write, WriteKind};
+use crate::requirements::{Requirements, StoredTs};
+use crate::write::{Write, WriteKind, is_out_of_reach};
 use crate::writer::MvccWriter;
 
 impl Requirements for Rollback {
     fn keys(&self) -> Vec<EncodedKey> {
         self.keys.iter().map(Key::encode).collect()
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::of([self.start_ts])
     }
 }
 
@@ -150,6 +155,7 @@ fn write_rollback(
     if let Some((older_ts, older)) = reader.records(key, start_ts.prev()).next()?
         && older_ts < start_ts
         && older.is_collapsible()
+        && !is_out_of_reach(start_ts, older_ts)
     {
         writer.delete_write(key, older_ts);
     }

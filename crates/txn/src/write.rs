@@ -23,6 +23,7 @@ use kiva_base::Timestamp;
 use kiva_base::codec::DecodeError;
 use kiva_base::error::LockKind;
 
+use crate::limits::ROLLBACK_REACH_MS;
 use crate::lock::Lock;
 use crate::record::{RecordReader, ValueFamily, put_short_value, put_timestamp};
 
@@ -203,6 +204,11 @@ const fn kind_from_byte(byte: u8) -> Result<WriteKind, DecodeError> {
         b'R' => Ok(WriteKind::Rollback),
         _ => Err(DecodeError::Malformed("the kind of a write record")),
     }
+}
+
+/// Returns true if a rollback record is too far above a transaction to concern it.
+pub(crate) fn is_out_of_reach(rollback_ts: Timestamp, ts: Timestamp) -> bool {
+    rollback_ts.physical_ms().saturating_sub(ts.physical_ms()) > ROLLBACK_REACH_MS
 }
 
 #[cfg(test)]
