@@ -71,11 +71,13 @@ impl PortFlags {
     fn open(&self, flags: &EtcdFlags, data_dir: &Path) -> Result<ServerTls, CliError> {
         let Self { prefix, kind, crl } = *self;
         let is_peer = kind == PEER.kind;
-        let list = |name| {
+        let list = |name, pattern: fn(&str) -> String| {
             let name = format!("{kind}-cert-allowed-{name}");
-            flags.list(&name).map(str::to_owned).collect()
+            flags.list(&name).map(pattern).collect()
         };
-        let clients = AllowedNames { common: list("cn"), alternative: list("hostname") };
+        // etcd compares common names literally.
+        let common = list("cn", AllowedNames::exact);
+        let clients = AllowedNames { common, alternative: list("hostname", str::to_owned) };
         let (ca, crl) = (self.text(flags, "trusted-ca-file"), flags.text(crl));
         let is_auto = self.is_set(flags, "auto-tls")? && self.text(flags, "cert-file").is_empty();
         let verifies = self.is_set(flags, "client-cert-auth")?

@@ -122,7 +122,7 @@ impl TlsCredentials {
     ) -> Result<Self, TlsFileError> {
         Self::open_with(files, |material| {
             if nodes.is_empty() {
-                nodes.common.push(material.own_names.common.clone());
+                nodes.common.push(AllowedNames::exact(&material.own_names.common));
             }
             Some((hosts, nodes))
         })

@@ -35,7 +35,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// List of names, each exact or with `*.` for one label. One match is enough.
+/// List of names, each exact or with `*.` for one label. After a leading backslash the rest is
+/// exact. One match is enough.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AllowedNames {
     /// Patterns for the common name.
@@ -45,6 +46,11 @@ pub struct AllowedNames {
 }
 
 impl AllowedNames {
+    /// Returns the pattern that matches this name only.
+    pub fn exact(name: &str) -> String {
+        if name.starts_with(['*', '\\']) { format!("\\{name}") } else { name.to_owned() }
+    }
+
     /// True without any pattern.
     pub fn is_empty(&self) -> bool {
         self.common.is_empty() && self.alternative.is_empty()
@@ -59,6 +65,9 @@ impl AllowedNames {
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
+    if let Some(exact) = pattern.strip_prefix('\\') {
+        return !name.is_empty() && exact == name;
+    }
     match (pattern.strip_prefix("*."), name.split_once('.')) {
         (Some(domain), Some((label, rest))) => !label.is_empty() && rest == domain,
         _ => !name.is_empty() && pattern == name,

@@ -202,6 +202,21 @@ fn unusable_files_are_refused_with_their_path_and_the_cause() {
 }
 
 #[test]
+fn the_own_common_name_of_a_node_is_no_pattern() {
+    let ca = TestCa::new();
+    let files = ca.issue("*.example.test", "db1", days(-1, 1));
+    let node = TlsCredentials::open_node(files, vec!["db1".into()], AllowedNames::default());
+    let nodes = node.unwrap().node_names().cloned().unwrap();
+    let is_node = |common: &str| {
+        let mut names = super::identity::CertificateNames::default();
+        names.common = common.to_owned();
+        nodes.contains(&names)
+    };
+    assert!(is_node("*.example.test"));
+    assert!(!is_node("app.example.test"));
+}
+
+#[test]
 fn a_bad_replacement_keeps_the_previous_certificate() {
     let ca = TestCa::new();
     let files = ca.issue("node", "db1", days(-1, 1));
