@@ -35,6 +35,7 @@ mod serve;
 mod signals;
 mod store;
 mod systemd;
+mod umask;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -111,6 +112,10 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         kiva.command,
         CliCommand::Playground(_) | CliCommand::Scheduler(_) | CliCommand::Store(_)
     );
+    // Certificates are public, and their keys have a mode of their own.
+    if !matches!(kiva.command, CliCommand::Cert(_)) {
+        umask::make_private();
+    }
     // Info messages of a client command would distract from its result.
     if !matches!(kiva.command, CliCommand::Etcd(_)) {
         logs::start(&kiva.log, if is_server { "info" } else { "warn" })?;

@@ -81,7 +81,13 @@ fn writer(path: Option<&Path>) -> Result<BoxMakeWriter, CliError> {
 }
 
 fn open(path: &Path) -> io::Result<Arc<File>> {
-    OpenOptions::new().create(true).append(true).open(path).map(Arc::new)
+    let is_new = !path.exists();
+    let file = OpenOptions::new().create(true).append(true).open(path)?;
+    if is_new {
+        // Collectors of logs run as other users.
+        crate::umask::share(&file);
+    }
+    Ok(Arc::new(file))
 }
 
 /// Opens the log file again, after a rotation has renamed it. On failure the old one stays in use.

@@ -49,6 +49,7 @@ use crate::limits::{
     ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
 };
 use crate::monitor::Monitor;
+use crate::private_dir::create_engine_folder;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
     single_region,
@@ -385,7 +386,7 @@ impl EtcdPlace {
         is_founder: bool,
     ) -> Result<Arc<TreeEngine>, SchedulerStartError> {
         let path = self.path.join(ENGINE_FOLDER);
-        fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
+        create_engine_folder(&self.path).map_err(io_error("create", path.display()))?;
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
             memtable_bytes: ETCD_MEMTABLE_BYTES,

@@ -16,6 +16,7 @@ pub mod inspect;
 mod leader_proxy;
 pub mod limits;
 pub mod monitor;
+mod private_dir;
 mod reachability;
 mod read_budget;
 mod replicas;

@@ -31,7 +31,7 @@ pub(crate) const ENGINE_FOLDER: &str = "data";
 /// Folder of the log.
 pub(crate) const LOG_FOLDER: &str = "log";
 /// Folder of snapshots that are being received or wait to be installed.
-const SNAPSHOT_FOLDER: &str = "snapshots";
+pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 
 /// Running replicas of a store or a scheduler member.
 pub(crate) struct RunningReplicas {

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use crate::process::{Server, kiva_with_input};
 
@@ -199,4 +201,41 @@ fn a_row_refused_by_the_store_is_named() {
         let args = ["export", "-", "--format", "lines", mode, "--start", "a", "--end", "e"];
         assert_eq!(server.ctl(&args).done(), "a\nb\nd\n", "{mode}");
     }
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).expect("an existing file").permissions().mode() & 0o777
+}
+
+fn assert_private(path: &Path) {
+    assert_eq!(mode(path), if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
+    for entry in fs::read_dir(path).into_iter().flatten() {
+        assert_private(&entry.expect("a readable directory").path());
+    }
+}
+
+#[test]
+fn data_backups_and_exports_are_private() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let [data, backups, export, log, plain] = ["data", "backups", "all.csv", "kiva.log", "plain"]
+        .map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+    let flags = ["--stores", "1", "--data-dir", &data, "--log-file", &log];
+    let server = Server::playground(&flags);
+    server.ctl(&["txn", "put", "k", "v"]).done();
+    server.ctl(&["export", &export, "--txn"]).done();
+    server.ctl(&["backup", "create", &backups]).done();
+    server.kill();
+    for path in [&data, &backups, &export] {
+        assert_private(Path::new(path));
+    }
+    fs::write(&plain, "").unwrap();
+    assert_eq!(mode(Path::new(&log)), mode(Path::new(&plain)));
+
+    let folders = ["store-0/data", "store-0/log", "scheduler-0/data", "scheduler-0/snapshots"];
+    let folders = folders.map(|folder| Path::new(&data).join(folder));
+    for folder in &folders {
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let _server = Server::playground(&flags);
+    assert_eq!(folders.map(|folder| mode(&folder)), [0o750; 4]);
 }

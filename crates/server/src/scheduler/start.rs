@@ -1,7 +1,6 @@
 //! Steps of a member's start, in their order.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,6 +40,7 @@ use crate::limits::{
     UPGRADE_DELAY_MS,
 };
 use crate::monitor::Monitor;
+use crate::private_dir::create_engine_folder;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
 };
@@ -318,7 +318,7 @@ impl<'a> MemberStart<'a> {
 
 fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerStartError> {
     let path = config.data_dir.join(ENGINE_FOLDER);
-    fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
+    create_engine_folder(&config.data_dir).map_err(io_error("create", path.display()))?;
     let options = tree::Options {
         cache_bytes: SCHEDULER_CACHE_BYTES,
         memtable_bytes: SCHEDULER_MEMTABLE_BYTES,

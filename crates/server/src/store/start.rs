@@ -1,6 +1,5 @@
 //! Steps of a store's start, in their order.
 
-use std::fs;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,6 +34,7 @@ use crate::config::{MemoryBudget, StoreConfig};
 use crate::http;
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
 use crate::monitor::Monitor;
+use crate::private_dir::create_engine_folder;
 use crate::reachability::warn_if_unreachable;
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
 use crate::runtime::{
@@ -140,7 +140,7 @@ impl<'a> StoreStart<'a> {
     ) -> Result<StoreDirectory, StoreStartError> {
         let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, self.clock.clone()));
         let path = self.config.data_dir.join(ENGINE_FOLDER);
-        fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
+        create_engine_folder(&self.config.data_dir).map_err(io_error("create", path.display()))?;
         let options = kiva_engine::tree::Options {
             cache_bytes: self.memory.cache,
             memtable_bytes: self.memory.memtable,
