@@ -218,6 +218,8 @@ fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliEr
                 advertised.map(|url| url.trim_end_matches('/').to_owned()).collect()
             }
         },
+        has_jwt_tokens: flags.list("auth-token").next() == Some("jwt"),
+        skips_hash_check: flags.is_set("skip-hash-check")?,
         has_certificate_users: flags.is_set("client-cert-auth")?,
         restore_from: Some(flags.text("restore-from"))
             .filter(|it| !it.is_empty())

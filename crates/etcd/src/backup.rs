@@ -45,6 +45,12 @@ pub enum EtcdBackupError {
     /// Malformed file.
     #[error("not a complete snapshot of etcd ({0}): create one with `etcdctl snapshot save`")]
     Malformed(&'static str),
+    /// File of a size that no backup has.
+    #[error(
+        "the snapshot does not end with a checksum, so it is truncated or damaged: create one with \
+         `etcdctl snapshot save`, or add --skip-hash-check for the file `db` of a stopped etcd"
+    )]
+    NoChecksum,
     /// Pair beyond the limits.
     #[error("revision {0} has a key above 48 KiB or a value above 3 MiB")]
     TooLarge(i64),
@@ -112,21 +118,30 @@ fn save_versions(view: &MvccView, bolt: &mut BoltWriter<impl Write + Seek>) -> B
     Ok(view.changes(compacted, save)?)
 }
 
-/// Loads a backup, or the database file of a stopped etcd, into an empty engine. `token_key` signs
-/// tokens from then on. Returns the revision.
+/// Checks that a backup is complete and unchanged.
+pub fn verify(file: &mut (impl Read + Seek)) -> BackupResult<()> {
+    let size = file.seek(io::SeekFrom::End(0))?;
+    // The size of every page is a multiple of this.
+    if size % 512 != CHECKSUM_SIZE {
+        return Err(EtcdBackupError::NoChecksum);
+    }
+    let computed = checksum(file, size - CHECKSUM_SIZE)?;
+    let mut stored = [0; 32];
+    file.read_exact(&mut stored)?;
+    if computed != stored {
+        return Err(EtcdBackupError::Malformed("wrong checksum"));
+    }
+    Ok(())
+}
+
+/// Loads a [verified](verify) backup, or the database file of a stopped etcd, into an empty engine.
+/// `token_key` signs tokens from then on. Returns the revision.
 pub fn restore(
     mut file: impl Read + Seek,
     engine: &dyn Engine,
     token_key: Bytes,
 ) -> BackupResult<i64> {
     let size = file.seek(io::SeekFrom::End(0))?;
-    if size % 512 == CHECKSUM_SIZE {
-        let (computed, mut stored) = (checksum(&mut file, size - CHECKSUM_SIZE)?, [0; 32]);
-        file.read_exact(&mut stored)?;
-        if computed != stored {
-            return Err(EtcdBackupError::Malformed("wrong checksum"));
-        }
-    }
     let mut bolt = BoltReader::open(file, size)?;
     restore_versions(&mut bolt, engine)?;
     let (mut state, mut batch) = (MvccView::open(engine.snapshot())?.state, WriteBatch::new());

@@ -408,7 +408,10 @@ impl EtcdPlace {
         if is_founder {
             if let Some(backup) = &config.restore_from {
                 tracing::info!(file = %backup.display(), "restoring a snapshot");
-                let file = File::open(backup).map_err(io_error("open", backup.display()))?;
+                let mut file = File::open(backup).map_err(io_error("open", backup.display()))?;
+                if !config.skips_hash_check {
+                    backup::verify(&mut file)?;
+                }
                 let revision = backup::restore(file, &engine, token_key()?)?;
                 tracing::info!(revision, "restored a snapshot");
             }

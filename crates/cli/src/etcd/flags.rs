@@ -34,6 +34,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("initial-cluster", "MEMBERS", "", "All members as NAME=URL,… [default: this one alone]"),
     ("initial-cluster-state", "STATE", "new", "`existing` to join after `etcdctl member add`"),
     ("restore-from", "FILE", "", "Snapshot of etcd or Kiva with the data of a new cluster"),
+    ("skip-hash-check", SWITCH, "", "Restore a file without a checksum, such as etcd's `db`"),
     ("config-file", "FILE", "", "These settings as YAML; replaces flags and variables"),
     ("election-timeout", "MS", "500", "Election timeout of a new cluster"),
     ("auto-compaction-mode", "MODE", "periodic", "Or `revision`"),

@@ -39,6 +39,12 @@ pub struct EtcdConfig {
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
+    /// True if that backup is restored without a valid checksum.
+    #[serde(skip)]
+    pub skips_hash_check: bool,
+    /// True if the TTL of a token counts from the login instead of its last use.
+    #[serde(skip)]
+    pub has_jwt_tokens: bool,
     /// True if the common name of a client's certificate is its user, unless it sends a token.
     /// Always so on a scheduler with TLS.
     #[serde(skip)]
@@ -61,6 +67,8 @@ impl Default for EtcdConfig {
             log_entries_max: 128_000,
             standalone_urls: Vec::new(),
             restore_from: None,
+            skips_hash_check: false,
+            has_jwt_tokens: false,
             has_certificate_users: false,
         }
     }

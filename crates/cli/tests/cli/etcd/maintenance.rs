@@ -43,15 +43,27 @@ async fn a_snapshot_restores_history_leases_and_users() {
     assert_eq!(copy.revoke(lease).await.unwrap(), 8);
     assert_eq!(copy.range(prefix("k")).await.count, 180);
 
+    let size = bytes.len();
+    fs::write(&file, &bytes[..size - 32]).unwrap();
+    let unchecked = format!("--restore-from {} --skip-hash-check", file.display());
+    let (_unchecked, copy) = Members::one(&unchecked).await;
+    assert!(content(&auth::log_in(&copy, "root").await).await == content(&root).await);
+
     bytes[20_000] ^= 1;
-    fs::write(&file, &bytes).unwrap();
+    bytes.push(0);
     let line = format!(
         "etcd --data-dir {0}.dir --restore-from {0} --listen-client-urls http://127.0.0.1:0 \
          --listen-peer-urls http://127.0.0.1:0",
         file.display()
     );
-    let refused = kiva(&Vec::from_iter(line.split(' ')));
-    assert!(refused.code == Some(1) && refused.stderr.contains("wrong checksum"), "{refused:?}");
+    let missing = "does not end with a checksum";
+    for (size, reason) in
+        [(size, "wrong checksum"), (size - 1, missing), (size + 1, missing), (size - 32, missing)]
+    {
+        fs::write(&file, &bytes[..size]).unwrap();
+        let refused = kiva(&Vec::from_iter(line.split(' ')));
+        assert!(refused.code == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+    }
 }
 
 #[tokio::test]
