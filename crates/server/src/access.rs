@@ -19,7 +19,7 @@ mod users;
 use axum::Json;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -44,6 +44,10 @@ const KINDS: [(IdentityKind, &str); 4] = [
     (IdentityKind::Admin, "admin"),
     (IdentityKind::Node, "node"),
 ];
+
+/// Extension of a request on a port that only logs missing rights.
+#[derive(Clone)]
+pub(crate) struct NotEnforced;
 
 /// Reasons why a request is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -133,6 +137,25 @@ pub(crate) fn authorize<B>(
         request.extensions_mut().insert(sender);
     }
     checked
+}
+
+/// Checks an admitted request that is of class operate because of its arguments, and records it in
+/// the audit log. `sender` are its extensions, which have no identity without TLS.
+pub(crate) fn check_operate(sender: &Extensions, call: &str) -> Result<(), Status> {
+    let Some(identity) = sender.get::<Identity>() else { return Ok(()) };
+    let as_user = |user: &Caller| user.check(|_| Err(ADMIN_CALL.to_owned()));
+    let checked = check(CallClass::Operate, Some(identity))
+        .and_then(|()| sender.get::<Caller>().map_or(Ok(()), as_user));
+    match checked {
+        Err(denied) if sender.get::<NotEnforced>().is_none() => {
+            audit::refused_command(call, &denied);
+            Err(Status::permission_denied(denied.to_string()))
+        }
+        _ => {
+            audit::admitted_operation(identity, call);
+            Ok(())
+        }
+    }
 }
 
 fn check(class: CallClass, sender: Option<&Identity>) -> Result<(), AccessDenied> {

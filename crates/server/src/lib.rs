@@ -28,6 +28,7 @@ pub mod scheduler_client;
 pub mod service;
 mod start_error;
 pub mod store;
+mod tidb_txns;
 pub mod transport;
 mod wake_batch;
 

@@ -8,7 +8,12 @@ use super::AccessDenied;
 use crate::limits::REFUSAL_LOG_INTERVAL;
 use crate::runtime::is_due;
 
-/// Records a command that a store has refused. Equal ones are logged once in an interval.
+/// Records a call that is of class operate because of its arguments.
+pub(super) fn admitted_operation(sender: &Identity, call: &str) {
+    info!(target: "audit", name = &*sender.name, call, "admitted a call of class operate");
+}
+
+/// Records a command that a service has refused. Equal ones are logged once in an interval.
 pub(crate) fn refused_command(call: &str, denied: &AccessDenied) {
     let reason = denied.to_string();
     if is_due(format!("{call} {reason}"), REFUSAL_LOG_INTERVAL) {

@@ -174,6 +174,9 @@ impl RequestGuard {
             return Err(denied);
         }
         let Some(mode) = self.rights else { return Ok(()) };
+        if mode == TlsMode::Accept {
+            request.extensions_mut().insert(access::NotEnforced);
+        }
         let by_call = access::authorize(request, self.identity.as_ref());
         let by_user = |class| users.map_or(Ok(()), |users| users.admit(request)).map(|()| class);
         match (by_call.and_then(by_user), mode) {

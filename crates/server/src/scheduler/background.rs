@@ -69,7 +69,7 @@ impl MemberTask {
         let collecting = async {
             match self.etcd.config.is_standalone() {
                 true => pending().await,
-                false => gc::run(self.port.scheduler(), dialer, client_address).await,
+                false => gc::run(self.port.scheduler(), &self.etcd, dialer, client_address).await,
             }
         };
         let ends: [BoxFuture<'_, ()>; 8] = [

@@ -26,12 +26,15 @@ use kiva_scheduler::config::GcCollector;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::etcd::EtcdHost;
 use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
+use crate::tidb_txns::TidbTxn;
 
 /// Runs rounds of garbage collection whenever this member leads. Its client connects through the
 /// member's own `address`.
 pub(super) async fn run(
     mut leads: watch::Receiver<Option<Scheduler>>,
+    etcd: &EtcdHost,
     dialer: Dialer,
     address: String,
 ) {
@@ -64,7 +67,8 @@ pub(super) async fn run(
         if passed >= pause && is_due {
             passed = Duration::ZERO;
             let done =
-                advance_safe_point(&scheduler, &mut client, &mut idle, &members, gc_life).await;
+                advance_safe_point(&scheduler, etcd, &mut client, &mut idle, &members, gc_life)
+                    .await;
             // After a leader change or during shutdown a failed round is no problem.
             let is_over = leads.has_changed().unwrap_or(true);
             let is_first = streak.is_first(done.is_err() && !is_over);
@@ -90,6 +94,7 @@ type GcError = Box<dyn std::error::Error + Send + Sync>;
 /// Advances the safe point as far as possible and returns it.
 async fn advance_safe_point(
     scheduler: &Scheduler,
+    etcd: &EtcdHost,
     client: &mut Option<Client>,
     idle: &mut GcIdleCheck,
     members: &(Dialer, String),
@@ -104,6 +109,11 @@ async fn advance_safe_point(
         || oldest_ms <= scheduler.created_ms()
         || idle.is_over(safe_point, scheduler.last_write_ms(), now)
     {
+        return Ok(safe_point);
+    }
+    let oldest_txn = TidbTxn::oldest(etcd, scheduler).await?;
+    let target = oldest_txn.map_or(target, |txn| target.min(txn.safe_point_max()));
+    if target <= safe_point {
         return Ok(safe_point);
     }
     let api_version = scheduler.settings().api_version;

@@ -677,10 +677,10 @@ impl Pd for SchedulerService {
         &self,
         request: Request<SetGlobalGcBarrierRequest>,
     ) -> Result<Response<SetGlobalGcBarrierResponse>, Status> {
-        let request = request.into_inner();
+        let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
-        let (name, at) = (request.barrier_id.as_bytes(), Timestamp(request.barrier_ts));
-        let set = self.scheduler.set_gc_barrier(name, request.ttl_seconds, at).await;
+        let at = Timestamp(request.barrier_ts);
+        let set = self.scheduler.set_gc_barrier(&name, request.ttl_seconds, at).await;
         let (header, set) = self.respond(set)?;
         let new_barrier_info = set.map(gc::global_barrier);
         Ok(Response::new(SetGlobalGcBarrierResponse { header, new_barrier_info }))
@@ -690,9 +690,9 @@ impl Pd for SchedulerService {
         &self,
         request: Request<DeleteGlobalGcBarrierRequest>,
     ) -> Result<Response<DeleteGlobalGcBarrierResponse>, Status> {
-        let request = request.into_inner();
+        let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
-        let deleted = self.scheduler.delete_gc_barrier(request.barrier_id.as_bytes()).await;
+        let deleted = self.scheduler.delete_gc_barrier(&name).await;
         let (header, deleted) = self.respond(deleted)?;
         let deleted_barrier_info = deleted.flatten().map(gc::global_barrier);
         Ok(Response::new(DeleteGlobalGcBarrierResponse { header, deleted_barrier_info }))
@@ -714,11 +714,10 @@ impl Pd for SchedulerService {
     ) -> Result<Response<UpdateGcSafePointV2Response>, Status> {
         let UpdateGcSafePointV2Request { header, keyspace_id, safe_point } = request.into_inner();
         self.check(&header)?;
-        let moved = match gc::check_all(keyspace_id) {
-            Ok(()) => self.scheduler.update_safe_point(Timestamp(safe_point)).await,
-            Err(refusal) => Err(refusal.into()),
+        let (header, safe_point) = match gc::check_all(keyspace_id) {
+            Ok(()) => self.advance_both(safe_point).await?,
+            Err(refusal) => self.respond(Err(refusal))?,
         };
-        let (header, safe_point) = self.respond(moved)?;
         let new_safe_point = safe_point.unwrap_or_default().0;
         Ok(Response::new(UpdateGcSafePointV2Response { header, new_safe_point }))
     }
@@ -727,20 +726,17 @@ impl Pd for SchedulerService {
         &self,
         request: Request<UpdateServiceSafePointV2Request>,
     ) -> Result<Response<UpdateServiceSafePointV2Response>, Status> {
-        let request = request.into_inner();
+        let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
         let may = match &request.service_id[..] == GC_WORKER {
             true => gc::check_all(request.keyspace_id),
             false => Ok(()),
         };
         let (safe_point, ttl) = (Timestamp(request.safe_point), request.ttl);
-        let held = match may {
-            Ok(()) => {
-                self.scheduler.update_service_safe_point(request.service_id, ttl, safe_point).await
-            }
-            Err(refusal) => Err(refusal.into()),
+        let (header, held) = match may {
+            Ok(()) => self.update_service(&sender, request.service_id, ttl, safe_point).await?,
+            Err(refusal) => self.respond(Err(refusal))?,
         };
-        let (header, held) = self.respond(held)?;
         let answer = UpdateServiceSafePointV2Response { header, ..Default::default() };
         Ok(Response::new(match held {
             None => answer,
@@ -757,10 +753,10 @@ impl Pd for SchedulerService {
         &self,
         request: Request<SetGcBarrierRequest>,
     ) -> Result<Response<SetGcBarrierResponse>, Status> {
-        let request = request.into_inner();
+        let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
-        let (name, at) = (request.barrier_id.as_bytes(), Timestamp(request.barrier_ts));
-        let set = self.scheduler.set_gc_barrier(name, request.ttl_seconds, at).await;
+        let at = Timestamp(request.barrier_ts);
+        let set = self.scheduler.set_gc_barrier(&name, request.ttl_seconds, at).await;
         let (header, set) = self.respond(set)?;
         Ok(Response::new(SetGcBarrierResponse { header, new_barrier_info: set.map(gc::barrier) }))
     }
@@ -769,9 +765,9 @@ impl Pd for SchedulerService {
         &self,
         request: Request<DeleteGcBarrierRequest>,
     ) -> Result<Response<DeleteGcBarrierResponse>, Status> {
-        let request = request.into_inner();
+        let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
-        let deleted = self.scheduler.delete_gc_barrier(request.barrier_id.as_bytes()).await;
+        let deleted = self.scheduler.delete_gc_barrier(&name).await;
         let (header, deleted) = self.respond(deleted)?;
         let deleted_barrier_info = deleted.flatten().map(gc::barrier);
         Ok(Response::new(DeleteGcBarrierResponse { header, deleted_barrier_info }))
@@ -845,8 +841,7 @@ impl Pd for SchedulerService {
     ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
         let UpdateGcSafePointRequest { header, safe_point } = request.into_inner();
         self.check(&header)?;
-        let moved = self.scheduler.update_safe_point(Timestamp(safe_point)).await;
-        let (header, safe_point) = self.respond(moved)?;
+        let (header, safe_point) = self.advance_both(safe_point).await?;
         let new_safe_point = safe_point.unwrap_or_default().0;
         Ok(Response::new(UpdateGcSafePointResponse { header, new_safe_point }))
     }
@@ -855,12 +850,11 @@ impl Pd for SchedulerService {
         &self,
         request: Request<UpdateServiceGcSafePointRequest>,
     ) -> Result<Response<UpdateServiceGcSafePointResponse>, Status> {
-        let request = request.into_inner();
+        let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
         let (safe_point, ttl) = (Timestamp(request.safe_point), request.ttl);
-        let held =
-            self.scheduler.update_service_safe_point(request.service_id, ttl, safe_point).await;
-        let (header, held) = self.respond(held)?;
+        let (header, held) =
+            self.update_service(&sender, request.service_id, ttl, safe_point).await?;
         let Some((hold, ttl)) = held else {
             let empty = UpdateServiceGcSafePointResponse { header, ..Default::default() };
             return Ok(Response::new(empty));

@@ -406,6 +406,51 @@ async fn a_database_drives_garbage_collection_from_its_start() {
     assert_eq!(collector().await, "client");
 }
 
+#[tokio::test]
+async fn the_oldest_transaction_of_tidb_holds_the_safe_points_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut world = TestScheduler::start(dir.path()).await;
+    let header = world.header();
+    let etcd = KvClient::new(world.channel.clone());
+    let report = async |server: &str, start_ts: &'static str| {
+        let key = format!("/tidb/server/minstartts/{server}").into();
+        let put = EtcdPutRequest { key, value: start_ts.into(), ..Default::default() };
+        etcd.clone().put(put).await.unwrap();
+    };
+    let pd = world.pd.clone();
+    let advance = async |target| {
+        let request =
+            AdvanceTxnSafePointRequest { header: header.clone(), keyspace_scope: None, target };
+        let moved = pd.clone().advance_txn_safe_point(request).await.unwrap().into_inner();
+        assert_eq!(moved.header.unwrap().error, None);
+        (moved.new_txn_safe_point, moved.blocker_description)
+    };
+    for (server, start_ts) in [("a", "70"), ("b", "30"), ("c", "0"), ("d", "soon")] {
+        report(server, start_ts).await;
+    }
+    assert_eq!(advance(20).await, (20, String::new()));
+    let blocker = "`/tidb/server/minstartts/b` needs versions from 30 on";
+    assert_eq!(advance(100).await, (29, blocker.to_owned()));
+    report("b", "10").await;
+    assert_eq!(advance(100).await.0, 29, "the safe point never goes back");
+
+    report("b", "40").await;
+    let collector = UpdateServiceGcSafePointRequest {
+        header: header.clone(),
+        service_id: "gc_worker".into(),
+        ttl: i64::MAX,
+        safe_point: 100,
+    };
+    let held = world.pd.update_service_gc_safe_point(collector).await.unwrap().into_inner();
+    assert_eq!((held.service_id, held.min_safe_point), ("/tidb/server/minstartts/b".into(), 39));
+
+    report("b", "200").await;
+    let both = UpdateGcSafePointRequest { header: header.clone(), safe_point: 100 };
+    assert_eq!(world.pd.update_gc_safe_point(both).await.unwrap().into_inner().new_safe_point, 69);
+    report("a", "200").await;
+    assert_eq!(advance(100).await, (100, String::new()));
+}
+
 /// First reads below a timestamp are forbidden, then old versions are deleted.
 #[tokio::test]
 async fn a_client_advances_both_safe_points() {
