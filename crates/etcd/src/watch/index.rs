@@ -13,7 +13,8 @@ pub(super) struct RangeIndex<T> {
     by_length: BTreeMap<usize, RangesByPrefix<T>>,
 }
 
-type RangesByPrefix<T> = BTreeMap<Bytes, Vec<(KeyRange, T)>>;
+/// Values by prefix, and then by the start and the end of their range.
+type RangesByPrefix<T> = BTreeMap<Bytes, BTreeMap<(Bytes, Bytes), T>>;
 
 impl<T: Default> RangeIndex<T> {
     pub(super) fn new() -> Self {
@@ -29,11 +30,10 @@ impl<T: Default> RangeIndex<T> {
         let prefix = common_prefix(range);
         let by_prefix = self.by_length.entry(prefix.len()).or_default();
         let mut ranges = by_prefix.remove(&prefix).unwrap_or_default();
-        let position = ranges.iter().position(|(other, _)| other == range);
-        let mut entry =
-            position.map_or_else(|| (range.clone(), T::default()), |at| ranges.swap_remove(at));
-        if change(&mut entry.1) {
-            ranges.push(entry);
+        let bounds = (range.start().clone(), range.end().clone());
+        let mut value = ranges.remove(&bounds).unwrap_or_default();
+        if change(&mut value) {
+            ranges.insert(bounds, value);
         }
         if !ranges.is_empty() {
             by_prefix.insert(prefix, ranges);
@@ -48,7 +48,12 @@ impl<T: Default> RangeIndex<T> {
             .by_length
             .range_mut(..=key.len())
             .filter_map(|(length, it)| it.get_mut(&key[..*length]));
-        filed.flatten().filter(|(range, _)| range.contains(key)).map(|(_, value)| value)
+        filed
+            .flat_map(move |ranges| {
+                ranges.iter_mut().take_while(move |((start, _), _)| start <= key)
+            })
+            .filter(move |((_, end), _)| end.is_empty() || key < &end[..])
+            .map(|(_, value)| value)
     }
 }
 
