@@ -1,6 +1,7 @@
 //! Users and their rights.
 
 use kiva_proto::authpb::{Permission, permission};
+use rustix::process::Signal;
 use tonic::Code;
 
 use super::client::*;
@@ -95,4 +96,28 @@ async fn a_token_is_needed_and_ends_with_its_password() {
     let mut auth = auth_client::AuthClient::new(etcd.channel.clone());
     auth.user_change_password(root.request(change)).await.unwrap();
     assert_eq!(error(user.try_range(key("r")).await), invalid);
+}
+
+#[tokio::test]
+async fn failed_logins_and_changes_of_users_are_logged_without_secrets() {
+    let (mut members, etcd) = Members::one("--bcrypt-cost 4").await;
+    let [root, _] = enable(&etcd).await;
+    let mut auth = auth_client::AuthClient::new(etcd.channel.clone());
+    for name in ["user", "user", "secret"] {
+        let login = AuthenticateRequest { name: name.into(), password: "secret2".into() };
+        auth.authenticate(login).await.unwrap_err();
+    }
+    auth.user_delete(root.request(AuthUserDeleteRequest { name: "user".into() })).await.unwrap();
+
+    let log = members.take(0).signal(Signal::TERM).stderr;
+    for parts in [
+        ["changed users", "add user root"],
+        ["\"root\"", "delete user user"],
+        ["\"user\"", "wrong password"],
+        ["refused a login", "unknown user"],
+    ] {
+        let lines = log.lines().filter(|line| parts.iter().all(|it| line.contains(it)));
+        assert_eq!(lines.count(), 1, "{parts:?}: {log}");
+    }
+    assert!(!log.contains("secret") && !log.contains("own/"), "{log}");
 }

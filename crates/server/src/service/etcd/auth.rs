@@ -12,6 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::{EtcdService, Served, respond, status};
+use crate::access::audit;
 use crate::etcd::token_key;
 
 #[tonic::async_trait]
@@ -179,8 +180,13 @@ impl EtcdService {
         request: Request<T>,
         change: impl FnOnce(T) -> Change,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let request = request.map(|it| AuthChange { change: Some(change(it)) });
-        Ok(self.execute(request, Op::Auth).await?.0)
+        let (caller, request) = self.open(request).await?;
+        let change = change(request);
+        let summary = summary(&change);
+        let op = Op::Auth(AuthChange { change: Some(change) });
+        let result = self.member.execute(&caller, op).await;
+        audit::etcd_change(&caller.user, &summary, result.as_ref().err());
+        Ok(self.member.header(result.map_err(status)?.revision))
     }
 
     /// Returns users and roles to root, and to a user that satisfies `is_allowed`.
@@ -227,16 +233,39 @@ impl EtcdService {
         let auth = Some(self.member.auth(&view)?)
             .filter(|auth| auth.is_enabled)
             .ok_or(EtcdError::AUTH_NOT_ENABLED)?;
-        let user = auth.users.get(&request.name).ok_or(EtcdError::AUTH_FAILED)?;
+        let Some(user) = auth.users.get(&request.name) else {
+            audit::failed_login(None);
+            return Err(EtcdError::AUTH_FAILED);
+        };
         let hash = String::from_utf8_lossy(&user.password).into_owned();
         let verify = move || match bcrypt::verify(request.password, &hash) {
             Ok(true) => Ok(()),
             _ => Err(EtcdError::AUTH_FAILED),
         };
-        self.member.blocking(verify).await?;
+        self.member
+            .blocking(verify)
+            .await
+            .inspect_err(|_| audit::failed_login(Some(&user.name)))?;
         Ok(AuthenticateResponse {
             header: self.header(&view),
             token: self.member.issue_token(&auth, user),
         })
+    }
+}
+
+/// Describes a change for the audit log, without passwords and keys.
+fn summary(change: &Change) -> String {
+    match change {
+        Change::Enable(_) => "enable authentication".to_owned(),
+        Change::Disable(_) => "disable authentication".to_owned(),
+        Change::UserAdd(it) => format!("add user {:.100}", it.name),
+        Change::UserChangePassword(it) => format!("change the password of {:.100}", it.name),
+        Change::UserDelete(it) => format!("delete user {:.100}", it.name),
+        Change::UserGrantRole(it) => format!("grant role {:.100} to {:.100}", it.role, it.user),
+        Change::UserRevokeRole(it) => format!("revoke role {:.100} from {:.100}", it.role, it.name),
+        Change::RoleAdd(it) => format!("add role {:.100}", it.name),
+        Change::RoleDelete(it) => format!("delete role {:.100}", it.role),
+        Change::RoleGrantPermission(it) => format!("grant a permission to {:.100}", it.name),
+        Change::RoleRevokePermission(it) => format!("revoke a permission from {:.100}", it.role),
     }
 }
