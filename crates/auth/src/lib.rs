@@ -18,7 +18,7 @@ mod rights;
 
 pub use grant::{Grant, GrantedKeys, Permission};
 pub use policy::{ADMIN, AuthChange, AuthChangeError, AuthPolicy};
-pub use rights::UserRights;
+pub use rights::{RangeUnion, UserRights};
 
 /// Path of the policy in the scheduler's HTTP API.
 pub const POLICY_PATH: &str = "/kiva/v1/auth";

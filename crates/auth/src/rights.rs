@@ -15,7 +15,7 @@ pub struct UserRights {
 
 /// Set of keys. Invariant: the ranges are in order, and neither overlap nor touch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct RangeUnion(Vec<(Bytes, Bytes)>);
+pub struct RangeUnion(Vec<(Bytes, Bytes)>);
 
 const PARTS: [Permission; 2] = [Permission::Read, Permission::Write];
 
@@ -27,7 +27,9 @@ impl UserRights {
     pub(crate) fn of<'a>(grants: impl Iterator<Item = &'a Grant> + Clone) -> Self {
         let union = |keys, part| {
             let applies = |it: &&Grant| it.keys == keys && it.permission.includes(part);
-            RangeUnion::of(grants.clone().filter(applies))
+            RangeUnion::of(
+                grants.clone().filter(applies).map(|it| (it.start.clone(), it.end.clone())),
+            )
         };
         let keys = [GrantedKeys::Raw, GrantedKeys::Txn].map(|it| PARTS.map(|part| union(it, part)));
         Self { is_admin: false, keys }
@@ -52,9 +54,7 @@ impl UserRights {
         start: &[u8],
         end: &[u8],
     ) -> bool {
-        self.allows(mode, permission, |keys| {
-            keys.end_around(start).is_some_and(|it| reaches(it, end))
-        })
+        self.allows(mode, permission, |keys| keys.covers(start, end))
     }
 
     /// Returns true if the user may read or write some key of a kind.
@@ -74,8 +74,10 @@ impl UserRights {
 }
 
 impl RangeUnion {
-    fn of<'a>(grants: impl Iterator<Item = &'a Grant>) -> Self {
-        let mut ranges = Vec::from_iter(grants.map(|it| (it.start.clone(), it.end.clone())));
+    /// Merges ranges that are not empty, each with its start and its end. An empty end is
+    /// unbounded.
+    pub fn of(ranges: impl Iterator<Item = (Bytes, Bytes)>) -> Self {
+        let mut ranges = Vec::from_iter(ranges);
         ranges.sort();
         ranges.dedup_by(|(start, end), (_, last_end)| {
             let continues = last_end.is_empty() || start <= last_end;
@@ -85,6 +87,11 @@ impl RangeUnion {
             continues
         });
         Self(ranges)
+    }
+
+    /// Returns true if the set has `start` and all keys up to `end`, which is empty if unbounded.
+    pub fn covers(&self, start: &[u8], end: &[u8]) -> bool {
+        self.end_around(start).is_some_and(|it| reaches(it, end))
     }
 
     /// Returns the end of the range that contains a key.

@@ -13,7 +13,7 @@ use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{Replica, RequestContext, Router};
 
-use crate::auth::{Rights, TokenUse};
+use crate::auth::{Rights, TokenExpiry, TokenUse};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
@@ -40,8 +40,10 @@ pub struct Options {
     pub quota_bytes: Option<i64>,
     /// Interval of progress notifications for idle watches.
     pub progress_interval: Duration,
-    /// Time after which an unused token expires.
+    /// Time after which a token expires.
     pub token_ttl: Duration,
+    /// Event from which that time counts.
+    pub token_expiry: TokenExpiry,
     /// Number of concurrent callers from which a batch waits a moment for them, up to
     /// [`limits::GATHERED_MAX`].
     pub gather_from: usize,
@@ -65,6 +67,7 @@ impl Default for Options {
             quota_bytes: None,
             progress_interval: Duration::from_secs(600),
             token_ttl: Duration::from_secs(300),
+            token_expiry: TokenExpiry::default(),
             gather_from: 8,
             entry_size: limits::ENTRY_SIZE,
             ring_size: limits::RING_SIZE,

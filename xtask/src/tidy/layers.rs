@@ -33,7 +33,7 @@ const TABLE: [Row; 23] = [
     row("raftstore", &["base", "proto", "metrics", "raft", "engine", "raftlog"]),
     row("kv", &["base", "metrics", "api", "engine", "txn", "coprocessor", "raftstore"]),
     row("scheduler", &["base", "auth", "proto", "metrics", "api", "engine", "raftstore"]),
-    row("etcd", &["base", "proto", "engine", "raftstore"]),
+    row("etcd", &["base", "auth", "proto", "engine", "raftstore"]),
     row("client", &["base", "proto", "net", "api"]),
     row(
         "server",

@@ -48,7 +48,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("max-request-bytes", "BYTES", "", "Largest write request [default: 1572864]"),
     ("max-txn-ops", "N", "", "Most operations of a transaction [default: 128]"),
     ("watch-progress-notify-interval", "DURATION", "10m", "Interval for idle watches"),
-    ("auth-token", "KIND", "simple", "Only its option `ttl` has an effect"),
+    ("auth-token", "KIND", "simple", "With `jwt,ttl=5m` a token ends 5 min after the login"),
     ("auth-token-ttl", "SECONDS", "300", "Life of an unused token"),
     ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
     ("cache-bytes", "BYTES", "", "Size of the block cache [default: 268435456]"),

@@ -1,8 +1,8 @@
 //! Tokens: signed statements that a user has shown its password.
 //!
 //! A token is the hexadecimal form of signature, time of issue, credentials and user name. Every
-//! member can verify it, so a login writes nothing. It ends with a change of the password, and on
-//! each member after a time without use.
+//! member can verify it, so a login writes nothing. It ends with a change of the password, and
+//! when it [expires](TokenExpiry).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -13,6 +13,16 @@ use sha2::{Digest, Sha256};
 use crate::error::{EtcdError, EtcdResult};
 use crate::member::EtcdMember;
 use crate::pb::{AuthState, Caller, User};
+
+/// Event from which the TTL of a token counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TokenExpiry {
+    /// Last use on a member, as for etcd's simple tokens.
+    #[default]
+    AfterLastUse,
+    /// Login, as for a JSON web token.
+    AfterLogin,
+}
 
 /// Time of the last use in Unix milliseconds, by the signature of a token.
 #[derive(Default)]
@@ -71,7 +81,7 @@ impl EtcdMember {
         let find = |auth: &AuthState| match auth.users.get(name) {
             Some(user) => {
                 let credentials = credentials(user);
-                Some(Caller { user: name.to_owned(), credentials, is_internal: false })
+                Some(Caller { user: name.to_owned(), credentials, ..Caller::default() })
             }
             None => (!auth.is_enabled).then(Caller::default),
         };
@@ -95,12 +105,16 @@ impl EtcdMember {
         let caller = Caller {
             user: str::from_utf8(user).ok()?.to_owned(),
             credentials: u64::from_be_bytes(*credentials),
-            is_internal: false,
+            ..Caller::default()
         };
         let ttl_ms = self.options.token_ttl.as_millis() as u64;
-        self.tokens
-            .touch(signature, u64::from_be_bytes(*issued_ms), self.clock.wall_ms(), ttl_ms)
-            .then_some(caller)
+        let issued_ms = u64::from_be_bytes(*issued_ms);
+        let now_ms = self.clock.wall_ms();
+        let is_valid = match self.options.token_expiry {
+            TokenExpiry::AfterLastUse => self.tokens.touch(signature, issued_ms, now_ms, ttl_ms),
+            TokenExpiry::AfterLogin => now_ms.saturating_sub(issued_ms) <= ttl_ms,
+        };
+        is_valid.then_some(caller)
     }
 }
 

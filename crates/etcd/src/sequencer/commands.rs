@@ -1,5 +1,7 @@
 //! Rules of each command.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 
 use super::Sequencer;
@@ -76,27 +78,25 @@ impl Sequencer<'_> {
 
     fn authorize(&self, draft: &Draft, caller: &Caller, op: &Op) -> EtcdResult<()> {
         let rights = Rights::of(&self.auth, caller)?;
-        if rights.is_root() {
+        if rights.has_all_keys() {
             return Ok(());
         }
-        // A lease gives power over its keys, or reveals them.
-        let on_lease = |lease, access| {
-            draft
-                .lease_keys(lease)?
-                .iter()
-                .try_for_each(|key| rights.check(access, key, &Default::default()))
-        };
+        let on_lease = |lease, access| rights.check_lease(access, || draft.lease_keys(lease));
         match op {
             Op::Kv(RequestOp { request: Some(operation) }) => {
                 rights.check_operation(operation)?;
+                let mut seen = BTreeSet::new();
                 let mut is_foreign = |it: &Operation| {
                     let Operation::RequestPut(put) = it else { return false };
-                    put.lease != 0 && on_lease(put.lease, Type::Write).is_err()
+                    put.lease != 0
+                        && seen.insert(put.lease)
+                        && on_lease(put.lease, Type::Write).is_err()
                 };
-                refuse_if(any(operation, &mut is_foreign), EtcdError::DENIED)
+                refuse_if(!rights.is_root() && any(operation, &mut is_foreign), EtcdError::DENIED)
             }
             Op::LeaseRevoke(lease) | Op::LeaseKeepAlive(lease) => on_lease(*lease, Type::Write),
             Op::LeaseTimeToLive(request) if request.keys => on_lease(request.id, Type::Read),
+            _ if rights.is_root() => Ok(()),
             Op::LeaseLeases(_) => {
                 self.leases.ids().try_for_each(|lease| on_lease(lease, Type::Read))
             }

@@ -165,6 +165,8 @@ const FOR_ADMINS: &[&str] = &[
     "/import_sstpb.ImportSST/",
     "/kivapb.RawSnapshots/",
     "/meta_storagepb.MetaStorage/",
+    "/pdpb.PD/LoadGlobalConfig",
+    "/pdpb.PD/WatchGlobalConfig",
     "/pdpb.PD/Split",
     "/pdpb.PD/ScatterRegion",
     "/schedulerpb.Scheduler/ScatterRegion",

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kiva_etcd::auth::TokenExpiry;
 use serde::Deserialize;
 
 use super::{ServerConfigError, check_range, invalid};
@@ -107,6 +108,11 @@ impl EtcdConfig {
             quota_bytes: i64::try_from(self.quota_bytes).ok().filter(|quota| *quota > 0),
             progress_interval: Duration::from_millis(self.progress_interval_ms.max(100)),
             token_ttl: Duration::from_millis(self.token_ttl_ms),
+            token_expiry: if self.has_jwt_tokens {
+                TokenExpiry::AfterLogin
+            } else {
+                TokenExpiry::AfterLastUse
+            },
             run_blocking: crate::runtime::spawn_read,
             ..Default::default()
         }

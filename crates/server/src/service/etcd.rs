@@ -36,6 +36,9 @@ const REQUIRES_LEADER: &str = "hasleader";
 /// metadata is all that streams keep of their request.
 const CERTIFICATE_USER: &str = "kiva-certificate-user";
 
+/// Metadata that the front sets for a user of the cluster who is no administrator.
+const RESTRICTED: &str = "kiva-restricted";
+
 /// Result of a method.
 type Served<T> = Result<Response<T>, Status>;
 
@@ -59,6 +62,11 @@ fn respond<T>(result: EtcdResult<T>) -> Served<T> {
 
 impl EtcdService {
     async fn caller(&self, metadata: &MetadataMap) -> EtcdResult<Caller> {
+        let is_restricted = metadata.contains_key(RESTRICTED);
+        Ok(Caller { is_restricted, ..self.identify(metadata).await? })
+    }
+
+    async fn identify(&self, metadata: &MetadataMap) -> EtcdResult<Caller> {
         let Some(token) = metadata.get("token").or_else(|| metadata.get("authorization")) else {
             let name =
                 self.host.config.has_certificate_users.then(|| metadata.get(CERTIFICATE_USER));

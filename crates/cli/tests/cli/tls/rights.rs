@@ -19,7 +19,7 @@ use crate::process::Server;
 const SETTINGS: &str = "POST /pd/api/v1/config\ncontent-type: application/json";
 const CHANGE: &str = r#"{"max-replicas":3}"#;
 
-fn channel(dialer: &Dialer, address: &str) -> Channel {
+pub(super) fn channel(dialer: &Dialer, address: &str) -> Channel {
     dialer.connect_lazy(&Endpoint::from_shared(format!("http://{address}")).unwrap())
 }
 

@@ -2,8 +2,12 @@
 
 use kiva_client::{Client, Options};
 use kiva_net::{TlsCredentials, TlsFiles};
+use kiva_proto::pdpb::pd_client::PdClient;
+use kiva_proto::pdpb::*;
 use rustix::process::Signal;
+use tonic::Code;
 
+use super::rights::channel;
 use super::{CertDir, http, words};
 use crate::process::{CommandResult, Server};
 
@@ -104,6 +108,80 @@ async fn a_revoked_permission_ends_on_open_streams_of_all_stores() {
         let change = r#"{"change": "disable"}"#;
         assert_eq!(http(&it.dir.dialer("ann"), member, "POST /kiva/v1/auth", change).await.0, 403);
         assert_eq!(http(&it.dir.dialer("bob"), member, "GET /livez", "").await.0, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_user_can_only_hold_the_safe_point_back_with_barriers_of_its_own() {
+    let it = WithUsers::start(&["--schedulers", "3", "--stores", "1"], "");
+    for member in it.cluster.address.split(',') {
+        let [mut root, mut ann] =
+            ["root", "ann"].map(|name| PdClient::new(channel(&it.dir.dialer(name), member)));
+        let members = root.get_members(GetMembersRequest::default());
+        let cluster_id = members.await.unwrap().into_inner().header.unwrap().cluster_id;
+        let header = Some(RequestHeader { cluster_id, ..Default::default() });
+        let service = |name: &'static str, ttl, safe_point| UpdateServiceGcSafePointRequest {
+            header: header.clone(),
+            service_id: name.into(),
+            ttl,
+            safe_point,
+        };
+        let state = async |root: &mut PdClient<_>| {
+            let request = GetGcStateRequest { header: header.clone(), ..Default::default() };
+            let state = root.get_gc_state(request).await.unwrap().into_inner().gc_state.unwrap();
+            let barriers = state.gc_barriers.iter();
+            let barriers = barriers.map(|it| format!("{}@{}", it.barrier_id, it.barrier_ts));
+            format!("{} {}", state.txn_safe_point, Vec::from_iter(barriers).join(" "))
+        };
+        root.update_service_gc_safe_point(service("gc_worker", i64::MAX, 5)).await.unwrap();
+        root.update_service_gc_safe_point(service("backup", 600, 50)).await.unwrap();
+
+        let refused = ann.update_service_gc_safe_point(service("gc_worker", i64::MAX, 40)).await;
+        assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
+        let for_all = UpdateServiceSafePointV2Request {
+            header: header.clone(),
+            keyspace_id: u32::MAX,
+            service_id: "gc_worker".into(),
+            ttl: i64::MAX,
+            safe_point: 40,
+        };
+        let refused = ann.update_service_safe_point_v2(for_all).await;
+        assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
+
+        ann.update_service_gc_safe_point(service("backup", 600, 90)).await.unwrap();
+        assert_eq!(state(&mut root).await, "5 \"ann\"/backup@90 backup@50");
+        let barrier_id = "backup".to_owned();
+        let delete =
+            DeleteGcBarrierRequest { header: header.clone(), barrier_id, ..Default::default() };
+        ann.delete_gc_barrier(delete).await.unwrap();
+        assert_eq!(state(&mut root).await, "5 backup@50");
+    }
+    let log = it.cluster.signal(Signal::TERM).stderr;
+    for parts in [["root", "admitted", "gc_worker"], ["ann", "refused", "gc_worker"]] {
+        let has_all = |line: &str| parts.iter().all(|it| line.contains(it));
+        assert!(log.lines().any(has_all), "{parts:?}: {log}");
+    }
+}
+
+#[tokio::test]
+async fn the_keys_of_kiva_and_tidb_in_etcds_api_are_for_administrators() {
+    let it = WithUsers::start(&["--schedulers", "3", "--stores", "1"], "");
+    let [root, ann] = ["root", "ann"].map(|name| it.dir.dialer(name));
+    // `/kiva/a` and `/app/a` in Base64.
+    let [reserved, other] = [r#"{"key": "L2tpdmEvYQ=="}"#, r#"{"key": "L2FwcC9h"}"#];
+    for member in it.cluster.address.split(',') {
+        for (dialer, key, expected) in
+            [(&root, reserved, 200), (&ann, reserved, 403), (&ann, other, 200)]
+        {
+            for request in ["POST /v3/kv/put", "POST /v3/kv/range"] {
+                let (status, text) = http(dialer, member, request, key).await;
+                assert_eq!(status, expected, "{request} {key}: {text}");
+            }
+        }
+        let mut scheduler = PdClient::new(channel(&ann, member));
+        let load = LoadGlobalConfigRequest { config_path: "/kiva".into(), names: Vec::new() };
+        let refused = scheduler.load_global_config(load).await;
+        assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
     }
 }
 

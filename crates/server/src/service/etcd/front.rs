@@ -27,7 +27,8 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
-use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, gateway, status};
+use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, gateway, status};
+use crate::access::Caller;
 use crate::etcd::{EtcdHandle, http};
 use crate::grpc_message;
 use crate::limits::ETCD_REQUEST_SLACK;
@@ -86,6 +87,9 @@ impl ClientFront {
             let name = name.and_then(|name| HeaderValue::from_bytes(name).ok());
             let name = name.unwrap_or(HeaderValue::from_static(""));
             request.headers_mut().insert(CERTIFICATE_USER, name);
+        }
+        if request.extensions().get::<Caller>().and_then(Caller::restricted_name).is_some() {
+            request.headers_mut().insert(RESTRICTED, HeaderValue::from_static("1"));
         }
         let routes = match self.grpc.get() {
             Some(routes) => Some(routes),

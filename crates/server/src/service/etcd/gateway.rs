@@ -139,6 +139,9 @@ async fn call(
     if let Some(identity) = head.extensions.get::<kiva_net::Identity>() {
         call = call.extension(identity.clone());
     }
+    if let Some(user) = head.extensions.get::<crate::access::Caller>() {
+        call = call.extension(user.clone());
+    }
     for (name, value) in &head.headers {
         let metadata = name
             .as_str()

@@ -1,7 +1,7 @@
 //! `etcdserverpb.KV`.
 
 use bytes::Bytes;
-use kiva_etcd::auth::INTERNAL;
+use kiva_etcd::auth::{INTERNAL, SAFE_POINT_KEY};
 use kiva_etcd::keys::{branch, equals, span};
 use kiva_etcd::pb::compare::TargetUnion;
 use kiva_etcd::pb::*;
@@ -11,15 +11,12 @@ use tonic::{Request, Response, Status};
 
 use super::{EtcdService, Served, respond, status};
 
-/// Key at which older clients of TiKV read the safe point.
-const SAFE_POINT: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
-
 #[tonic::async_trait]
 impl kv_server::Kv for EtcdService {
     async fn range(&self, request: Request<RangeRequest>) -> Served<RangeResponse> {
         let (caller, request) = self.open(request).await?;
         if request.key.starts_with(b"/tidb")
-            && span(&request.key, &request.range_end).contains(SAFE_POINT)
+            && span(&request.key, &request.range_end).contains(SAFE_POINT_KEY)
             && !self.host.config.is_standalone()
         {
             Box::pin(self.raise_safe_point()).await?;
@@ -67,7 +64,7 @@ impl EtcdService {
             .get_gc_state(GetGcStateRequest { header, ..Default::default() })
             .await?;
         let known = state.into_inner().gc_state.map_or(0, |state| state.txn_safe_point);
-        let key = Bytes::from_static(SAFE_POINT);
+        let key = Bytes::from_static(SAFE_POINT_KEY);
         let get = RangeRequest { key: key.clone(), ..Default::default() };
         let saved =
             self.member.range(&INTERNAL, get).await.map_err(status)?.kvs.pop().unwrap_or_default();
