@@ -5,7 +5,6 @@ mod entries;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, Order};
 use kiva_engine::WriteBatch;
 
 use crate::error::{EtcdError, EtcdResult};
@@ -15,7 +14,7 @@ use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::*;
 use crate::range::{collect, header};
-use crate::records::{META, attachment_key, size_of};
+use crate::records::size_of;
 use crate::validate::{operations, refuse_if};
 use crate::view::{MvccView, VersionVisitor};
 
@@ -158,13 +157,7 @@ impl Draft {
 
     /// Returns the keys that are attached to a lease.
     pub(crate) fn lease_keys(&self, lease: i64) -> EtcdResult<BTreeSet<Bytes>> {
-        let prefix = attachment_key(lease, &[]);
-        let skipped = prefix.len();
-        let mut stored = self.view.snapshot.iter(META, &KeyRange::prefix(prefix), Order::Forward);
-        let mut keys = BTreeSet::new();
-        while let Some((key, _)) = stored.next()? {
-            keys.insert(key.slice(skipped..));
-        }
+        let mut keys = self.view.lease_keys(lease)?;
         keys.retain(|key| !self.overlay.contains_key(key));
         let written = self.overlay.values().filter_map(|at| self.changes[*at].version.as_ref());
         keys.extend(written.filter(|it| it.lease == lease).map(|it| it.key.clone()));

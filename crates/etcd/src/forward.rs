@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join_all, select};
 use kiva_base::StoreId;
 use kiva_base::clock::BoxFuture;
 
@@ -11,7 +11,7 @@ use crate::error::{EtcdError, EtcdResult};
 use crate::limits::TICK;
 use crate::member::EtcdMember;
 use crate::pb::{Command, Failure, Outcome, Reply};
-use crate::queue::fail_all;
+use crate::queue::{CommandQueue, fail_all};
 
 /// Connection to the other members.
 pub trait LeaderPort: Send + Sync {
@@ -35,26 +35,22 @@ pub enum ForwardError {
 impl EtcdMember {
     /// Executes commands of another member's clients. They are never forwarded again.
     pub async fn execute_forwarded(&self, commands: Vec<Command>) -> Vec<Reply> {
-        let pending: Vec<_> =
-            commands.into_iter().map(|command| self.local.push(command)).collect();
-        let mut replies = Vec::with_capacity(pending.len());
-        for reply in pending {
-            replies.push(reply.await.unwrap_or_else(|EtcdError { code, text }| Reply {
-                outcome: Some(Outcome::Failure(Failure { code, text: text.into() })),
-                ..Default::default()
-            }));
-        }
-        replies
+        let results = join_all(commands.into_iter().map(|it| self.execute_here(it))).await;
+        let failure = |EtcdError { code, text }| Reply {
+            outcome: Some(Outcome::Failure(Failure { code, text: text.into() })),
+            ..Default::default()
+        };
+        results.into_iter().map(|result| result.unwrap_or_else(failure)).collect()
     }
 
-    /// Forwards one batch after the other.
-    pub(crate) async fn run_forwarding(&self, port: &dyn LeaderPort) {
+    /// Forwards one batch of a queue after the other.
+    pub(crate) async fn run_forwarding(&self, queue: &CommandQueue, port: &dyn LeaderPort) {
         loop {
-            let batch = self.remote.next_batch(&*self.clock, self.options.gather_from).await;
+            let batch = queue.next_batch(&*self.clock, self.options.gather_from).await;
             let (commands, senders): (Vec<_>, Vec<_>) =
                 batch.into_iter().map(|it| (it.command, it.reply)).unzip();
             let replies = self.forward(port, commands).await;
-            self.remote.expect_again(senders.len());
+            queue.expect_again(senders.len());
             match replies {
                 Ok(replies) => senders
                     .into_iter()

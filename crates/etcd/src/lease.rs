@@ -1,27 +1,63 @@
 //! Deadlines of leases, in the memory of the leader.
 //!
 //! A new leader starts every lease again with its full TTL, so a lease never ends early, and a
-//! renewal needs no write.
+//! renewal needs no write. It does not wait for the writes of others either: it moves the deadline
+//! when it arrives, and is answered as soon as the member knows that it still leads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::Moment;
+use futures_util::future::Either;
+use kiva_base::{Moment, RaftTerm};
 
-/// TTL in seconds and deadline of each lease.
+use crate::auth::Rights;
+use crate::error::{EtcdError, EtcdResult};
+use crate::flaw::EtcdFlaw;
+use crate::limits::{STALL_GRACE, STALL_MIN};
+use crate::member::EtcdMember;
+use crate::pb::permission::Type;
+use crate::pb::{
+    AlarmType, Caller, Command, LeaseRecord, LeaseTimeToLiveResponse, Op, Outcome, Reply,
+};
+use crate::validate::refuse_if;
+use crate::view::MvccView;
+
+/// TTL in seconds and deadline of each lease. Only the sequencer adds and removes leases, when it
+/// decides a command; so the table is ahead of the data by the batch in flight.
 #[derive(Default)]
 pub(crate) struct LeaseTable {
+    /// Term in which the leases were loaded.
+    term: RaftTerm,
     by_id: BTreeMap<i64, (i64, Moment)>,
     by_deadline: BTreeSet<(Moment, i64)>,
+    /// Time of the last call of [`Self::expiry_time`].
+    checked_at: Moment,
+    /// Start of the last stall, and the end of the grace after it.
+    stall: (Moment, Moment),
 }
 
 impl LeaseTable {
+    /// Replaces the leases by the stored ones. Within a term they keep their deadlines, because no
+    /// other member has seen a renewal.
+    pub(crate) fn load(&mut self, term: RaftTerm, leases: &[LeaseRecord], now: Moment) {
+        let known = std::mem::take(&mut self.by_id);
+        self.by_deadline.clear();
+        for &LeaseRecord { id, ttl } in leases {
+            match known.get(&id) {
+                Some(&(known_ttl, deadline)) if term == self.term && known_ttl == ttl => {
+                    self.insert(id, ttl, deadline);
+                }
+                _ => self.start(id, ttl, now),
+            }
+        }
+        self.term = term;
+    }
+
     /// Adds or renews a lease.
     pub(crate) fn start(&mut self, id: i64, ttl: i64, now: Moment) {
         self.remove(id);
-        let deadline = now + Duration::from_secs(ttl.unsigned_abs());
-        self.by_id.insert(id, (ttl, deadline));
-        self.by_deadline.insert((deadline, id));
+        self.insert(id, ttl, now + Duration::from_secs(ttl.unsigned_abs()));
     }
 
     pub(crate) fn remove(&mut self, id: i64) {
@@ -35,11 +71,116 @@ impl LeaseTable {
     }
 
     /// Returns the ids, the next to expire first.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = i64> {
-        self.by_deadline.iter().map(|(_, id)| *id)
+    pub(crate) fn ids(&self) -> Vec<i64> {
+        self.by_deadline.iter().map(|(_, id)| *id).collect()
     }
 
-    pub(crate) fn first_expired(&self, now: Moment) -> Option<i64> {
-        self.by_deadline.first().filter(|(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    /// Returns the time up to which deadlines count as missed. The leader calls this at every tick,
+    /// so a gap is a stall, during which renewals may have been held up. They get a moment to
+    /// arrive.
+    pub(crate) fn expiry_time(&mut self, now: Moment) -> Moment {
+        if now.since(self.checked_at) >= STALL_MIN {
+            self.stall = (self.checked_at, now + STALL_GRACE);
+        }
+        self.checked_at = now;
+        let (stalled_at, grace_end) = self.stall;
+        if now < grace_end { stalled_at } else { now }
+    }
+
+    pub(crate) fn first_expired(&self, at: Moment) -> Option<i64> {
+        self.by_deadline.first().filter(|(deadline, _)| *deadline <= at).map(|(_, id)| *id)
+    }
+
+    fn insert(&mut self, id: i64, ttl: i64, deadline: Moment) {
+        self.by_id.insert(id, (ttl, deadline));
+        self.by_deadline.insert((deadline, id));
+    }
+}
+
+impl EtcdMember {
+    pub(crate) fn leases(&self) -> MutexGuard<'_, LeaseTable> {
+        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Executes a command on this member, which takes itself for the leader.
+    pub(crate) fn execute_here(&self, command: Command) -> impl Future<Output = EtcdResult<Reply>> {
+        let Command { caller: Some(_), op: Some(Op::LeaseKeepAlive(lease)) } = command else {
+            return Either::Left(self.local.push(command));
+        };
+        Either::Right(Box::pin(async move {
+            let caller = command.caller.clone().unwrap_or_default();
+            match self.renew_on_arrival(&caller, lease).await {
+                Ok(reply) => Ok(reply),
+                // The sequencer has the last word: the lease may be part of the batch in flight.
+                Err(_) => self.local.push(command).await,
+            }
+        }))
+    }
+
+    /// Starts the TTL of a lease again, also after its deadline, and returns it.
+    pub(crate) fn renew(&self, lease: i64) -> Option<i64> {
+        let mut leases = self.leases();
+        let (ttl, _) = leases.get(lease)?;
+        if !self.options.flaws.has(EtcdFlaw::RenewalIgnored) {
+            leases.start(lease, ttl, self.clock.now());
+        }
+        Some(ttl)
+    }
+
+    async fn renew_on_arrival(&self, caller: &Caller, lease: i64) -> EtcdResult<Reply> {
+        let authorize = |view: &MvccView| {
+            Rights::of(&*self.auth(view)?, caller)?
+                .check_lease(Type::Write, || view.lease_keys(lease))
+        };
+        let authorized_at = {
+            let view = self.local_view()?;
+            authorize(&view)?;
+            view.state.sequence
+        };
+        // A later deadline is safe on any member, and the read below may have to wait.
+        self.renew(lease).ok_or(EtcdError::LEASE_NOT_FOUND)?;
+
+        let read = self.replica(false)?.read_view().await.map_err(|_| EtcdError::NOT_LEADER)?;
+        let view = MvccView::open(read.snapshot)?;
+        refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
+        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
+        if view.state.sequence != authorized_at {
+            authorize(&view)?;
+        }
+        // The data lacks a lease that is being granted, and the table one that is being revoked.
+        let ttl = view.lease(lease)?.ok_or(EtcdError::LEASE_NOT_FOUND)?.ttl;
+        refuse_if(self.renew(lease) != Some(ttl), EtcdError::LEASE_NOT_FOUND)?;
+        let outcome = Some(lease_outcome(lease, ttl));
+        Ok(Reply { revision: view.state.revision, sequence: view.state.sequence, outcome })
+    }
+}
+
+/// Returns the outcome of a command on a lease.
+pub(crate) fn lease_outcome(id: i64, ttl: i64) -> Outcome {
+    Outcome::Lease(LeaseTimeToLiveResponse { id, ttl, ..Default::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_term_starts_the_leases_again() {
+        let at = |seconds| Moment::after_start(Duration::from_secs(seconds));
+        let stored = [LeaseRecord { id: 1, ttl: 4 }];
+        let mut table = LeaseTable::default();
+        for (term, now, deadline) in [(1, 10, 14), (1, 13, 14), (2, 13, 17)] {
+            table.load(RaftTerm(term), &stored, at(now));
+            assert_eq!(table.get(1), Some((4, at(deadline))));
+        }
+    }
+
+    #[test]
+    fn leases_expire_also_if_one_stall_follows_the_other() {
+        let at = |ms| Moment::after_start(Duration::from_millis(ms));
+        let mut table = LeaseTable::default();
+        let times =
+            [100, 800, 1_500, 1_600, 2_000, 2_400, 2_500].map(|it| table.expiry_time(at(it)));
+        assert_eq!(times, [100, 100, 800, 800, 800, 800, 2_500].map(at));
     }
 }

@@ -50,6 +50,10 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval of checks for expired leases and installed snapshots.
 pub const TICK: Duration = Duration::from_millis(100);
+/// Gap between two checks for expired leases from which the leader counts as stalled.
+pub const STALL_MIN: Duration = Duration::from_millis(500);
+/// Time after a stall for the renewals that it has held up. etcd's client tries twice a second.
+pub const STALL_GRACE: Duration = Duration::from_secs(1);
 /// Shortest TTL of a lease in seconds: longer than an election.
 pub const LEASE_TTL_MIN: i64 = 2;
 /// Longest TTL of a lease in seconds, as in etcd.

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
@@ -18,6 +18,7 @@ use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
 use crate::forward::LeaderPort;
+use crate::lease::LeaseTable;
 use crate::limits::{self, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
 use crate::pb::*;
 use crate::queue::CommandQueue;
@@ -89,6 +90,9 @@ pub struct EtcdMember {
     pub(crate) local: CommandQueue,
     /// Commands for the leader.
     pub(crate) remote: CommandQueue,
+    /// Renewals of leases for the leader, which must not wait behind those commands.
+    remote_renewals: CommandQueue,
+    pub(crate) leases: Mutex<LeaseTable>,
     pub(crate) tokens: TokenUse,
     /// Users and roles, with the batch that has written them.
     auth: RwLock<(u64, Arc<AuthState>)>,
@@ -118,6 +122,8 @@ impl EtcdMember {
             options,
             local: CommandQueue::default(),
             remote: CommandQueue::default(),
+            remote_renewals: CommandQueue::default(),
+            leases: Mutex::default(),
             tokens: TokenUse::default(),
             auth: RwLock::new((view.state.auth_sequence, Arc::new(view.auth()?))),
             counts: Arc::default(),
@@ -144,7 +150,8 @@ impl EtcdMember {
                 stored.iter().for_each(|state| self.hub.skip_to(state));
             }
         };
-        let forwarding = join_all((0..FORWARDS_MAX).map(|_| self.run_forwarding(port)));
+        let queues = [[&self.remote, &self.remote_renewals]; FORWARDS_MAX].into_iter().flatten();
+        let forwarding = join_all(queues.map(|queue| self.run_forwarding(queue, port)));
         join3(crate::sequencer::run(self), forwarding, ticks).await;
     }
 
@@ -152,6 +159,7 @@ impl EtcdMember {
     pub fn close(&self) {
         self.local.close();
         self.remote.close();
+        self.remote_renewals.close();
     }
 
     /// Reports the free space of the disk.
@@ -334,12 +342,17 @@ impl EtcdMember {
         let is_idempotent =
             matches!(op, Op::LeaseKeepAlive(_) | Op::LeaseTimeToLive(_) | Op::LeaseLeases(_))
                 || self.options.flaws.has(EtcdFlaw::UnknownWriteRetried);
+        let is_renewal = matches!(op, Op::LeaseKeepAlive(_));
+        let remote = if is_renewal { &self.remote_renewals } else { &self.remote };
         let command = Command { caller: Some(caller.clone()), op: Some(op) };
         let attempts = async {
             loop {
-                let queue =
-                    if self.leader() == Some(self.id()) { &self.local } else { &self.remote };
-                match queue.push(command.clone()).await {
+                let result = if self.leader() == Some(self.id()) {
+                    self.execute_here(command.clone()).await
+                } else {
+                    remote.push(command.clone()).await
+                };
+                match result {
                     Err(error)
                         if error == EtcdError::NOT_LEADER
                             || is_idempotent && error.is_unknown() =>
@@ -465,3 +478,6 @@ fn request_size(operation: &Operation) -> usize {
         Operation::RequestTxn(it) => it.encoded_len(),
     }
 }
+
+#[cfg(test)]
+mod tests;

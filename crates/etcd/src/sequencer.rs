@@ -24,7 +24,6 @@ use kiva_raftstore::proposal::ProposalError;
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::lease::LeaseTable;
 use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE, WRITE_DELAY_MIN};
 use crate::member::{EtcdMember, REGION};
 use crate::pb::{AuthState, Reply};
@@ -37,7 +36,6 @@ use crate::view::MvccView;
 struct Sequencer<'a> {
     member: &'a EtcdMember,
     term: RaftTerm,
-    leases: LeaseTable,
     auth: AuthState,
     last_lease: i64,
     /// Delay that writes have incurred and not yet waited for.
@@ -95,14 +93,8 @@ impl<'a> Sequencer<'a> {
         let term = member.replica(false)?.term();
         // Ids rise with the time, so that a late renewal meets no later lease.
         let last_lease = (member.clock.wall_ms() << 20) as i64 & i64::MAX;
-        let mut sequencer = Self {
-            member,
-            term,
-            leases: LeaseTable::default(),
-            auth: AuthState::default(),
-            last_lease,
-            owed: Duration::ZERO,
-        };
+        let mut sequencer =
+            Self { member, term, auth: AuthState::default(), last_lease, owed: Duration::ZERO };
         // The barrier follows all earlier proposals, also those with an unknown outcome.
         let mut barrier = WriteBatch::new();
         barrier.delete(META, b"barrier");
@@ -113,8 +105,9 @@ impl<'a> Sequencer<'a> {
             view = sequencer.view().await?;
         }
         sequencer.auth = view.auth()?;
-        let now = member.clock.now();
-        view.leases()?.iter().for_each(|lease| sequencer.leases.start(lease.id, lease.ttl, now));
+        let stored = view.leases()?;
+        // The clock is read under the lock, so that no renewal is newer.
+        member.leases().load(term, &stored, member.clock.now());
         Ok(sequencer)
     }
 
@@ -170,19 +163,27 @@ impl<'a> Sequencer<'a> {
     }
 
     /// Revokes expired leases and deletes compacted history, a part at a time.
-    fn add_background_work(&mut self, draft: &mut Draft) -> EtcdResult<()> {
-        let (now, size_max) = (self.member.clock.now(), draft.size() + BATCH_SIZE / 8);
+    fn add_background_work(&self, draft: &mut Draft) -> EtcdResult<()> {
+        let member = self.member;
+        let at = member.leases().expiry_time(member.clock.now());
+        let size_max = draft.size() + BATCH_SIZE / 8;
+        let take_expired = || {
+            // Under one lock, because a renewal may arrive at any time.
+            let mut leases = member.leases();
+            leases.first_expired(at).inspect(|lease| leases.remove(*lease))
+        };
         while draft.size() < size_max
-            && let Some(lease) = self.leases.first_expired(now)
+            && let Some(lease) = take_expired()
         {
-            self.revoke(draft, lease)?;
+            commands::delete_lease(draft, lease)?;
         }
         // A compaction of this batch may include changes that the snapshot lacks.
         let compacted = draft.state.compacted;
         if draft.state.swept < compacted && compacted == draft.view.state.compacted {
             draft.sweep()?;
         }
-        if draft.state.swept < draft.state.compacted || self.leases.first_expired(now).is_some() {
+        if draft.state.swept < draft.state.compacted || member.leases().first_expired(at).is_some()
+        {
             self.member.local.tick();
         }
         Ok(())

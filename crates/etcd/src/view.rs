@@ -1,5 +1,6 @@
 //! Reads of keys at a revision.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -137,6 +138,24 @@ impl MvccView {
     /// Returns all leases.
     pub(crate) fn leases(&self) -> EtcdResult<Vec<LeaseRecord>> {
         self.records(records::LEASES)
+    }
+
+    /// Returns one lease.
+    pub(crate) fn lease(&self, id: i64) -> EtcdResult<Option<LeaseRecord>> {
+        let record = self.snapshot.get(META, &records::lease_key(id))?;
+        Ok(record.map(LeaseRecord::decode).transpose()?)
+    }
+
+    /// Returns the keys that are attached to a lease.
+    pub(crate) fn lease_keys(&self, lease: i64) -> EtcdResult<BTreeSet<Bytes>> {
+        let prefix = records::attachment_key(lease, &[]);
+        let skipped = prefix.len();
+        let mut stored = self.snapshot.iter(META, &KeyRange::prefix(prefix), Order::Forward);
+        let mut keys = BTreeSet::new();
+        while let Some((key, _)) = stored.next()? {
+            keys.insert(key.slice(skipped..));
+        }
+        Ok(keys)
     }
 
     /// Returns the members that have published their URLs, or were added as learners.

@@ -8,7 +8,7 @@ use super::Sequencer;
 use crate::auth::{self, Rights};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
-use crate::flaw::EtcdFlaw;
+use crate::lease::lease_outcome;
 use crate::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use crate::pb::alarm_request::AlarmAction;
 use crate::pb::permission::Type;
@@ -46,10 +46,13 @@ impl Sequencer<'_> {
         match op {
             Op::Kv(operation) => return self.execute(draft, operation).map(Some),
             Op::LeaseGrant(request) => return self.grant(draft, request).map(Some),
-            Op::LeaseKeepAlive(lease) => return self.keep_alive(draft, lease).map(Some),
+            Op::LeaseKeepAlive(lease) => {
+                return Ok(Some(lease_outcome(lease, self.member.renew(lease).unwrap_or(0))));
+            }
             Op::LeaseTimeToLive(request) => return self.time_to_live(draft, request).map(Some),
             Op::LeaseLeases(_) => {
-                let leases = self.leases.ids().map(|id| LeaseStatus { id }).collect();
+                let ids = self.member.leases().ids();
+                let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
                 return Ok(Some(Outcome::Leases(LeaseLeasesResponse { header: None, leases })));
             }
             Op::Alarm(request) => return Ok(Some(alarm(&mut draft.state.alarms, request))),
@@ -98,7 +101,8 @@ impl Sequencer<'_> {
             Op::LeaseTimeToLive(request) if request.keys => on_lease(request.id, Type::Read),
             _ if rights.is_root() => Ok(()),
             Op::LeaseLeases(_) => {
-                self.leases.ids().try_for_each(|lease| on_lease(lease, Type::Read))
+                let ids = self.member.leases().ids();
+                ids.into_iter().try_for_each(|lease| on_lease(lease, Type::Read))
             }
             Op::LeaseGrant(_) | Op::LeaseTimeToLive(_) => Ok(()),
             Op::Alarm(request) if request.action() == AlarmAction::Get => Ok(()),
@@ -112,7 +116,8 @@ impl Sequencer<'_> {
         if any(&operation, &mut |it| matches!(it, Operation::RequestPut(_))) {
             self.check_space(draft, operation.encoded_len())?;
         }
-        let response = draft.execute(&operation, &|lease| self.leases.get(lease).is_some())?;
+        let response =
+            draft.execute(&operation, &|lease| self.member.leases().get(lease).is_some())?;
         Ok(Outcome::Kv(ResponseOp { response: Some(response) }))
     }
 
@@ -132,44 +137,28 @@ impl Sequencer<'_> {
 
     fn grant(&mut self, draft: &mut Draft, request: LeaseGrantRequest) -> EtcdResult<Outcome> {
         refuse_if(request.ttl > LEASE_TTL_MAX, EtcdError::TTL_TOO_LARGE)?;
-        refuse_if(self.leases.get(request.id).is_some(), EtcdError::LEASE_EXISTS)?;
+        refuse_if(self.member.leases().get(request.id).is_some(), EtcdError::LEASE_EXISTS)?;
         self.check_space(draft, 0)?;
         let (mut id, ttl) = (request.id, request.ttl.max(LEASE_TTL_MIN));
-        while id == 0 || self.leases.get(id).is_some() {
+        while id == 0 || self.member.leases().get(id).is_some() {
             self.last_lease += 1;
             id = self.last_lease;
         }
         draft.records.put(META, &lease_key(id), &LeaseRecord { id, ttl }.encode_to_vec());
-        self.leases.start(id, ttl, self.member.clock.now());
+        self.member.leases().start(id, ttl, self.member.clock.now());
         Ok(lease_outcome(id, ttl))
     }
 
-    pub(super) fn revoke(&mut self, draft: &mut Draft, lease: i64) -> EtcdResult<()> {
-        self.leases.get(lease).ok_or(EtcdError::LEASE_NOT_FOUND)?;
-        draft.delete_keys(&draft.lease_keys(lease)?)?;
-        draft.records.delete(META, &lease_key(lease));
-        self.leases.remove(lease);
+    fn revoke(&self, draft: &mut Draft, lease: i64) -> EtcdResult<()> {
+        self.member.leases().get(lease).ok_or(EtcdError::LEASE_NOT_FOUND)?;
+        delete_lease(draft, lease)?;
+        self.member.leases().remove(lease);
         Ok(())
-    }
-
-    fn keep_alive(&mut self, draft: &mut Draft, lease: i64) -> EtcdResult<Outcome> {
-        let now = self.member.clock.now();
-        match self.leases.get(lease) {
-            Some((ttl, deadline)) if now < deadline => {
-                if !self.member.options.flaws.has(EtcdFlaw::RenewalIgnored) {
-                    self.leases.start(lease, ttl, now);
-                }
-                return Ok(lease_outcome(lease, ttl));
-            }
-            Some(_) => self.revoke(draft, lease)?,
-            None => {}
-        }
-        Ok(lease_outcome(lease, 0))
     }
 
     fn time_to_live(&self, draft: &Draft, request: LeaseTimeToLiveRequest) -> EtcdResult<Outcome> {
         let id = request.id;
-        let Some((granted_ttl, deadline)) = self.leases.get(id) else {
+        let Some((granted_ttl, deadline)) = self.member.leases().get(id) else {
             return Ok(lease_outcome(id, -1));
         };
         let ttl = deadline.since(self.member.clock.now()).as_secs() as i64;
@@ -178,8 +167,11 @@ impl Sequencer<'_> {
     }
 }
 
-fn lease_outcome(id: i64, ttl: i64) -> Outcome {
-    Outcome::Lease(LeaseTimeToLiveResponse { id, ttl, ..Default::default() })
+/// Deletes a lease with its keys.
+pub(super) fn delete_lease(draft: &mut Draft, lease: i64) -> EtcdResult<()> {
+    draft.delete_keys(&draft.lease_keys(lease)?)?;
+    draft.records.delete(META, &lease_key(lease));
+    Ok(())
 }
 
 fn alarm(active: &mut Vec<AlarmMember>, request: AlarmRequest) -> Outcome {
