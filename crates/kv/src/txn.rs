@@ -13,7 +13,7 @@ use kiva_txn::{
     BatchGet, BufferBatchGet, BufferedWrite, CheckSecondaries, CheckStatus, Cleanup, Commit,
     FindLocks, FoundLocks, Get, Heartbeat, KeyMvccInfo, LockedKey, Mutation, MutationOp, MvccByKey,
     MvccByStartTs, Outcome, Pair, PessimisticLock, PessimisticRollback, Prewrite, PrewriteReply,
-    ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, TxnDecision,
+    ReadRules, Requirements, Resolve, Rollback, Scan, ScanLock, Secondaries, StoredTs, TxnDecision,
     TxnStatus, ValueFamily,
 };
 
@@ -51,6 +51,10 @@ macro_rules! command {
 
             fn max_ts(&self) -> Option<Timestamp> {
                 Requirements::max_ts(self)
+            }
+
+            fn stored_ts(&self) -> StoredTs {
+                Requirements::stored_ts(self)
             }
 
             $(fn start_ts(&self) -> Timestamp {
@@ -194,6 +198,10 @@ impl Command for Prewrite {
 
     fn max_ts(&self) -> Option<Timestamp> {
         Requirements::max_ts(self)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        Requirements::stored_ts(self)
     }
 
     fn start_ts(&self) -> Timestamp {

@@ -48,6 +48,7 @@ use crate::limits::{
     ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
 };
 use crate::monitor::Monitor;
+use crate::private_dir::create_engine_folder;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
     single_region,
@@ -391,7 +392,7 @@ impl EtcdPlace {
         is_founder: bool,
     ) -> Result<Arc<TreeEngine>, SchedulerStartError> {
         let path = self.path.join(ENGINE_FOLDER);
-        fs::create_dir_all(&path).map_err(io_error("create", path.display()))?;
+        create_engine_folder(&self.path).map_err(io_error("create", path.display()))?;
         MemoryLimit::of_process().warn_if_above("cache-bytes", config.cache_bytes);
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
@@ -414,7 +415,10 @@ impl EtcdPlace {
         if is_founder {
             if let Some(backup) = &config.restore_from {
                 tracing::info!(file = %backup.display(), "restoring a snapshot");
-                let file = File::open(backup).map_err(io_error("open", backup.display()))?;
+                let mut file = File::open(backup).map_err(io_error("open", backup.display()))?;
+                if !config.skips_hash_check {
+                    backup::verify(&mut file)?;
+                }
                 let revision = backup::restore(file, &engine, token_key()?)?;
                 tracing::info!(revision, "restored a snapshot");
             }

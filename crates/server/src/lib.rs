@@ -18,6 +18,7 @@ pub mod inspect;
 mod leader_proxy;
 pub mod limits;
 pub mod monitor;
+mod private_dir;
 mod reachability;
 mod read_budget;
 mod replicas;
@@ -30,6 +31,7 @@ pub mod scheduler_client;
 pub mod service;
 mod start_error;
 pub mod store;
+mod tidb_txns;
 pub mod transport;
 mod wake_batch;
 

@@ -15,7 +15,7 @@ use crate::limits::{CHECKED_LOCKS_SIZE_MAX, encode_key, lock_size};
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::read_rules::ResponseSize;
 use crate::reader::{MvccReader, OwnRecord};
-use crate::requirements::Requirements;
+use crate::requirements::{Requirements, StoredTs};
 use crate::rollback::{Protection, roll_back_lock, roll_back_missing};
 use crate::writer::MvccWriter;
 
@@ -28,6 +28,10 @@ impl Requirements for CheckSecondaries {
     /// be written at the start timestamp.
     fn max_ts(&self) -> Option<Timestamp> {
         crate::raises_max_ts(self.start_ts)
+    }
+
+    fn stored_ts(&self) -> StoredTs {
+        StoredTs::rollback(self.start_ts)
     }
 }
 

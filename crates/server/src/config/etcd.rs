@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kiva_etcd::auth::TokenExpiry;
 use serde::Deserialize;
 
 use super::{ServerConfigError, check_range, invalid};
@@ -41,6 +42,12 @@ pub struct EtcdConfig {
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
+    /// True if that backup is restored without a valid checksum.
+    #[serde(skip)]
+    pub skips_hash_check: bool,
+    /// True if the TTL of a token counts from the login instead of its last use.
+    #[serde(skip)]
+    pub has_jwt_tokens: bool,
     /// True if the common name of a client's certificate is its user, unless it sends a token.
     /// Always so on a scheduler with TLS.
     #[serde(skip)]
@@ -63,6 +70,8 @@ impl Default for EtcdConfig {
             log_entries_max: 128_000,
             standalone_urls: Vec::new(),
             restore_from: None,
+            skips_hash_check: false,
+            has_jwt_tokens: false,
             has_certificate_users: false,
         }
     }
@@ -101,6 +110,11 @@ impl EtcdConfig {
             quota_bytes: i64::try_from(self.quota_bytes).ok().filter(|quota| *quota > 0),
             progress_interval: Duration::from_millis(self.progress_interval_ms.max(100)),
             token_ttl: Duration::from_millis(self.token_ttl_ms),
+            token_expiry: if self.has_jwt_tokens {
+                TokenExpiry::AfterLogin
+            } else {
+                TokenExpiry::AfterLastUse
+            },
             run_blocking: crate::runtime::spawn_read,
             ..Default::default()
         }
