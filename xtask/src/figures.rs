@@ -193,7 +193,8 @@ fn print(measured: &Measured, plan: &Plan) {
             time(median(kiva, |figures| figures.p50_us)),
             time(median(kiva, |figures| figures.p99_us)),
             ratio(of("echo")),
-            ratio(of("etcd")),
+            // etcd has no batch stream.
+            ratio(of("etcd").filter(|_| wire == "unary")),
             ratio(of("baseline")),
         );
     }
