@@ -130,18 +130,43 @@ pub(crate) fn show_hex(bytes: &[u8]) -> String {
 fn show_text(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
+        let mut previous = None;
         for character in chunk.valid().chars() {
-            let mut shown = character.escape_debug();
-            let is_printable = shown.next() == Some(character) || matches!(character, '"' | '\'');
-            let mut buffer = [0; 4];
-            match is_printable && character != '\\' {
-                true => out.push(character),
-                false => escape(character.encode_utf8(&mut buffer).as_bytes(), &mut out),
+            if is_shown(character, previous) {
+                out.push(character);
+                previous = Some(character);
+            } else {
+                escape(character.encode_utf8(&mut [0; 4]).as_bytes(), &mut out);
+                previous = None;
             }
         }
         escape(chunk.invalid(), &mut out);
     }
     out
+}
+
+/// Returns true if a character needs no escape. `previous` is the one before it, unless that was
+/// escaped.
+fn is_shown(character: char, previous: Option<char>) -> bool {
+    match character {
+        '\\' => false,
+        ' '..='~' => true,
+        // Joiners and variation selectors shape Persian, Indic scripts and emoji. After ASCII they
+        // would only make different keys look the same.
+        '\u{34F}'
+        | '\u{17B4}'..='\u{17B5}'
+        | '\u{180B}'..='\u{180D}'
+        | '\u{180F}'
+        | '\u{200C}'..='\u{200D}'
+        | '\u{FE00}'..='\u{FE0F}'
+        | '\u{E0100}'..='\u{E01EF}' => previous.is_some_and(|it| !it.is_ascii()),
+        // A combining mark needs a character to combine with, and the standard library escapes it
+        // only at the start of a string.
+        _ => {
+            let text = String::from_iter(previous.into_iter().chain([character]));
+            text.escape_debug().last() == Some(character)
+        }
+    }
 }
 
 fn escape(bytes: &[u8], out: &mut String) {
@@ -184,6 +209,24 @@ mod tests {
         assert_eq!(show(r"back\slash"), r"back\\slash");
         assert_eq!(show("\u{202E}"), r"\xe2\x80\xae");
         assert_eq!(Encoding::Text.show(b"ok\xFF\xFE"), r"ok\xff\xfe");
+    }
+
+    #[test]
+    fn combining_marks_are_shown_after_a_character() {
+        let show = |text: &str| Encoding::Text.show(text.as_bytes());
+        let persian = "می\u{200C}خواهم";
+        for text in ["नमस्ते", "สวัสดี", "Vie\u{323}\u{302}t", "שָׁלוֹם", persian, "❤\u{FE0F}"]
+        {
+            assert_eq!(show(text), text);
+        }
+        assert_eq!(show("\u{301}a\n\u{301}"), r"\xcc\x81a\n\xcc\x81");
+        assert_eq!(show("a\u{200D}b\u{FE0F}"), r"a\xe2\x80\x8db\xef\xb8\x8f");
+        // Controls, directions, line separators, zero-width spaces and tags.
+        let hidden = "\u{7F}\u{85}\u{9B}\u{61C}\u{200B}\u{200F}\u{2028}\u{202E}\u{2066}\u{E0041}";
+        for character in hidden.chars() {
+            let escaped = character.to_string().as_bytes().escape_ascii().to_string();
+            assert_eq!(show(&format!("é{character}")), format!("é{escaped}"));
+        }
     }
 
     #[test]

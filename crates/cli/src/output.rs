@@ -170,7 +170,8 @@ mod tests {
         table.row(["12".into(), "ö".into(), String::new()]);
         // Wide characters take two columns, combining ones none.
         table.row(["123".into(), "世界".into(), "up".into()]);
-        table.row(["4".into(), "o\u{308}".into(), "up".into()]);
+        table.row(["4".into(), printable("o\u{308}"), "up".into()]);
+        table.row(["5".into(), printable("สวัสดี"), "up".into()]);
         let lines: Vec<_> = table.lines().collect();
         assert_eq!(
             lines,
@@ -180,6 +181,7 @@ mod tests {
                 "12   ö",
                 "123  世界             up",
                 "4    o\u{308}                up",
+                "5    สวัสดี             up",
             ]
         );
     }
