@@ -264,8 +264,7 @@ fn find_name<'a>(
     names: impl Iterator<Item = &'a str> + Clone,
     wanted: &str,
 ) -> Result<Option<usize>, String> {
-    let plain = |name: &str| name.trim().to_lowercase();
-    let is_alike = |name: &str| plain(name) == plain(wanted);
+    let is_alike = |name: &str| plain_name(name) == plain_name(wanted);
     let exact: Vec<_> = names.clone().enumerate().filter(|(_, name)| *name == wanted).collect();
     let found = match exact.is_empty() {
         true => names.enumerate().filter(|(_, name)| is_alike(name)).collect(),
@@ -276,6 +275,11 @@ fn find_name<'a>(
         [(position, _)] => Ok(Some(position)),
         _ => Err(format!("there are two columns {wanted:?}")),
     }
+}
+
+/// Returns a name without case and surrounding whitespace.
+fn plain_name(name: &str) -> String {
+    name.trim().to_lowercase()
 }
 
 /// True if there is whitespace at the beginning or end.

@@ -17,6 +17,10 @@ const DELIMITERS: [u8; 4] = [COMMA, b';', b'\t', b'|'];
 /// Maximum number of lines to search for the header. Reports have a few title lines above it.
 const HEAD_LINES_MAX: usize = 20;
 
+/// Maximum number of fields of a record, four times the columns of a spreadsheet. An empty field
+/// takes one byte in the file and 32 in memory.
+const FIELDS_MAX: usize = 65_536;
+
 /// Positions of key, value and TTL in a record.
 #[derive(Debug)]
 pub(crate) struct CsvColumns {
@@ -342,6 +346,11 @@ fn read(
                     FieldState::Quoted(input.line)
                 }
                 _ if byte == delimiter => {
+                    if record.fields.len() + 1 == FIELDS_MAX {
+                        return wrong(&format!(
+                            "more than {FIELDS_MAX} fields; check delimiter and line endings"
+                        ));
+                    }
                     record.fields.push(finish(std::mem::take(&mut field)));
                     FieldState::Start
                 }

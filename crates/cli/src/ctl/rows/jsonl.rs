@@ -1,5 +1,7 @@
 //! JSON lines: one object per line.
 
+mod shallow;
+
 use std::io::{self, Write};
 
 use bytes::Bytes;
@@ -26,7 +28,7 @@ pub(super) fn next(
     let line = input.line;
     let wrong = |what: String| RowError::new(line, what);
     let text = without_end(&text, input.end);
-    let object = match serde_json::from_slice(text) {
+    let object = match shallow::parse(text, &|name| is_used(name, layout)) {
         Ok(Value::Object(object)) => object,
         Ok(_) => return Err(wrong(format!("not a JSON object; {ONE_A_LINE}"))),
         Err(error) => return Err(wrong(not_json(text, &error))),
@@ -37,6 +39,20 @@ pub(super) fn next(
         value: member(&object, &layout.value).map_err(wrong)?,
         ttl: layout.ttl.as_ref().map_or(Ok(0), |name| ttl(&object, name)).map_err(wrong)?,
     }))
+}
+
+/// Returns true if a member may hold the key, the value or the TTL.
+fn is_used(name: &str, layout: &RowLayout) -> bool {
+    let mut used = [&layout.key, &layout.value].into_iter().chain(&layout.ttl);
+    used.clone().any(|it| it == name) || {
+        let name = super::plain_name(name);
+        used.any(|it| name == super::plain_name(it) || name == super::plain_name(&hex_name(it)))
+    }
+}
+
+/// Returns the name of the member that has the bytes of `name` as hexadecimal digits.
+fn hex_name(name: &str) -> String {
+    format!("{name}_hex")
 }
 
 /// Hint for JSON that spans several lines.
@@ -67,13 +83,16 @@ fn find<'a>(object: &'a Map<String, Value>, name: &str) -> Result<Option<&'a Val
 }
 
 fn member(object: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
-    let hex = format!("{name}_hex");
+    let hex = hex_name(name);
     match (find(object, name)?, find(object, &hex)?) {
         (Some(_), Some(_)) => Err(format!("there are both {name:?} and {hex:?}")),
         (Some(Value::String(text)), None) => Ok(Bytes::copy_from_slice(text.as_bytes())),
         (None, Some(Value::String(digits))) => Encoding::Hex.parse(digits),
         (None, None) => {
             Err(format!("there is no member {name:?}; set it with --key-column or --value-column"))
+        }
+        (Some(Value::Null), None) => {
+            Err(format!("{name:?} is null; write \"\" if it is empty, or remove the line"))
         }
         _ => Err(format!("{name:?} is not a string; write it in quotes")),
     }
@@ -111,7 +130,7 @@ pub(super) fn write_object(
 fn write_member(out: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result<()> {
     let (name, text) = match std::str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), text.to_owned()),
-        Err(_) => (format!("{name}_hex"), show_hex(bytes)),
+        Err(_) => (hex_name(name), show_hex(bytes)),
     };
     serde_json::to_writer(&mut *out, &name)?;
     out.write_all(b":")?;

@@ -394,3 +394,11 @@ fn the_file_extension_selects_the_format() {
     assert_eq!(parse_delimiter("tab"), Ok(b'\t'));
     assert!(parse_delimiter("\"").is_err() && parse_delimiter("::").is_err());
 }
+
+#[test]
+fn a_record_has_a_limited_number_of_fields() {
+    let row = |fields: usize| format!("key,value\nk{}\n", ",".repeat(fields - 1));
+    assert_eq!(error(RowFormat::Csv, &row(65_536)), "line 2: 65536 fields, where the header has 2");
+    let refused = error(RowFormat::Csv, &row(65_537));
+    assert!(refused.starts_with("line 2: more than 65536 fields"), "{refused}");
+}
