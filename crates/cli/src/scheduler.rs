@@ -46,10 +46,10 @@ pub(crate) struct SchedulerArgs {
     #[arg(long, value_enum, value_name = "VERSION")]
     api_version: Option<ApiVersionArg>,
     /// Members that create a cluster together, the same for each of them [default: this one alone]
-    #[arg(long, value_name = "NAME=PEERADDR,…")]
+    #[arg(long, value_name = "NAME=PEERADDR,…", value_parser = parse_members)]
     initial_cluster: Option<String>,
     /// Client addresses of an existing cluster to join with an empty data directory
-    #[arg(long, value_name = "ADDR,…")]
+    #[arg(long, value_name = "ADDR,…", value_parser = parse_members)]
     join: Option<String>,
     /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
@@ -59,6 +59,15 @@ pub(crate) struct SchedulerArgs {
     check_config: bool,
     #[command(flatten)]
     security: SecurityArgs,
+}
+
+/// Refuses an empty list, as from an unset shell variable.
+fn parse_members(list: &str) -> Result<String, &'static str> {
+    if kiva_base::address::split_list([list]).is_empty() {
+        return Err("without members this one would create a cluster of its own; for that, leave \
+                    the flag out");
+    }
+    Ok(list.to_owned())
 }
 
 impl SchedulerArgs {

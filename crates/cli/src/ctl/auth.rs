@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::http::JsonClient;
 use super::region::bound;
-use super::scan::RangeArgs;
+use super::scan::{RangeArgs, explicit_range};
 use crate::connection::{ApiVersionArg, ConnectionArgs};
 use crate::encoding::{Encoding, EncodingArgs};
 use crate::exit::{CliError, ExitStatus};
@@ -75,6 +75,9 @@ pub(crate) struct GrantArgs {
     access: AccessArgs,
     #[command(flatten)]
     range: RangeArgs,
+    /// All keys before the given one
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end", "prefix"])]
+    before: Option<String>,
 }
 
 /// Permission on a kind of keys.
@@ -146,10 +149,17 @@ pub(crate) async fn run_role(
         RoleCommand::Add { role } => AuthChange::AddRole { role },
         RoleCommand::Remove { role } => AuthChange::RemoveRole { role },
         RoleCommand::Grant(it) => {
-            AuthChange::Grant { grants: it.grants(connection).await?, role: it.role }
+            let range = it.range(RangeArgs::explicit)?;
+            // An unset shell variable without quotes leaves no trace in the arguments.
+            if range.end().is_empty() {
+                let keys = if range.start().is_empty() { "" } else { " from its start on" };
+                note(&format!("this grant covers all keys{keys}"));
+            }
+            AuthChange::Grant { grants: it.grants(&range, connection).await?, role: it.role }
         }
         RoleCommand::Revoke(it) => {
-            AuthChange::Revoke { grants: it.grants(connection).await?, role: it.role }
+            let range = it.range(RangeArgs::get)?;
+            AuthChange::Revoke { grants: it.grants(&range, connection).await?, role: it.role }
         }
     };
     apply(&change, connection, out).await
@@ -235,8 +245,23 @@ impl AccessArgs {
 }
 
 impl GrantArgs {
-    async fn grants(&self, connection: &ConnectionArgs) -> Result<Vec<Grant>, CliError> {
-        let range: KeyRange = self.range.get(self.access.encoding.get())?;
+    /// Returns the range of `--before`, or else the one that `parse` finds in the other arguments.
+    fn range(
+        &self,
+        parse: fn(&RangeArgs, Encoding) -> Result<KeyRange, CliError>,
+    ) -> Result<KeyRange, CliError> {
+        let encoding = self.access.encoding.get();
+        match self.before {
+            Some(_) => explicit_range(&None, &None, &self.before, encoding),
+            None => parse(&self.range, encoding),
+        }
+    }
+
+    async fn grants(
+        &self,
+        range: &KeyRange,
+        connection: &ConnectionArgs,
+    ) -> Result<Vec<Grant>, CliError> {
         let mut grants = Vec::new();
         for mode in self.access.modes() {
             let prefix = key_prefix(mode, connection).await?;

@@ -13,7 +13,7 @@ use kiva_client::{ApiVersion, Client, KvPair, Raw, Snapshot, Ttl};
 use serde_json::json;
 
 use super::rows::{FormatArgs, RowLayout, RowWriter, TTL};
-use super::scan::{bounds, range};
+use super::scan::{explicit_range, range};
 use crate::connection::ConnectionArgs;
 use crate::encoding::EncodingArgs;
 use crate::exit::{CliError, ExitStatus};
@@ -135,12 +135,7 @@ pub(crate) async fn run(
 }
 
 fn key_range(args: &ExportArgs) -> Result<KeyRange, CliError> {
-    let encoding = args.encoding.get();
-    if let Some(prefix) = &args.prefix {
-        return Ok(KeyRange::prefix(encoding.parse(prefix).map_err(CliError::usage)?));
-    }
-    let (start, end) = bounds(&args.start, &args.end, encoding)?;
-    range(start, end)
+    explicit_range(&args.prefix, &args.start, &args.end, args.encoding.get())
 }
 
 /// True if the range has transactional keys; false after an error.

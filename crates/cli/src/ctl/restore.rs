@@ -43,8 +43,8 @@ pub(crate) struct RestoreArgs {
     /// File with the key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Replace the --prefix of the keys with this one
-    #[arg(long, value_name = "KEY", requires = "prefix")]
+    /// Replace the --prefix of the keys with this one; without --prefix, put it before all keys
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end"])]
     to_prefix: Option<String>,
     /// Write the keys of --only-keyspace into this keyspace, which is created if necessary
     #[arg(long, value_name = "NAME", requires = "only_keyspace")]

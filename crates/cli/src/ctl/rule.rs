@@ -7,6 +7,7 @@ use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
 use serde_json::json;
 
 use super::region::{ModeArg, bound};
+use super::scan::explicit_key;
 use crate::connection::ConnectionArgs;
 use crate::encoding::{Encoding, EncodingArgs};
 use crate::exit::{CliError, ExitStatus};
@@ -130,14 +131,13 @@ fn rule(
     scheduler: &SchedulerClient,
     encoding: Encoding,
 ) -> Result<RuleSpec, CliError> {
-    let bound = |key: Option<String>| match key {
-        None => Ok::<_, CliError>(Default::default()),
-        Some(key) => {
-            let key = Key(encoding.parse(&key).map_err(CliError::usage)?);
-            Ok(scheduler.boundary_at(&key, args.mode.into()))
-        }
+    let bound = |name, argument: &Option<String>| -> Result<_, CliError> {
+        let key = Key(explicit_key(name, argument, encoding)?);
+        Ok(argument.as_ref().map(|_| scheduler.boundary_at(&key, args.mode.into())))
     };
-    let range = KeyRange::new(bound(args.from)?, bound(args.to)?);
+    let start = bound("start", &args.from)?.unwrap_or_default();
+    let end = bound("end", &args.to)?.unwrap_or_default();
+    let range = KeyRange::new(start, end);
     Ok(RuleSpec {
         name: args.name,
         level: args.level,

@@ -34,6 +34,41 @@ impl RangeArgs {
         let (start, end) = bounds(&self.start, &self.end, encoding)?;
         range(start, end)
     }
+
+    /// Returns the range like [`explicit_range`].
+    pub(crate) fn explicit(&self, encoding: Encoding) -> Result<KeyRange, CliError> {
+        explicit_range(&self.prefix, &self.start, &self.end, encoding)
+    }
+}
+
+/// Returns the range of a prefix or of two bounds, and refuses an empty argument: an unset shell
+/// variable would remove the limit.
+pub(crate) fn explicit_range(
+    prefix: &Option<String>,
+    start: &Option<String>,
+    end: &Option<String>,
+    encoding: Encoding,
+) -> Result<KeyRange, CliError> {
+    if prefix.is_some() {
+        return Ok(KeyRange::prefix(explicit_key("prefix", prefix, encoding)?));
+    }
+    range(explicit_key("start", start, encoding)?, explicit_key("end", end, encoding)?)
+}
+
+/// Parses a key that limits a range, and refuses an empty one. The result is empty without an
+/// argument.
+pub(crate) fn explicit_key(
+    name: &str,
+    argument: &Option<String>,
+    encoding: Encoding,
+) -> Result<Bytes, CliError> {
+    let Some(argument) = argument else { return Ok(Bytes::new()) };
+    let key = encoding.parse(argument).map_err(CliError::usage)?;
+    if key.is_empty() {
+        return Err(CliError::usage(format!("the {name} is empty and would not limit the keys"))
+            .with_hint("check for an unset shell variable; for no limit, leave the argument out"));
+    }
+    Ok(key)
 }
 
 /// Parses the bounds of a range; a missing one is empty, which means unbounded.

@@ -275,3 +275,48 @@ fn common_mistakes_get_a_hint() {
     let nowhere = kiva(&["ctl", "log", "inspect", "--data-dir", "/there/is/none"]);
     assert_eq!((nowhere.code, nowhere.stdout.as_str()), (Some(2), ""));
 }
+
+/// An empty argument, as from `"$UNSET"`, must not turn a part into the whole.
+#[test]
+fn an_empty_limit_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("out").display().to_string();
+    let server = Server::playground(&["--stores", "1"]);
+    let ctl = |command: &str| {
+        let words = command.split(' ').map(|word| if word == "''" { "" } else { word });
+        server.ctl(&Vec::from_iter(words))
+    };
+    ctl("role add r").done();
+    for command in [
+        "role grant r readwrite --prefix ''",
+        "role grant r readwrite --hex --prefix 0x",
+        "role grant r readwrite ''",
+        "role grant r readwrite a ''",
+        "role grant r readwrite --before ''",
+        "rule put r --count 1 --from a --to ''",
+        &format!("export {path}.csv --prefix ''"),
+        &format!("export {path}.csv --start ''"),
+        &format!("backup create {path} --prefix ''"),
+        &format!("restore {path} --prefix ''"),
+        &format!("restore {path} --start a --end ''"),
+    ] {
+        let refused = ctl(command);
+        assert!(refused.code == Some(2) && refused.stderr.contains("is empty"), "{refused:?}");
+    }
+    assert!(ctl("role list").done().contains("nothing"));
+    ctl("role grant r read --raw --before b").done();
+    let roles = ctl("role list").done();
+    assert!(roles.ends_with("raw   -∞     b\n"), "{roles}");
+    assert!(ctl("role grant r read").stderr.contains("covers all keys"));
+
+    ctl("raw put k v").done();
+    ctl(&format!("backup create {path}")).done();
+    ctl(&format!("restore {path} --to-prefix old/")).done();
+    assert_eq!(ctl("raw get old/k").done(), "v\n");
+
+    for flag in ["--join", "--initial-cluster"] {
+        let refused =
+            kiva(&["scheduler", "--name=a", "--check-config", "--data-dir", &path, flag, ""]);
+        assert!(refused.code == Some(2) && refused.stderr.contains("of its own"), "{refused:?}");
+    }
+}

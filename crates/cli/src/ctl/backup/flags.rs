@@ -10,13 +10,12 @@ use clap::Args;
 use kiva_backup::{
     BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds, TransferLimits,
 };
-use kiva_base::KeyRange;
 use kiva_client::{ApiVersion, Client, Options};
 
 use super::report::StageBar;
 use crate::connection::ConnectionArgs;
 use crate::ctl::DEFAULT_KEYSPACE;
-use crate::ctl::scan::{bounds, range};
+use crate::ctl::scan::explicit_range;
 use crate::encoding::EncodingArgs;
 use crate::exit::CliError;
 
@@ -96,13 +95,7 @@ impl SelectionArgs {
             (_, true) => ScopeKinds::Txn,
             _ => ScopeKinds::All,
         };
-        let range = match &self.prefix {
-            Some(prefix) => KeyRange::prefix(self.parse_key(prefix)?),
-            None => {
-                let (start, end) = bounds(&self.start, &self.end, self.encoding.get())?;
-                range(start, end)?
-            }
-        };
+        let range = explicit_range(&self.prefix, &self.start, &self.end, self.encoding.get())?;
         Ok(BackupScope { kinds, keyspace: self.only_keyspace.clone(), range })
     }
 
