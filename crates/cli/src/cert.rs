@@ -35,6 +35,7 @@ Examples:
   kiva cert ca
   kiva cert node db1.example.com 10.0.0.1 --name db1
   kiva cert client billing --lifetime 90d
+  kiva cert client tidb --host sql1.example.com,10.0.0.9
   kiva cert node db1.example.com 10.0.0.1 --name db1 --out renewed
   kiva cert revoke certs/billing.pem"
 )]
@@ -70,6 +71,9 @@ enum CertCommand {
         /// Common name of the certificate
         #[arg(value_parser = parse_name)]
         name: String,
+        /// Host names and IP addresses of a client that is also a server, such as TiDB
+        #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',')]
+        hosts: Vec<String>,
         #[command(flatten)]
         issue: IssueArgs,
     },
@@ -118,8 +122,8 @@ pub(crate) fn run(args: CertArgs) -> Result<ExitStatus, CliError> {
         CertCommand::Node { hosts, name, issue } => {
             ca.issue_node(&hosts, issue.lifetime)?.save(&out(issue), &name)?
         }
-        CertCommand::Client { name, issue } => {
-            ca.issue_client(&name, issue.lifetime)?.save(&out(issue), &name)?
+        CertCommand::Client { name, hosts, issue } => {
+            ca.issue_client(&name, &hosts, issue.lifetime)?.save(&out(issue), &name)?
         }
         CertCommand::Revoke { file } => vec![ca.revoke(&file)?],
     };
@@ -152,12 +156,20 @@ impl CaDirectory {
         Ok(NewPair(self.open()?.issue(NODE_NAME, purpose, validity(lifetime_s))?))
     }
 
-    /// Issues the certificate of a client.
-    pub(crate) fn issue_client(&self, name: &str, lifetime_s: u64) -> Result<NewPair, CliError> {
+    /// Issues the certificate of a client, which may also serve at `hosts`. Its name keeps it from
+    /// acting as a node.
+    pub(crate) fn issue_client(
+        &self,
+        name: &str,
+        hosts: &[String],
+        lifetime_s: u64,
+    ) -> Result<NewPair, CliError> {
         if name == NODE_NAME {
             return Err(CliError::usage(format!("a client called {name} could act as a store")));
         }
-        Ok(NewPair(self.open()?.issue(name, CertificateUse::Client, validity(lifetime_s))?))
+        let purpose =
+            if hosts.is_empty() { CertificateUse::Client } else { CertificateUse::Node(hosts) };
+        Ok(NewPair(self.open()?.issue(name, purpose, validity(lifetime_s))?))
     }
 
     /// Replaces the list at once, because a server may read it at any time.

@@ -222,7 +222,7 @@ fn create_certificates(folder: &Path, host: IpAddr) -> Result<(), CliError> {
         ca.issue_node(&hosts, LONG_LIFETIME_S)?.save(folder, "node")?;
     }
     if is_missing("client.pem") {
-        ca.issue_client("client", LONG_LIFETIME_S)?.save(folder, "client")?;
+        ca.issue_client("client", &[], LONG_LIFETIME_S)?.save(folder, "client")?;
     }
     Ok(())
 }

@@ -38,6 +38,19 @@ fn keys_are_private_and_never_overwritten() {
     assert!(dir.cert(&["revoke", &foreign.path("node.pem")]).stderr.contains("another CA"));
 }
 
+/// TiDB is a client of the cluster, and a server for itself. Here a playground serves in its place.
+#[test]
+fn a_client_with_hosts_can_serve_there_but_is_no_node() {
+    let dir = CertDir::new(&[]);
+    dir.cert(&["client", "tidb", "--host", "localhost,127.0.0.1"]).done();
+    let flags = dir.flags("tidb");
+    let server = Server::playground(&[&["--stores", "1"], &words(&flags)[..]].concat());
+    server.ctl(&[&["raw", "put", "k", "v"], &words(&flags)[..]].concat()).done();
+    let server = dir.playground(&["--stores", "1"], "admin-cert-cn = [\"root\"]");
+    let refused = server.ctl(&[&["config", "show"], &words(&flags)[..]].concat());
+    assert!(refused.stderr.contains("\"tidb\" is not in `admin-cert-cn`"), "{refused:?}");
+}
+
 #[test]
 fn a_server_does_not_start_with_unusable_files() {
     let dir = CertDir::new(&["ann"]);
