@@ -77,6 +77,7 @@ use kiva_base::KeyRange;
 use lsm_tree::{AbstractTree, AnyTree, SequenceNumberCounter, Tree};
 use memtable::FilteredMemtable;
 
+pub use self::integrity::mirror;
 pub use self::options::Options;
 use crate::limits::TABLE_BYTES_TARGET;
 use crate::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};

@@ -248,7 +248,7 @@ pub struct LogStatus {
 #[derive(Debug, thiserror::Error)]
 pub enum LogOpenError {
     /// The disk failed.
-    #[error("failed to read the log")]
+    #[error("failed to read the log: {0}")]
     Disk(#[from] io::Error),
     /// Writing the first record failed.
     #[error("failed to write the log")]

@@ -5,7 +5,8 @@
 //! store cannot be inspected by mistake.
 //!
 //! [`log`] changes nothing. [`Data::open`] opens the engine like a start does, which may clean up
-//! the files of an interrupted operation; readable data is never removed.
+//! the files of an interrupted operation; readable data is never removed. Without the right to
+//! write, it opens a [`mirror`] in a temporary directory.
 
 use std::fs;
 use std::io;
@@ -14,11 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
-use kiva_engine::tree::{Options, TreeEngine};
+use kiva_engine::tree::{Options, TreeEngine, mirror};
 use kiva_engine::{Engine, EngineError, EngineSnapshot, Order};
 use kiva_raftlog::LogOpenError;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::meta::{self, MetaError};
+use tempfile::TempDir;
 
 pub use kiva_engine::Cf;
 pub use kiva_raft::{EntryId, HardState};
@@ -84,6 +86,10 @@ fn existing_folder(data_dir: &Path, folder: &'static str) -> Result<PathBuf, Ins
     }
 }
 
+fn is_forbidden(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
+}
+
 /// Reads the log record by record, in the order of writing.
 pub fn log(
     data_dir: &Path,
@@ -94,12 +100,15 @@ pub fn log(
         io::ErrorKind::ResourceBusy => InspectError::InUse { path: path.clone() },
         _ => error.into(),
     })?;
-    kiva_raftlog::inspect(&disk, visit).map_err(|source| InspectError::Log { path, source })
+    kiva_raftlog::inspect(&disk.read_only(), visit)
+        .map_err(|source| InspectError::Log { path, source })
 }
 
 /// Snapshot of the data of a stopped store.
 pub struct Data {
     view: Arc<dyn EngineSnapshot>,
+    /// Mirror of a read-only directory, and the lock of that directory.
+    _mirror: Option<(TempDir, fs::File)>,
 }
 
 /// Size of the data of one column family in a range.
@@ -117,15 +126,32 @@ impl Data {
     /// Opens the data in the directory of a store.
     pub fn open(data_dir: &Path) -> Result<Self, InspectError> {
         let path = existing_folder(data_dir, ENGINE_FOLDER)?;
-        // Opened without the compaction filter of a running store, so that no data expires during
-        // the inspection.
-        let options = Options { cache_bytes: INSPECT_CACHE_BYTES, ..Default::default() };
-        let engine = TreeEngine::open(path, options).map_err(|error| match error {
+        let opened = match Self::open_engine(&path) {
+            Err(EngineError::Io { source, .. }) if is_forbidden(&source) => {
+                let directory = tempfile::Builder::new().prefix("kiva-").tempdir()?;
+                mirror(&path, directory.path()).and_then(|lock| {
+                    let view = Self::open_engine(directory.path())?;
+                    Ok(Self { view, _mirror: Some((directory, lock)) })
+                })
+            }
+            view => view.map(|view| Self { view, _mirror: None }),
+        };
+        opened.map_err(|error| match error {
             EngineError::InUse { path } => InspectError::InUse { path },
             error => error.into(),
-        })?;
-        // The snapshot keeps the directory open and locked.
-        Ok(Self { view: engine.snapshot() })
+        })
+    }
+
+    /// Returns a snapshot, which keeps the directory open and locked.
+    fn open_engine(path: &Path) -> Result<Arc<dyn EngineSnapshot>, EngineError> {
+        // No data expires without the compaction filter of a running store, and no table is
+        // rewritten without free space.
+        let options = Options {
+            cache_bytes: INSPECT_CACHE_BYTES,
+            free_bytes: |_| Some(0),
+            ..Default::default()
+        };
+        Ok(TreeEngine::open(path, options)?.snapshot())
     }
 
     /// Identity of the store; `None` when it was never registered.

@@ -88,6 +88,41 @@ fn only_the_directory_of_a_stopped_store_can_be_inspected() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_store_can_be_inspected_without_the_right_to_write() {
+    use std::process::Command;
+
+    let directory = directory();
+    let store = directory.path().join("store-0");
+    let server = playground(directory.path(), "1");
+    server.ctl(&["raw", "put", "needle", "v"]).done();
+    server.signal(Signal::TERM);
+    // As after a crash: the engine removes a table that it does not know.
+    let orphan = store.join("data/tree/tables/4711");
+    fs::write(&orphan, "").unwrap();
+    let chmod = |mode| {
+        assert!(Command::new("chmod").args(["-R", mode]).arg(&store).status().unwrap().success())
+    };
+    chmod("a-w");
+    let run = |args: &[&str]| {
+        let mut command = Command::new("setpriv");
+        if rustix::process::geteuid().is_root() {
+            command.arg("--bounding-set=-dac_override");
+        }
+        command.args([env!("CARGO_BIN_EXE_kiva"), "ctl"]).args(args).arg("--data-dir").arg(&store);
+        command.output().unwrap()
+    };
+    let log = run(&["log", "inspect"]);
+    let data = run(&["data", "inspect", "--keys", "5"]);
+    chmod("u+w");
+    for (output, words) in [(log, "synced up to"), (data, "needle")] {
+        let shown = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && shown.contains(words), "{output:?}");
+    }
+    assert!(orphan.exists());
+}
+
+#[test]
 fn inspecting_another_directory_creates_nothing() {
     let directory = directory();
     for command in ["log", "data"] {

@@ -95,11 +95,48 @@ fn lock(path: &Path) -> Result<File, EngineError> {
         .write(true)
         .open(&path_of_lock)
         .map_err(|error| io_error("open", &path_of_lock, error))?;
+    try_lock(file, path)
+}
+
+/// Locks the opened lock file of the directory `path`.
+fn try_lock(file: File, path: &Path) -> Result<File, EngineError> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(EngineError::InUse { path: path.to_owned() }),
-        Err(TryLockError::Error(error)) => Err(io_error("lock", &path_of_lock, error)),
+        Err(TryLockError::Error(error)) => Err(io_error("lock", &path.join(LOCK_FILE), error)),
     }
+}
+
+/// Fills the empty directory `mirror` with symbolic links to the files of the engine at `path`,
+/// which stays locked while the returned file is alive.
+///
+/// Opening an engine removes obsolete files, so it fails on a read-only disk. An engine on the
+/// mirror removes only links, and never changes `path`.
+pub fn mirror(path: &Path, mirror: &Path) -> Result<File, EngineError> {
+    let path = &std::path::absolute(path).map_err(|error| io_error("find", path, error))?;
+    let lock = path.join(LOCK_FILE);
+    let lock = try_lock(File::open(&lock).map_err(|error| io_error("open", &lock, error))?, path)?;
+    // Checked here too, so that an error names the damaged file instead of its link.
+    check_format(&path.join(MARKER))?;
+    check_tree(&path.join(TREE_DIR))?;
+    File::create(mirror.join(LOCK_FILE))
+        .and_then(|_| link_all(&path.join(MARKER), &mirror.join(MARKER)))
+        .and_then(|()| link_all(&path.join(TREE_DIR), &mirror.join(TREE_DIR)))
+        .map_err(|error| io_error("create links in", mirror, error))?;
+    Ok(lock)
+}
+
+/// Links to a file, or to each file of a directory.
+fn link_all(original: &Path, link: &Path) -> io::Result<()> {
+    if !original.is_dir() {
+        return std::os::unix::fs::symlink(original, link);
+    }
+    fs::create_dir(link)?;
+    for entry in fs::read_dir(original)? {
+        let name = entry?.file_name();
+        link_all(&original.join(&name), &link.join(name))?;
+    }
+    Ok(())
 }
 
 /// Removes the remains of an unfinished creation, which cannot hold data yet.

@@ -32,6 +32,8 @@ const LOCK: &str = ".lock";
 #[derive(Clone)]
 pub struct FileDisk {
     directory: Arc<LockedDirectory>,
+    /// True if existing files are opened for reading only.
+    is_read_only: bool,
 }
 
 /// Options of a [`FileDisk`].
@@ -85,7 +87,13 @@ impl FileDisk {
         };
         let (path, counters) = (path.to_owned(), AtomicCounters::default());
         let directory = LockedDirectory { path, handle, _lock: lock, options, counters };
-        Ok(Self { directory: Arc::new(directory) })
+        Ok(Self { directory: Arc::new(directory), is_read_only: false })
+    }
+
+    /// Returns a handle that opens files for reading only, as a read-only file system demands.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self { is_read_only: true, ..self }
     }
 
     /// Returns the counters since the disk was opened.
@@ -109,7 +117,7 @@ impl Disk for FileDisk {
     fn open(&self, name: &FileName, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path_of(name);
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(mode == OpenMode::New);
+        options.read(true).write(!self.is_read_only).create_new(mode == OpenMode::New);
         let file = options.open(&path).map_err(|error| with_path("open", &path, error))?;
         Ok(Arc::new(SystemFile { file, path, directory: Arc::clone(&self.directory) }))
     }
