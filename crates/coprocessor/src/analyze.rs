@@ -16,11 +16,12 @@ use crate::Response;
 use crate::batch::Batch;
 use crate::codec::{PairDecoder, datum};
 use crate::column::Value;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, code};
 use crate::limits::{COLUMNS_MAX, MEMORY_MAX};
 use crate::scan::{RangeScanner, ScanOptions, Snapshot};
 use crate::tipb::{
-    AnalyzeColumnsReq, AnalyzeColumnsResp, AnalyzeReq, RowSample, RowSampleCollector, TableScan,
+    AnalyzeColumnsReq, AnalyzeColumnsResp, AnalyzeMixedResp, AnalyzeReq, RowSample,
+    RowSampleCollector, TableScan,
 };
 use crate::types::FieldType;
 use sketch::{DistinctSketch, hash};
@@ -29,6 +30,7 @@ use sketch::{DistinctSketch, hash};
 const INDEX: i32 = 0;
 const COLUMN: i32 = 1;
 const COMMON_HANDLE: i32 = 2;
+const MIXED: i32 = 4;
 const FULL_SAMPLING: i32 = 5;
 
 pub(crate) fn run(
@@ -43,11 +45,26 @@ pub(crate) fn run(
     let data = match (request.tp, request.idx_req, request.col_req) {
         (INDEX | COMMON_HANDLE, Some(it), _) => index::analyze(&mut scanner, &it)?.encode_to_vec(),
         (COLUMN, _, Some(it)) => columns::analyze(&mut scanner, it, seed)?.encode_to_vec(),
+        (MIXED, Some(of_key), Some(of_columns)) => {
+            // The key of a row has its primary key in the form of an index, in which TiDB looks
+            // values up. So this part needs no values.
+            let options = ScanOptions { key_only: true, ..Default::default() };
+            let mut keys = RangeScanner::new(snapshot, ranges, options);
+            let index_resp = Some(index::analyze(&mut keys, &of_key)?);
+            let columns_resp = Some(columns::analyze(&mut scanner, of_columns, seed)?);
+            AnalyzeMixedResp { columns_resp, index_resp }.encode_to_vec()
+        }
         (FULL_SAMPLING, _, Some(it)) => {
             let row_collector = Some(sample(&mut scanner, it, seed)?);
             AnalyzeColumnsResp { row_collector, ..Default::default() }.encode_to_vec()
         }
-        (other, ..) => return Err(Error::Unsupported(format!("statistics of type {other}"))),
+        (other, ..) => {
+            let message = format!(
+                "the coprocessor does not support statistics of type {other}: set \
+                 tidb_analyze_version = 2 and tidb_enable_fast_analyze = OFF"
+            );
+            return Err(Error::sql(code::UNKNOWN, message));
+        }
     };
     Ok(Response { data: data.into(), range: None, scanned: scanner.scanned })
 }

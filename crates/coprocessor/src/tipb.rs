@@ -439,6 +439,15 @@ pub struct AnalyzeIndexResp {
     pub collector: Option<SampleCollector>,
 }
 
+/// Statistics of the columns of a table, and of its clustered primary key.
+#[derive(Clone, PartialEq, Message)]
+pub struct AnalyzeMixedResp {
+    #[prost(message, optional, tag = 1)]
+    pub columns_resp: Option<AnalyzeColumnsResp>,
+    #[prost(message, optional, tag = 2)]
+    pub index_resp: Option<AnalyzeIndexResp>,
+}
+
 /// Prefix that is replaced before a key is summed.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChecksumRewriteRule {

@@ -1,13 +1,14 @@
-//! Statistics of each column on its own, as TinySQL asks for them: samples and sketches, and a
-//! histogram of an integer primary key.
+//! Statistics of each column on its own, as TinySQL and TiDB with `tidb_analyze_version = 1` ask
+//! for them: samples and sketches, and a histogram of an integer primary key. Strings count as
+//! their sort keys, which TiDB compares bytewise.
 
 use std::rc::Rc;
 
-use super::Sampler;
 use super::index::HistogramBuilder;
 use super::sketch::{CountMinSketch, DistinctSketch, hash};
+use super::{Sampler, encode};
 use crate::batch::Batch;
-use crate::codec::{PairDecoder, datum};
+use crate::codec::PairDecoder;
 use crate::column::Value;
 use crate::error::{Error, Result};
 use crate::limits::{COLUMNS_MAX, MEMORY_MAX};
@@ -22,21 +23,27 @@ pub(super) fn analyze(
     let has_handle = request.columns_info.first().is_some_and(|it| it.pk_handle);
     let mut histogram = has_handle.then(|| HistogramBuilder::new(request.bucket_size));
     let mut collectors = collectors(&request, usize::from(has_handle))?;
-    let scan = TableScan { columns: request.columns_info, ..Default::default() };
+    let scan = TableScan {
+        columns: request.columns_info,
+        desc: false,
+        primary_column_ids: request.primary_column_ids,
+        primary_prefix_column_ids: request.primary_prefix_column_ids,
+    };
     let decoder = Rc::new(PairDecoder::for_table(&scan)?);
-    let mut encoded = Vec::new();
+    let mut datum = Vec::new();
+    let mut key = Vec::new();
     while let Some(pairs) = scanner.next_batch(usize::MAX)? {
         let weights = Vec::from_iter(pairs.iter().map(|(key, _)| hash(key, seed as u32).0 >> 1));
         let batch = Batch::from_pairs(decoder.clone(), pairs);
         for (at, (column, of)) in batch.all_columns()?.iter().zip(&decoder.types).enumerate() {
             for (row, weight) in weights.iter().enumerate() {
                 let value = column.get(row);
-                encoded.clear();
-                datum::encode(&value, of, &mut encoded);
-                match (at.checked_sub(usize::from(has_handle)), value) {
-                    (None, _) => histogram.iter_mut().for_each(|it| it.add(&encoded)),
-                    (Some(at), Value::Null) => collectors[at].nulls += 1,
-                    (Some(at), _) => collectors[at].add(&encoded, weight.cast_signed())?,
+                let is_null = matches!(value, Value::Null);
+                encode(value, of, &mut datum, &mut key)?;
+                match at.checked_sub(usize::from(has_handle)) {
+                    None => histogram.iter_mut().for_each(|it| it.add(&datum)),
+                    Some(at) if is_null => collectors[at].nulls += 1,
+                    Some(at) => collectors[at].add(&key, weight.cast_signed())?,
                 }
             }
         }

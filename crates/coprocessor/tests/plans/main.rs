@@ -291,15 +291,64 @@ fn statistics_of_single_columns_leave_out_null_and_the_primary_key() {
     let [amount, name] = &found.collectors[..] else { panic!("{:?}", found.collectors) };
     assert_eq!((amount.count, amount.null_count, amount.total_size), (90, 10, 90));
     assert_eq!(amount.fm_sketch.as_ref().unwrap().hashset.len(), 90);
-    assert_eq!(Vec::from_iter(name.samples.iter().map(|it| &it[..2])), [[2, 2]; 7]);
+    // `a` and `A` have one sort key.
+    let is_key = |it: &Bytes| matches!(it[..], [2, 4, 0, b'A' | b'B']);
+    assert!(name.samples.len() == 7 && name.samples.iter().all(is_key), "{:?}", name.samples);
+    assert_eq!(name.fm_sketch.as_ref().unwrap().hashset.len(), 2);
     let mut counters = name.cm_sketch.as_ref().unwrap().rows[1].counters.clone();
     counters.sort_unstable();
-    assert_eq!(counters[60..], [0, 33, 33, 34]);
+    assert_eq!(counters[60..], [0, 0, 33, 67]);
 
     let without_key = analyze(&columns[1..], 64).unwrap();
     assert_eq!((without_key.pk_hist, without_key.collectors), (None, found.collectors));
     let too_large = analyze(&vec![columns[1].clone(); 100], 1 << 19);
     assert!(matches!(too_large, Err(Error::TooLarge { .. })), "{too_large:?}");
+}
+
+/// The clustered primary key is `(amount, id)`, and only the key of a row has these columns.
+#[test]
+fn mixed_statistics_have_the_columns_and_the_clustered_key() {
+    let handle = |id: i64| [&[3][..], &ordered(id / 4), &[3], &ordered(id)].concat();
+    let pair = |id: i64| {
+        let key = [&b"t"[..], &ordered(7), b"_r", &handle(id)].concat();
+        (key.into(), vec![8, 6, 2, 2, b"aAb"[id as usize % 3]].into())
+    };
+    let table = Table((0..12).map(pair).collect());
+    let mut columns_info = scan(false).tbl_scan.unwrap().columns;
+    columns_info[0].pk_handle = false;
+    let col_req = AnalyzeColumnsReq {
+        sample_size: 100,
+        sketch_size: 1_000,
+        columns_info,
+        primary_column_ids: vec![2, 1],
+        ..Default::default()
+    };
+    let idx_req = AnalyzeIndexReq {
+        bucket_size: 2,
+        num_columns: 2,
+        cmsketch_depth: 1,
+        cmsketch_width: 8,
+        sketch_size: 1_000,
+        ..Default::default()
+    };
+    let analyze = AnalyzeReq { tp: 4, col_req: Some(col_req), idx_req: Some(idx_req) };
+    let ranges = vec![KeyRange::prefix(Bytes::from_static(b"t"))];
+    let response = table.execute(&Request { ranges, ..request(104, &analyze) }).unwrap();
+    let found = AnalyzeMixedResp::decode(response.data).unwrap();
+
+    let columns = found.columns_resp.unwrap();
+    let figures = |it: &SampleCollector| (it.count, it.fm_sketch.as_ref().unwrap().hashset.len());
+    let figures = Vec::from_iter(columns.collectors.iter().map(figures));
+    assert_eq!((columns.pk_hist, figures), (None, vec![(12, 12), (12, 3), (12, 2)]));
+    let index = found.index_resp.unwrap();
+    let buckets = index.hist.unwrap().buckets;
+    let buckets = Vec::from_iter(buckets.iter().map(|it| (it.count, it.upper_bound.to_vec())));
+    assert_eq!(buckets, [(8, handle(7)), (12, handle(11))]);
+    // Each row counts with both prefixes of its key.
+    assert_eq!(index.cms.unwrap().rows[0].counters.iter().sum::<u32>(), 24);
+
+    let other = table.execute(&request(104, &AnalyzeReq { tp: 3, ..analyze })).unwrap_err();
+    assert!(other.to_string().contains("tidb_analyze_version = 2"), "{other}");
 }
 
 #[test]
