@@ -127,10 +127,13 @@ impl Packer<'_> {
         for (source, place) in DEBIAN_FILES {
             copy(&self.root.join("packaging").join(source), &tree.join(place))?;
         }
+        let maintainer = maintainer();
+        self.write_changelog(&tree.join("usr/share/doc/kiva/changelog"), &maintainer)?;
         let size = execute(Command::new("du").args(["-sk", "--apparent-size"]).arg(&tree))?;
         let control = tree.join("DEBIAN/control");
         let fields = fs::read_to_string(&control)?
             .replace("@VERSION@", VERSION)
+            .replace("@MAINTAINER@", &maintainer)
             .replace("@ARCHITECTURE@", architecture)
             .replace("@KIBIBYTES@", size.split_whitespace().next().unwrap_or_default())
             .replace("@GLIBC@", &format!("2.{}", self.platform.glibc));
@@ -141,6 +144,18 @@ impl Packer<'_> {
         let flags = ["--root-owner-group", "-Zgzip", &level, "--build"];
         execute(Command::new("dpkg-deb").args(flags).arg(&tree).arg(self.out.join(&name)))?;
         Ok(name)
+    }
+
+    /// Writes the compressed changelog that Debian's policy demands.
+    fn write_changelog(&self, path: &Path, maintainer: &str) -> Result<()> {
+        let changes = self.root.join("CHANGELOG.md");
+        let date = execute(Command::new("date").args(["-R", "-u", "-r"]).arg(changes))?;
+        let entry = format!(
+            "kiva ({VERSION}) unstable; urgency=medium\n\n  * See CHANGELOG.md in this \
+             directory.\n\n -- {maintainer}  {date}"
+        );
+        fs::write(path, entry)?;
+        execute(Command::new("gzip").args(["-9", "-n"]).arg(path)).map(drop)
     }
 
     /// Builds the archive, which is also the context of the container file, and returns its name.
@@ -166,6 +181,15 @@ impl Packer<'_> {
         DOCUMENTS.iter().try_for_each(|name| copy(&self.root.join(name), &to.join(name)))?;
         Ok(fs::write(to.join("THIRD-PARTY-LICENSES"), &self.notices)?)
     }
+}
+
+/// Returns name and mail address of whoever builds the package, from the variables of Debian's
+/// tools.
+fn maintainer() -> String {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let name = variable("DEBFULLNAME").unwrap_or_else(|| "The Kiva maintainers".to_owned());
+    let address = variable("DEBEMAIL").unwrap_or_else(|| "root@localhost".to_owned());
+    format!("{name} <{address}>")
 }
 
 /// Copies a file or a folder, and creates the folders above its new place.
