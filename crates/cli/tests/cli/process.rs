@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// Timeout for the start of a server.
@@ -88,12 +88,14 @@ impl Server {
     }
 
     /// Returns the environment of the process.
+    #[cfg(target_os = "linux")]
     pub(crate) fn environment(&self) -> String {
         let file = format!("/proc/{}/environ", self.child.id());
         fs::read_to_string(file).expect("a running process")
     }
 
     /// Returns the most memory that the process has had, in MiB.
+    #[cfg(target_os = "linux")]
     pub(crate) fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
         let status = status.expect("a running process");
@@ -102,7 +104,10 @@ impl Server {
     }
 
     /// Makes every write beyond the first `bytes` of a file fail.
+    #[cfg(target_os = "linux")]
     pub(crate) fn limit_files(&self, bytes: u64) {
+        use rustix::process::{Resource, Rlimit, prlimit};
+
         let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
         prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit)
             .expect("a running process");

@@ -34,6 +34,7 @@ fn a_playground_exits_with_zero_on_a_signal_and_leaves_no_files() {
 
 /// The process id must stay the same, so that a supervisor can stop it.
 #[test]
+#[cfg(target_os = "linux")]
 fn a_server_configures_its_allocator_to_return_memory() {
     let server = Server::playground(&["--stores", "1"]);
     let environment = server.environment();
@@ -163,6 +164,7 @@ fn a_file_with_an_unknown_field_is_refused_by_name() {
 
 /// A store that cannot write exits, because a supervisor can restart it.
 #[test]
+#[cfg(target_os = "linux")]
 fn a_store_that_cannot_write_its_log_stops() {
     let directory = directory();
     let path = directory.path().join("data");

@@ -76,6 +76,7 @@ async fn a_watch_may_start_at_the_compacted_revision_and_not_below() {
 
 /// Covers ETCD-21 and ETCD-27.
 #[tokio::test]
+#[cfg(target_os = "linux")]
 async fn a_watch_that_is_not_read_resumes_without_a_gap_or_is_cancelled() {
     const LAST: i64 = 301;
     let (mut members, etcd) = Members::one("").await;
