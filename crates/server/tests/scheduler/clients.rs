@@ -399,9 +399,22 @@ async fn a_database_drives_garbage_collection_from_its_start() {
     let get = |key: &'static str| GetRequest { key: key.into(), ..Default::default() };
     pairs.get(get("resource_group/other")).await.unwrap();
     assert_eq!(collector().await, "scheduler");
-    for _ in 0..2 {
-        let found = pairs.get(get("resource_group/controller")).await.unwrap().into_inner().kvs;
-        assert_eq!((&found[0].value[..], found[0].version), (&b"{}"[..], 1));
+    let key = "resource_group/controller";
+    // An empty object is replaced like a missing one, and other settings are kept.
+    for (stored, version, cost) in [
+        (None, 1, 0.125),
+        (None, 1, 0.125),
+        (Some("{}"), 3, 0.125),
+        (Some(r#"{"request-unit": {"read-base-cost": 2.0}}"#), 4, 2.0),
+    ] {
+        if let Some(value) = stored {
+            let put = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+            pairs.put(put).await.unwrap();
+        }
+        let found = pairs.get(get(key)).await.unwrap().into_inner().kvs.remove(0);
+        let settings: Value = serde_json::from_slice(&found.value).unwrap();
+        assert_eq!(settings["request-unit"]["read-base-cost"], cost);
+        assert_eq!(found.version, version);
     }
     assert_eq!(collector().await, "client");
 }

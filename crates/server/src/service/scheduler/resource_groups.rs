@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_etcd::keys::{equals, prefix};
+use kiva_etcd::keys::{branch, equals, prefix};
 use kiva_etcd::pb::compare::TargetUnion;
 use kiva_etcd::pb::{self as etcd, Caller, Operation};
 use kiva_proto::resource_manager::resource_manager_server::ResourceManager;
@@ -27,6 +27,22 @@ use crate::service::etcd::status;
 
 /// Key of the settings that all clients with resource control share, such as the costs of requests.
 pub(super) const CONTROLLER_KEY: &[u8] = b"resource_group/controller";
+/// Value of [`CONTROLLER_KEY`]: the defaults of PD. Every cost must be there, because the clients
+/// of TiDB 7.5.0 to 7.5.2 take a missing one for zero, and then enforce no quota.
+const CONTROLLER_SETTINGS: &str = r#"{
+  "degraded-mode-wait-duration": "0s",
+  "ltb-max-wait-duration": "30s",
+  "ltb-token-rpc-max-delay": "1s",
+  "request-unit": {
+    "read-base-cost": 0.125,
+    "read-per-batch-base-cost": 0.5,
+    "read-cost-per-byte": 0.0000152587890625,
+    "write-base-cost": 1,
+    "write-per-batch-base-cost": 1,
+    "write-cost-per-byte": 0.0009765625,
+    "read-cpu-ms-cost": 0.3333333333333333
+  }
+}"#;
 /// Name of the group that always exists.
 const DEFAULT: &str = "default";
 /// Medium priority, on a scale up to [`PRIORITY_MAX`].
@@ -86,16 +102,23 @@ impl SchedulerService {
     /// Prepares for a database that starts: it reads [`CONTROLLER_KEY`] before it writes any data.
     ///
     /// Garbage collection is left to it from here on, not from its first round, which may be
-    /// switched off. The key is created without settings, which selects the client's defaults.
+    /// switched off. The key gets the default settings unless it has others.
     pub(super) async fn on_database_start(&self) -> Result<(), Status> {
         self.scheduler.leave_gc_to_client().await.map_err(stream::ends_stream)?;
-        let (key, value) = (Bytes::from_static(CONTROLLER_KEY), Bytes::from_static(b"{}"));
-        let compare = vec![equals(key.clone(), TargetUnion::CreateRevision(0))];
-        let put = Operation::RequestPut(etcd::PutRequest { key, value, ..Default::default() });
-        let success = vec![etcd::RequestOp { request: Some(put) }];
-        let create = etcd::TxnRequest { compare, success, failure: Vec::new() };
-        // The client starts without the key as well, for example when the disk is full.
-        let _ = self.pairs().await?.txn(&Caller::default(), create).await;
+        let key = Bytes::from_static(CONTROLLER_KEY);
+        let is_absent = TargetUnion::CreateRevision(0);
+        let is_empty = TargetUnion::Value(Bytes::from_static(b"{}"));
+        for condition in [is_absent, is_empty] {
+            let value = Bytes::from_static(CONTROLLER_SETTINGS.as_bytes());
+            let put = etcd::PutRequest { key: key.clone(), value, ..Default::default() };
+            let request = etcd::TxnRequest {
+                compare: vec![equals(key.clone(), condition)],
+                success: branch([Operation::RequestPut(put)]),
+                failure: Vec::new(),
+            };
+            // The client starts without the key as well, for example when the disk is full.
+            let _ = self.pairs().await?.txn(&Caller::default(), request).await;
+        }
         Ok(())
     }
 
