@@ -73,8 +73,8 @@ pub(crate) enum AccessDenied {
     #[error("the server is starting, and does not know the users yet")]
     UsersUnknown,
     /// The path has no class.
-    #[error("no handler for this path")]
-    UnknownPath,
+    #[error("{}", advice.unwrap_or("no handler for this path"))]
+    UnknownPath { advice: Option<&'static str> },
 }
 
 impl AccessDenied {
@@ -84,7 +84,7 @@ impl AccessDenied {
             Self::Anonymous => (Code::Unauthenticated, StatusCode::UNAUTHORIZED),
             Self::UsersUnknown => (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
             // Clients fall back to an older method on this code.
-            Self::UnknownPath => (Code::Unimplemented, StatusCode::NOT_FOUND),
+            Self::UnknownPath { .. } => (Code::Unimplemented, StatusCode::NOT_FOUND),
             _ => (Code::PermissionDenied, StatusCode::FORBIDDEN),
         };
         match request.get(CONTENT_TYPE).is_some_and(is_grpc) {
@@ -127,7 +127,10 @@ pub(crate) fn authorize<B>(
     };
     let checked = match classes::class_of(request.method(), request.uri().path()) {
         Some(class) => check(class, sender.as_ref()).map(|()| class),
-        None => check(CallClass::Client, sender.as_ref()).and(Err(AccessDenied::UnknownPath)),
+        None => {
+            let advice = crate::service::unsupported::advice(request.uri().path());
+            check(CallClass::Client, sender.as_ref()).and(Err(AccessDenied::UnknownPath { advice }))
+        }
     };
     if let Some(sender) = sender {
         request.extensions_mut().insert(sender);

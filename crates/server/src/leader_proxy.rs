@@ -108,7 +108,7 @@ impl LeaderProxy {
             Some(is_stream) => is_stream,
             None if !is_grpc || path.starts_with(HEALTH) => false,
             // No member has this method. The body of the request may never end, so it is not read.
-            None => return Status::unimplemented("").into_http(),
+            None => return crate::service::unsupported::response(path),
         };
         let (head, body) = request.into_parts();
         let mut retryable = match is_stream {

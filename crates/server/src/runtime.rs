@@ -145,7 +145,7 @@ impl PortService {
     /// Combines gRPC services and HTTP routes. An unknown gRPC method is answered with
     /// `UNIMPLEMENTED`.
     pub fn new(grpc: Routes, http: Router) -> Self {
-        let grpc = grpc.prepare().into_axum_router();
+        let grpc = crate::service::unsupported::with_answers(grpc.prepare().into_axum_router());
         Self { http: http.with_state(()), ..Self::from_router(grpc) }
     }
 

@@ -10,6 +10,7 @@ pub mod replicas;
 pub mod scheduler;
 pub mod store;
 pub(crate) mod tinykv;
+pub(crate) mod unsupported;
 mod upgrade;
 
 pub(crate) use kiva_proto::is_client_streaming;

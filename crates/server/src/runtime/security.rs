@@ -178,8 +178,8 @@ impl RequestGuard {
         let by_user = |class| users.map_or(Ok(()), |users| users.admit(request)).map(|()| class);
         match (by_call.and_then(by_user), mode) {
             (Ok(CallClass::Operate), _) => self.audit(request),
-            (Ok(_), _) | (Err(AccessDenied::UnknownPath), TlsMode::Accept) => {}
-            (Err(AccessDenied::UnknownPath), _) => return Err(AccessDenied::UnknownPath),
+            (Ok(_), _) | (Err(AccessDenied::UnknownPath { .. }), TlsMode::Accept) => {}
+            (Err(unknown @ AccessDenied::UnknownPath { .. }), _) => return Err(unknown),
             (Err(denied), TlsMode::Accept) => {
                 self.log(request, &denied, "serving a request that `required` will refuse");
             }
