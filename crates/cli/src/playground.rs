@@ -7,7 +7,9 @@ use clap::Args;
 use futures_util::future::BoxFuture;
 use kiva_base::api_version::ApiVersion;
 use kiva_net::Listener;
-use kiva_node::{ClusterListeners, ClusterOpenError, ClusterOptions, OwnedSetting, Servers};
+use kiva_node::{
+    ClusterListeners, ClusterOpenError, ClusterOptions, OwnedSetting, ServerCounts, Servers,
+};
 use kiva_server::config::SecurityConfig;
 use tempfile::TempDir;
 
@@ -16,6 +18,9 @@ use crate::connection::ApiVersionArg;
 use crate::exit::{CliError, ExitStatus};
 use crate::security::TlsPathArgs;
 use crate::serve::{self, ServerHandle};
+
+/// Default number of stores: one for each replica.
+const STORES_DEFAULT: u16 = 3;
 
 /// Maximum number of stores. Each has its own threads, so a larger number is a mistake.
 const STORES_MAX: u16 = 64;
@@ -37,12 +42,12 @@ Examples:
   kiva playground --tls
   kiva playground --port 0 --store-port 0 --status-port 0")]
 pub(crate) struct PlaygroundArgs {
-    /// Number of stores
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    stores: u16,
-    /// Number of scheduler members: one, three or five
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    schedulers: u16,
+    /// Number of stores [default: 3, or more if the data directory has more]
+    #[arg(long, value_name = "N")]
+    stores: Option<u16>,
+    /// Number of scheduler members: one, three or five [default: 1, or those of the data directory]
+    #[arg(long, value_name = "N")]
+    schedulers: Option<u16>,
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1")]
     host: IpAddr,
@@ -105,12 +110,15 @@ impl PortRange {
 impl PlaygroundArgs {
     /// Validates the flags before anything is bound.
     fn check(&self) -> Result<[PortRange; 3], CliError> {
-        if !(1..=SCHEDULERS_MAX).contains(&self.schedulers) {
+        let found = self.data_dir.as_deref().map(ServerCounts::of).transpose()?.unwrap_or_default();
+        let schedulers = self.schedulers.unwrap_or(found.schedulers.max(1));
+        let stores = self.stores.unwrap_or(found.stores.max(STORES_DEFAULT));
+        if !(1..=SCHEDULERS_MAX).contains(&schedulers) {
             return Err(CliError::usage(format!(
                 "--schedulers must be at least 1, at most {SCHEDULERS_MAX}"
             )));
         }
-        if !(1..=STORES_MAX).contains(&self.stores) {
+        if !(1..=STORES_MAX).contains(&stores) {
             return Err(CliError::usage(format!(
                 "--stores must be at least 1, at most {STORES_MAX}"
             )));
@@ -121,9 +129,9 @@ impl PlaygroundArgs {
         }
         let ports = |flag, first, count| PortRange { flag, first, count };
         let all = [
-            ports("--port", self.port, self.schedulers),
-            ports("--store-port", self.store_port, self.stores),
-            ports("--status-port", self.status_port, self.stores),
+            ports("--port", self.port, schedulers),
+            ports("--store-port", self.store_port, stores),
+            ports("--status-port", self.status_port, stores),
         ];
         if let Some(ports) = all.iter().find(|ports| ports.range().end > 1 << 16) {
             let (flag, last) = (ports.flag, ports.range().end - 1);
@@ -150,12 +158,12 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
     let mut config = serve::settings(args.config.as_deref())?;
     let security = args.tls_paths.merge(std::mem::take(&mut config.security));
     let options = ClusterOptions {
-        stores: Some(args.stores),
+        stores: Some(store_ports.count),
         api_version: args.api_version.map(Into::into),
         config,
     };
     options.validate()?;
-    let members = PortRange { flag: "--host", first: 0, count: args.schedulers };
+    let members = PortRange { flag: "--host", first: 0, count: port.count };
     // Bound before anything starts, so that a port in use is reported first.
     let listeners = ClusterListeners {
         schedulers: port.bind(args.host)?,
@@ -206,7 +214,12 @@ impl Playground {
             stores: for_clients(listeners.stores),
             statuses: for_clients(listeners.statuses),
         };
-        Ok(Self { servers: Servers::start(&path, options, listeners)?, directory, certificates })
+        let servers = Servers::start(&path, options, listeners)?;
+        // The servers go on, because a recovery needs them.
+        if let Err(error) = servers.check_majorities() {
+            tracing::error!(%error, "the cluster cannot become ready");
+        }
+        Ok(Self { servers, directory, certificates })
     }
 }
 
@@ -254,6 +267,8 @@ impl From<ClusterOpenError> for CliError {
             ClusterOpenError::Setting(error) => error.into(),
             ClusterOpenError::Scheduler(error) => error.into(),
             ClusterOpenError::Store(error) => error.into(),
+            ClusterOpenError::MissingStores { found, .. } => Self::refused(error)
+                .with_hint(format!("use --stores {found}, or another --data-dir")),
             error => Self::refused(error),
         }
     }

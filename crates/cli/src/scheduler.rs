@@ -36,10 +36,10 @@ pub(crate) struct SchedulerArgs {
     /// Address for other members [default: 127.0.0.1:2380]
     #[arg(long, value_name = "ADDR")]
     peer_addr: Option<String>,
-    /// Advertised address for clients and stores [default: the bound one]
+    /// Advertised address for clients and stores [default: --addr]
     #[arg(long, value_name = "ADDR")]
     advertise_addr: Option<String>,
-    /// Advertised address for other members [default: the bound one]
+    /// Advertised address for other members [default: --peer-addr]
     #[arg(long, value_name = "ADDR")]
     advertise_peer_addr: Option<String>,
     /// API version of a new cluster [default: 1]

@@ -31,13 +31,13 @@ pub(crate) struct StoreArgs {
     /// Address for clients and other stores [default: 127.0.0.1:20160]
     #[arg(long)]
     addr: Option<String>,
-    /// Advertised address for clients and other stores [default: the bound one]
+    /// Advertised address for clients and other stores [default: --addr]
     #[arg(long, value_name = "ADDR")]
     advertise_addr: Option<String>,
     /// Address for /livez, /readyz, /metrics and /status [default: 127.0.0.1:20180]
     #[arg(long, value_name = "ADDR")]
     status_addr: Option<String>,
-    /// Advertised address of the status server [default: the bound one]
+    /// Advertised address of the status server [default: --status-addr]
     #[arg(long, value_name = "ADDR")]
     advertise_status_addr: Option<String>,
     /// Location labels for the placement of replicas

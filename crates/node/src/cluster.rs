@@ -9,7 +9,7 @@ use kiva_net::{Dialer, Listener, LocalNetwork};
 use kiva_server::runtime::{BackgroundRuntime, random_seed};
 
 use crate::options::ClusterOptions;
-use crate::servers::{ClusterListeners, ClusterOpenError, Servers, count_servers};
+use crate::servers::{ClusterListeners, ClusterOpenError, ServerCounts, Servers};
 
 /// Cluster within this process, in one data directory.
 ///
@@ -55,6 +55,7 @@ impl Cluster {
             options.config.store.grpc_threads = 1;
         }
         let servers = Servers::start(path, &options, listeners)?;
+        servers.check_majorities()?;
         let runtime = BackgroundRuntime::start("client").map_err(ClusterOpenError::Thread)?;
         // After a failure there may never be a leader.
         runtime.block_on(select(servers.ready(), servers.failed()));
@@ -99,8 +100,7 @@ fn listeners(
     options: &ClusterOptions,
     network: &LocalNetwork,
 ) -> Result<ClusterListeners, ClusterOpenError> {
-    let directory_error = |source| ClusterOpenError::Directory { path: path.to_owned(), source };
-    let (schedulers, found) = count_servers(path).map_err(directory_error)?;
+    let ServerCounts { schedulers, stores: found } = ServerCounts::of(path)?;
     let requested = options.stores.unwrap_or(found).max(1);
     if requested < found {
         return Err(ClusterOpenError::MissingStores { path: path.to_owned(), found, requested });

@@ -20,4 +20,4 @@ mod servers;
 pub use cluster::Cluster;
 pub use kiva_server::config::Config;
 pub use options::{ClusterOptions, OwnedSetting};
-pub use servers::{ClusterListeners, ClusterOpenError, Servers};
+pub use servers::{ClusterListeners, ClusterOpenError, ServerCounts, Servers};

@@ -104,7 +104,8 @@ impl Servers {
     /// until the scheduler has registered all stores. Their regions may still elect leaders, see
     /// [`Servers::ready`].
     ///
-    /// A directory that is open, in this or another process, is refused.
+    /// A directory that is open, in this or another process, is refused. So are fewer servers than
+    /// it has, unless they are a majority of the scheduler and of every region.
     pub fn start(
         path: &Path,
         options: &ClusterOptions,
@@ -112,6 +113,17 @@ impl Servers {
     ) -> Result<Self, ClusterOpenError> {
         options.validate()?;
         let ClusterListeners { schedulers, members, stores, statuses } = listeners;
+        let found = ServerCounts::of(path)?;
+        if schedulers.len() <= usize::from(found.schedulers / 2) {
+            let reason = format!(
+                "it has {} scheduler members, and {} would be no majority: open all, or leave the \
+                 number out",
+                found.schedulers,
+                schedulers.len()
+            );
+            return Err(incomplete(path, reason));
+        }
+        let requested = u16::try_from(stores.len()).unwrap_or(u16::MAX);
         let (schedulers_trigger, stop_schedulers) = shutdown();
 
         let schedulers =
@@ -129,7 +141,27 @@ impl Servers {
         for (position, listener) in stores.into_iter().enumerate() {
             servers.start_store(position, listener, statuses.next())?;
         }
+        if requested < found.stores && servers.check_majorities().is_err() {
+            let path = path.to_owned();
+            return Err(ClusterOpenError::MissingStores { path, found: found.stores, requested });
+        }
         Ok(servers)
+    }
+
+    /// Fails if a region has no majority on the running stores, so that [`ready`](Self::ready)
+    /// would never resolve.
+    pub fn check_majorities(&self) -> Result<(), ClusterOpenError> {
+        let running = Vec::from_iter(self.stores().map(RunningStore::id));
+        let missing = self.schedulers.iter().flat_map(|member| member.missing_stores(&running));
+        let missing = Vec::from_iter(missing.map(|id| id.to_string()));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let reason = format!(
+            "regions have no majority without the stores with the ids {}: put their folders back",
+            missing.join(", ")
+        );
+        Err(incomplete(&self.store_template.data_dir, reason))
     }
 
     /// Starts the store at this position, a new or a stopped one.
@@ -220,24 +252,41 @@ fn address(listener: &Listener) -> Result<String, ClusterOpenError> {
     Ok(listener.address().map_err(ClusterOpenError::Listener)?.to_string())
 }
 
-/// Numbers of scheduler members and stores in a data directory; zero if it does not exist.
-pub(crate) fn count_servers(path: &Path) -> io::Result<(u16, u16)> {
-    let entries = match path.read_dir() {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((0, 0)),
-        Err(error) => return Err(error),
-    };
-    let (mut schedulers, mut stores) = (0, 0);
-    for entry in entries {
-        let name = entry?.file_name();
-        let count = |kind: &str| {
-            let position = name.to_str()?.strip_prefix(kind)?.parse::<u16>().ok()?;
-            position.checked_add(1)
+/// Numbers of servers in a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ServerCounts {
+    /// Scheduler members.
+    pub schedulers: u16,
+    /// Stores.
+    pub stores: u16,
+}
+
+impl ServerCounts {
+    /// Counts the servers by their folders. A missing directory has none.
+    pub fn of(path: &Path) -> Result<Self, ClusterOpenError> {
+        let failed = |source| ClusterOpenError::Directory { path: path.to_owned(), source };
+        let mut counts = Self::default();
+        let entries = match path.read_dir() {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(counts),
+            Err(error) => return Err(failed(error)),
         };
-        schedulers = schedulers.max(count("scheduler-").unwrap_or_default());
-        stores = stores.max(count("store-").unwrap_or_default());
+        for entry in entries {
+            let name = entry.map_err(failed)?.file_name();
+            let count = |kind: &str| {
+                let position = name.to_str()?.strip_prefix(kind)?.parse::<u16>().ok()?;
+                position.checked_add(1)
+            };
+            counts.schedulers = counts.schedulers.max(count("scheduler-").unwrap_or_default());
+            counts.stores = counts.stores.max(count("store-").unwrap_or_default());
+        }
+        Ok(counts)
     }
-    Ok((schedulers, stores))
+}
+
+/// Error for a directory whose cluster could never serve.
+fn incomplete(path: &Path, reason: String) -> ClusterOpenError {
+    ClusterOpenError::Directory { path: path.to_owned(), source: io::Error::other(reason) }
 }
 
 /// Starts all members in parallel, because they wait for each other while a cluster is created.

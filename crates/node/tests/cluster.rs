@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use kiva_client::{ApiVersion, Options, ReadFrom};
+use kiva_client::{ApiVersion, KeyRange, Options, ReadFrom};
 use kiva_node::{Cluster, ClusterOpenError, ClusterOptions};
 
 /// Wakes a thread that waits in [`block_on`].
@@ -91,6 +91,24 @@ fn three_stores_have_all_data() {
     assert!(matches!(refused, Some(ClusterOpenError::MissingStores { found: 3, .. })));
     let cluster = Cluster::open(dir.path()).expect("all stores of the directory");
     assert_eq!(block_on(cluster.client().scheduler().stores()).map(|stores| stores.len()), Ok(3));
+}
+
+#[test]
+fn a_directory_that_has_lost_a_store_is_refused() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut options = ClusterOptions { stores: Some(2), ..ClusterOptions::default() };
+    options.config.scheduler.replicas = Some(2);
+    let cluster = open(dir.path(), &options);
+    let scheduler = cluster.client().scheduler();
+    let regions = || block_on(scheduler.regions(KeyRange::ALL, 100)).expect("a scheduler");
+    // The second peer is a learner at first.
+    while !regions().iter().all(|it| matches!(it.region.peers[..], [a, b] if a.role == b.role)) {
+        thread::yield_now();
+    }
+    drop(cluster);
+    std::fs::remove_dir_all(dir.path().join("store-1")).expect("it was created");
+    let refused = Cluster::open(dir.path()).err().expect("no region could elect a leader");
+    assert!(refused.to_string().contains("put their folders back"), "{refused}");
 }
 
 #[test]

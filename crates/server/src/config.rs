@@ -50,10 +50,9 @@ pub struct SchedulerConfig {
     pub addr: String,
     /// Listening address for other members. Default `127.0.0.1:2380`.
     pub peer_addr: String,
-    /// Address that clients and stores dial; set it when it differs from `addr`. Default: the bound
-    /// address.
+    /// Address that clients and stores dial; set it when it differs from `addr`. Default: `addr`.
     pub advertise_addr: Option<String>,
-    /// Address that other members dial. Default: the bound address.
+    /// Address that other members dial. Default: `peer_addr`.
     pub advertise_peer_addr: Option<String>,
     /// API version of the cluster: `1`, `1ttl` or `2`. Default: that of the existing cluster, and
     /// `1` for a new one.
@@ -289,6 +288,23 @@ pub fn check_advertised(
             format!("is the wildcard {bound}: set an advertised address that others can dial"),
         )),
         _ => Ok(()),
+    }
+}
+
+/// Returns the address that others dial: the `advertised` one, or else the `listening` one with the
+/// port that is `bound`. A host name stays a name, because certificates are issued for it, and
+/// because its IP address may change.
+pub(crate) fn advertised_address(
+    advertised: Option<&str>,
+    listening: &str,
+    bound: SocketAddr,
+) -> String {
+    match (advertised, listening.rsplit_once(':')) {
+        (Some(advertised), _) => advertised.to_owned(),
+        (None, Some((name, _))) if listening.parse::<SocketAddr>().is_err() => {
+            format!("{name}:{}", bound.port())
+        }
+        (None, _) => bound.to_string(),
     }
 }
 

@@ -179,6 +179,9 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of the check whether other machines can reach an address.
 pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Interval at which a server that does not answer at its advertised address tries again and warns.
+pub const SELF_DIAL_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Interval at which a store reports its lock waits to the scheduler. Most waits are shorter.
 pub const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(100);
 

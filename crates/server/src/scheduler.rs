@@ -21,12 +21,13 @@ mod status_page;
 mod upgrade;
 mod users;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, PeerRole, StoreId};
 use kiva_engine::EngineError;
 use kiva_net::Listener;
 use kiva_raftlog::LogOpenError;
@@ -123,6 +124,7 @@ pub fn run(
     let (serving, route, proxy) = start.serve_clients(listener)?;
     let mut background = BackgroundRuntime::start("leadership")
         .map_err(io_error("start", "the leadership thread"))?;
+    start.check_addresses(&background, address, peer_address);
     start.monitor.set_starting("the member waits for the others, to join or create the cluster");
     let bootstrapped = start.bootstrap(&background, &meeting)?;
     start.monitor.set_starting("the member opens its data");
@@ -195,6 +197,22 @@ impl RunningScheduler {
                 sleep(LEADER_POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Returns the stores without which a region has no majority while only `running` are up. Empty
+    /// on a member that does not lead.
+    pub fn missing_stores(&self, running: &[StoreId]) -> BTreeSet<StoreId> {
+        let regions = self.scheduler().and_then(|it| it.regions(&KeyRange::ALL, usize::MAX).ok());
+        let mut missing = BTreeSet::new();
+        for report in regions.unwrap_or_default() {
+            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+            let (up, down): (Vec<_>, Vec<_>) =
+                voters.map(|peer| peer.store).partition(|store| running.contains(store));
+            if up.len() <= down.len() {
+                missing.extend(down);
+            }
+        }
+        missing
     }
 
     /// Ready when the disk has failed or the member was removed: it should be stopped.

@@ -124,13 +124,13 @@ pub fn run(
     let cluster = start.find_cluster(&background)?;
     monitor.set_starting("the store opens its data");
     let directory = start.open_directory(&cluster)?;
-    let store =
-        start.register(&background, cluster, &directory, address.to_string(), status_address)?;
+    let store = start.register(&background, cluster, &directory, address, status_address)?;
     let replicas = start.start_replicas(&background, directory, &store)?;
     let ident = store.ident;
     start.load_users(&background, &store);
     let serving = start.serve_clients(listener, ident, &replicas)?;
     monitor.add_port("client", &serving);
+    start.check_address(&background, address);
     if let Some(status) = &status {
         status.add_routes(start.status_routes(ident, &replicas));
     }

@@ -3,9 +3,11 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 
 use rustix::process::Signal;
 
+use crate::monitoring::{eventually, get};
 use crate::process::{Server, StoppedServer, kiva};
 
 /// Creates a directory for one test.
@@ -55,6 +57,100 @@ fn a_given_data_directory_is_kept() {
     let server = Server::playground(&["--stores", "1", "--data-dir", path.to_str().unwrap()]);
     assert_eq!(server.ctl(&["raw", "get", "k"]).done(), "v\n");
     assert_eq!(server.ctl(&["txn", "get", "t"]).done(), "w\n");
+}
+
+#[test]
+fn a_playground_without_a_majority_of_its_servers_is_refused() {
+    let directory = directory();
+    let data = ["--data-dir", directory.path().to_str().unwrap()];
+    let server = Server::playground(&[&data[..], &["--schedulers", "3"]].concat());
+    server.ctl(&["raw", "put", "k", "v"]).done();
+    eventually(|| {
+        let (_, regions) = get(server.address.split(',').next()?, "/pd/api/v1/regions");
+        (regions.matches(r#""role_name":"Voter""#).count() == 2 * (3 + 1)).then_some(())
+    });
+    server.signal(Signal::TERM);
+    let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
+    for (flag, words) in [("--stores=1", "use --stores 3"), ("--schedulers=1", "has 3 scheduler")] {
+        let refused = kiva(&[&free[..], &data, &[flag]].concat());
+        assert!(refused.code == Some(1) && refused.stderr.contains(words), "{refused:?}");
+    }
+    let server = Server::playground(&[&data[..], &["--stores", "2"]].concat());
+    assert_eq!(server.address.split(',').count(), 3, "the members of the directory");
+    assert_eq!(server.ctl(&["raw", "get", "k"]).done(), "v\n");
+}
+
+/// Starts a server with its directory and its log named after `path`.
+fn start_at(path: &Path, args: &str) -> Server {
+    let path = path.display();
+    let args = format!("{args} --data-dir {path} --log-file {path}.log");
+    Server::start(&Vec::from_iter(args.split(' ')))
+}
+
+#[test]
+fn a_host_name_is_advertised_as_a_name() {
+    let directory = directory();
+    let scheduler = start_at(
+        &directory.path().join("scheduler"),
+        "scheduler --name one --addr localhost:0 --peer-addr localhost:0",
+    );
+    let store = start_at(
+        &directory.path().join("store"),
+        &format!(
+            "store --schedulers {} --addr localhost:0 --status-addr localhost:0",
+            scheduler.address
+        ),
+    );
+    let named =
+        |server: &Server| format!("localhost:{}", server.address.rsplit(':').next().unwrap());
+    let listed = |kind| -> serde_json::Value {
+        serde_json::from_str(&scheduler.ctl(&[kind, "list", "--json"]).done()).unwrap()
+    };
+    assert_eq!(listed("store")["address"], named(&store));
+    assert!(listed("store")["status_address"].as_str().unwrap().starts_with("localhost:"));
+    let member = listed("member").to_string();
+    assert!(member.contains(&named(&scheduler)), "{member}");
+    assert_eq!(member.matches("localhost:").count(), 2, "{member}");
+    scheduler.ctl(&["raw", "put", "k", "v"]).done();
+    drop((store, scheduler));
+    for log in ["scheduler.log", "store.log"] {
+        let log = fs::read_to_string(directory.path().join(log)).unwrap();
+        assert!(!log.contains("advertised"), "{log}");
+    }
+}
+
+#[test]
+fn a_server_warns_if_its_advertised_address_does_not_lead_to_it() {
+    let directory = directory();
+    // Nobody else can listen on the port, and it refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let closed = socket.local_addr().unwrap().to_string();
+    let start_and_await = |name: &str, args: &str, words: &[&str]| {
+        let path = directory.path().join(name);
+        let server = start_at(&path, &format!("{args} --addr 127.0.0.1:0"));
+        let warning = eventually(|| {
+            let log = fs::read_to_string(path.with_extension("log")).ok()?;
+            let mut lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+            lines.find(|line| line.contains("does not answer at its advertised")).map(str::to_owned)
+        });
+        assert!(words.iter().all(|word| warning.contains(word)), "{warning}");
+        server
+    };
+    let member = "scheduler --name one --peer-addr 127.0.0.1:0";
+    let args = format!("{member} --advertise-addr {closed}");
+    start_and_await("lost", &args, &[&closed, "refused", "set --advertise-addr"]);
+    let args = format!("{member} --advertise-peer-addr {closed}");
+    let scheduler = start_and_await("scheduler", &args, &[&closed, "set --advertise-peer-addr"]);
+    for (name, advertised, reason) in
+        [("first", &closed, "refused"), ("second", &scheduler.address, "another kind of server")]
+    {
+        let args = format!(
+            "store --schedulers {} --status-addr 127.0.0.1:0 --advertise-addr {advertised}",
+            scheduler.address
+        );
+        start_and_await(name, &args, &[advertised, reason, "set --advertise-addr"]);
+    }
 }
 
 #[test]

@@ -29,12 +29,12 @@ pub struct StoreConfig {
     pub schedulers: Vec<String>,
     /// Listening address for clients and other stores. Default `127.0.0.1:20160`.
     pub addr: String,
-    /// Address that clients dial; set it when it differs from `addr`. Default: the bound address.
+    /// Address that clients dial; set it when it differs from `addr`. Default: `addr`.
     pub advertise_addr: Option<String>,
     /// Listening address of the status server, with probes, metrics and `/status`. Default
     /// `127.0.0.1:20180`.
     pub status_addr: String,
-    /// Address of the status server that Prometheus and tools dial. Default: the bound address; for
+    /// Address of the status server that Prometheus and tools dial. Default: `status_addr`; for
     /// a wildcard, its port on the host that clients dial.
     pub advertise_status_addr: Option<String>,
     /// Location labels, for placement. Default: none.
@@ -173,7 +173,7 @@ impl StoreConfig {
             (None, Some((host, _))) if bound.ip().is_unspecified() => {
                 format!("{host}:{}", bound.port())
             }
-            (None, _) => bound.to_string(),
+            (None, _) => super::advertised_address(None, &self.status_addr, bound),
         }
     }
 

@@ -33,7 +33,7 @@ use super::status_page::StatusPage;
 use super::upgrade::UpgradeTask;
 use super::users::MemberUsers;
 use crate::clock::SystemClock;
-use crate::config::{BootstrapMode, SchedulerConfig};
+use crate::config::{BootstrapMode, SchedulerConfig, advertised_address};
 use crate::etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
@@ -41,6 +41,7 @@ use crate::limits::{
     UPGRADE_DELAY_MS,
 };
 use crate::monitor::Monitor;
+use crate::reachability::AdvertisedAddress;
 use crate::replicas::{
     ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
 };
@@ -83,10 +84,11 @@ impl<'a> MemberStart<'a> {
         stop: Shutdown,
     ) -> Result<Self, SchedulerStartError> {
         config.validate()?;
-        let advertised = |configured: &Option<String>, bound: SocketAddr| {
-            configured.clone().unwrap_or_else(|| bound.to_string())
-        };
-        let peer_address = advertised(&config.advertise_peer_addr, peer_address);
+        let peer_address = advertised_address(
+            config.advertise_peer_addr.as_deref(),
+            &config.peer_addr,
+            peer_address,
+        );
         let member_config = MemberConfig {
             dialer,
             name: config.name.clone(),
@@ -94,7 +96,9 @@ impl<'a> MemberStart<'a> {
                 // The scheduler only keeps the list of members then, out of reach of etcd's
                 // clients.
                 true => peer_address.clone(),
-                false => advertised(&config.advertise_addr, address),
+                false => {
+                    advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
+                }
             },
             peer_address,
             is_standalone: config.etcd.is_standalone(),
@@ -142,6 +146,28 @@ impl<'a> MemberStart<'a> {
             .map_err(io_error("serve", address))?;
         self.monitor.add_port("peer", &serving);
         Ok(MemberMeeting { serving, route, discovery })
+    }
+
+    /// Starts to check that the advertised addresses lead to the bound ones.
+    pub(super) fn check_addresses(
+        &self,
+        background: &BackgroundRuntime,
+        clients: SocketAddr,
+        peers: SocketAddr,
+    ) {
+        let MemberConfig { dialer, client_address, peer_address, .. } = &self.member_config;
+        let check = |advertised: &String, bound, flag| {
+            let address =
+                AdvertisedAddress { advertised: advertised.clone(), bound, flag, server: None };
+            let check = address.warn_until_answered(dialer.clone());
+            background.block_on(async { spawn(check) });
+        };
+        if self.config.etcd.is_standalone() {
+            check(peer_address, peers, "--initial-advertise-peer-urls");
+        } else {
+            check(peer_address, peers, "--advertise-peer-addr");
+            check(client_address, clients, "--advertise-addr");
+        }
     }
 
     /// Loads the identity of the member, or joins or creates a cluster.

@@ -31,11 +31,11 @@ use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
 use crate::access::UserTable;
 use crate::clock::SystemClock;
-use crate::config::{MemoryBudget, StoreConfig};
+use crate::config::{MemoryBudget, StoreConfig, advertised_address};
 use crate::http;
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
 use crate::monitor::Monitor;
-use crate::reachability::warn_if_unreachable;
+use crate::reachability::{AdvertisedAddress, warn_if_unreachable};
 use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
 use crate::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
@@ -51,6 +51,9 @@ use crate::service::tinykv;
 use crate::start_error::io_error;
 use crate::transport::{LocalStore, TransportOptions};
 use crate::wake_batch::WakeBatch;
+
+/// Value of the header `Server` on the port for clients.
+const SERVER_NAME: &str = "kiva-store";
 
 /// Settings and handles that all steps share.
 pub(super) struct StoreStart<'a> {
@@ -180,10 +183,10 @@ impl<'a> StoreStart<'a> {
         background: &BackgroundRuntime,
         cluster: FoundCluster,
         directory: &StoreDirectory,
-        address: String,
+        address: SocketAddr,
         status_address: Option<SocketAddr>,
     ) -> Result<RegisteredStore, StoreStartError> {
-        let address = self.config.advertise_addr.clone().unwrap_or(address);
+        let address = self.advertised(address);
         let status_address = status_address.map(|it| self.config.advertised_status(it, &address));
         let info = StoreRegistration {
             address,
@@ -213,6 +216,22 @@ impl<'a> StoreStart<'a> {
         };
         let (ident, scheduler) = background.block_on(registering)?;
         Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
+    }
+
+    fn advertised(&self, bound: SocketAddr) -> String {
+        advertised_address(self.config.advertise_addr.as_deref(), &self.config.addr, bound)
+    }
+
+    /// Starts to check that the advertised address leads to the port for clients.
+    pub(super) fn check_address(&self, background: &BackgroundRuntime, bound: SocketAddr) {
+        let address = AdvertisedAddress {
+            advertised: self.advertised(bound),
+            bound,
+            flag: "--advertise-addr",
+            server: Some(SERVER_NAME),
+        };
+        let check = address.warn_until_answered(self.dialer.clone());
+        background.block_on(async { spawn(check) });
     }
 
     /// Opens the log and the replicas, and starts their loops.
@@ -376,7 +395,7 @@ impl<'a> StoreStart<'a> {
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())
                 .add_service(health_service);
-            PortService::new(grpc, http::with_server_header("kiva-store", HttpRouter::new()))
+            PortService::new(grpc, http::with_server_header(SERVER_NAME, HttpRouter::new()))
                 .with_memory_accounting(executor)
                 .with_users(users.clone())
         };
