@@ -89,6 +89,7 @@ impl SchedulerArgs {
             store_down_ms: file.store_down_ms,
             location_labels: file.location_labels,
             upgrade_delay_ms: file.upgrade_delay_ms,
+            reported_version: file.reported_version,
             etcd: file.etcd,
         };
         let security = self.security.merge(security)?;

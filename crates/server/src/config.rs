@@ -79,6 +79,9 @@ pub struct SchedulerConfig {
     /// Time from the start of the last node with a new binary to the automatic finish of the
     /// upgrade, in milliseconds. The value of the leader counts. Default: 86400000, a day.
     pub upgrade_delay_ms: Option<u32>,
+    /// Version of PD and TiKV that the scheduler reports for itself and for all stores. Tools check
+    /// it, and Kiva behaves the same. The value of the leader counts. Default `8.5.0`.
+    pub reported_version: String,
     /// Settings of etcd's API.
     pub etcd: EtcdConfig,
 }
@@ -100,6 +103,7 @@ impl Default for SchedulerConfig {
             initial_cluster: None,
             join: None,
             upgrade_delay_ms: None,
+            reported_version: crate::REPORTED_VERSION.to_owned(),
             etcd: EtcdConfig::default(),
         }
     }
@@ -172,6 +176,12 @@ impl SchedulerConfig {
         check_advertised("scheduler.peer-addr", &self.peer_addr, advertised)?;
         self.settings()?;
         self.etcd.validate()?;
+        let version = &self.reported_version;
+        let is_number = |part: &str| part.parse::<u16>().is_ok_and(|it| it.to_string() == part);
+        if version.split('.').count() != 3 || !version.split('.').all(is_number) {
+            let reason = format!("is `{version}`, expected three numbers such as 7.5.0");
+            return Err(invalid("scheduler.reported-version", reason));
+        }
         check_range(
             "scheduler.store-down-ms",
             self.store_down_ms,

@@ -2,15 +2,21 @@
 //!
 //! | module | paths under `/pd/api/v1` |
 //! |---|---|
-//! | this one | `health`, `members`, `leader`, `cluster…`, `version`, `status`, `ping` |
+//! | this one | `health`, `members…`, `leader`, `cluster…`, `version`, `status`, `ping` |
 //! | `regions` | `regions…`, `region/id/ID`, `region/key/KEY`, `stats/region`, `hotspot/…` |
-//! | `stores` | `stores`, `store/ID` with `label`, `weight` and `limit` |
+//! | `stores` | `stores…`, `labels`, `store/ID` with `state`, `label` and `weight` |
 //! | `keyspaces` | `keyspaces`, under `/pd/api/v2` |
 //! | `scheduling` | `operators`, `schedulers`, `checker/NAME`, `config` |
+//! | `eviction` | `scheduler-config/evict-leader-scheduler/…` |
+//! | `gc` | `gc/safepoint` |
 //! | `rules` | `config/rule…`, `config/placement-rule`, `regions/replicated` |
 //! | `region_labels` | `config/region-label/…` |
+//!
+//! A request means what it means to PD, or it is refused: no parameter of PD is silently ignored.
 
 mod auth;
+mod eviction;
+mod gc;
 mod json_body;
 mod keyspaces;
 mod query;
@@ -29,18 +35,20 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::header::SERVER;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, any, delete, get};
 use axum::{Json, Router};
 use kiva_scheduler::{Error, Member, RequestError};
 use kiva_status::StatusDocument;
 use serde_json::{Value, json};
 
 use self::time::{date_to_text, duration_to_text};
-use crate::REPORTED_VERSION;
 use crate::limits::{RESOLVED_TS_INTERVAL, RULES_BODY_MAX};
 use crate::service::scheduler::SchedulerService;
 
 const MIB: u64 = 1024 * 1024;
+
+const NO_TRANSFER: &str =
+    "the scheduler's leader cannot be chosen: it hands over by itself when it is shut down";
 
 /// Routes of the scheduler's port.
 pub fn routes(service: SchedulerService) -> Router {
@@ -48,15 +56,21 @@ pub fn routes(service: SchedulerService) -> Router {
     let known = Router::new()
         .route("/health", get(members_health))
         .route("/members", get(members))
+        .route("/members/id/{id}", delete(remove_member))
+        .route("/members/name/{name}", delete(remove_member_by_name))
         .route("/leader", get(leader))
+        .route("/leader/resign", unsupported(NO_TRANSFER))
+        .route("/leader/transfer/{name}", unsupported(NO_TRANSFER))
         .route("/cluster", get(cluster))
         .route("/cluster/status", get(cluster_status))
-        .route("/config/cluster-version", get(|| async { Json(REPORTED_VERSION) }))
+        .route("/config/cluster-version", get(cluster_version))
         .route("/status", get(status))
         .route("/version", get(version))
         .route("/min-resolved-ts", get(min_resolved_ts))
         .route("/min-resolved-ts/{store}", get(min_resolved_ts_of))
         .route("/ping", get(|| async {}))
+        .merge(eviction::routes())
+        .merge(gc::routes())
         .merge(regions::routes())
         .merge(rules.layer(DefaultBodyLimit::max(RULES_BODY_MAX)))
         .merge(stores::routes())
@@ -75,27 +89,34 @@ pub fn routes(service: SchedulerService) -> Router {
 type HttpResult = Result<Json<Value>, HttpError>;
 
 /// Refusal as an HTTP response.
-struct HttpError(Error);
+struct HttpError {
+    status: StatusCode,
+    message: String,
+}
+
+impl HttpError {
+    fn bad_request(message: impl Into<String>) -> Self {
+        Self { status: StatusCode::BAD_REQUEST, message: message.into() }
+    }
+
+    fn not_found(message: impl Into<String>) -> Self {
+        Self { status: StatusCode::NOT_FOUND, message: message.into() }
+    }
+}
 
 impl From<RequestError> for HttpError {
     fn from(refusal: RequestError) -> Self {
-        Self(refusal.into())
+        Error::from(refusal).into()
     }
 }
 
 impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
-        Self(error)
-    }
-}
-
-impl IntoResponse for HttpError {
-    fn into_response(self) -> Response {
         use RequestError::{
             KeyspaceNotFound, NoOperator, NotBootstrapped, RuleNotFound, StoreNotFound,
             TaskNotFound,
         };
-        let status = match &self.0 {
+        let status = match &error {
             Error::LeadershipLost(_) | Error::Rejected(NotBootstrapped) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
@@ -108,8 +129,19 @@ impl IntoResponse for HttpError {
             ) => StatusCode::NOT_FOUND,
             Error::Rejected(_) => StatusCode::BAD_REQUEST,
         };
-        (status, Json(json!({ "error": self.0.to_string() }))).into_response()
+        Self { status, message: error.to_string() }
     }
+}
+
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({ "error": self.message }))).into_response()
+    }
+}
+
+/// Route of PD without an equivalent here. Every request gets the reason.
+fn unsupported(reason: &'static str) -> MethodRouter<SchedulerService> {
+    any(move || async move { HttpError::bad_request(reason) })
 }
 
 /// Adds a `Server` header to the 404 responses of a port that is not the scheduler's, so that
@@ -121,8 +153,7 @@ pub(crate) fn with_server_header(name: &'static str, routes: Router) -> Router {
 
 /// Response for unknown paths.
 pub async fn not_found(uri: Uri) -> Response {
-    let error = format!("no handler for {}", uri.path());
-    (StatusCode::NOT_FOUND, Json(json!({ "error": error }))).into_response()
+    HttpError::not_found(format!("no handler for {}", uri.path())).into_response()
 }
 
 async fn health() -> Json<Value> {
@@ -151,7 +182,7 @@ fn member(service: &SchedulerService, member: &Member) -> Value {
         "member_id": member.id.get(),
         "peer_urls": [service.dialer().url(&member.peer_address)],
         "client_urls": [service.dialer().url(&member.client_address)],
-        "binary_version": REPORTED_VERSION,
+        "binary_version": &*service.reported_version,
     })
 }
 
@@ -164,6 +195,20 @@ async fn members(State(service): State<SchedulerService>) -> Json<Value> {
         "leader": leader,
         "etcd_leader": leader,
     }))
+}
+
+async fn remove_member(State(service): State<SchedulerService>, Path(id): Path<u64>) -> HttpResult {
+    service.scheduler().remove_member(id).await?;
+    Ok(Json("The member is removed.".into()))
+}
+
+async fn remove_member_by_name(
+    State(service): State<SchedulerService>,
+    Path(name): Path<String>,
+) -> HttpResult {
+    let member = service.members().into_iter().find(|member| member.name == name);
+    let member = member.ok_or_else(|| HttpError::not_found(format!("no member `{name}`")))?;
+    remove_member(State(service), Path(member.id.get())).await
 }
 
 async fn leader(State(service): State<SchedulerService>) -> Json<Value> {
@@ -188,7 +233,7 @@ async fn cluster_status(State(service): State<SchedulerService>) -> Json<Value> 
 /// Version and start time; clients enable features by the version.
 async fn status(State(service): State<SchedulerService>) -> Json<Value> {
     Json(json!({
-        "version": REPORTED_VERSION,
+        "version": &*service.reported_version,
         "build_ts": "",
         "git_hash": "",
         "start_timestamp": service.scheduler().started_ms() / 1_000,
@@ -231,8 +276,12 @@ fn resolved(least: u64, stores: Option<BTreeMap<String, u64>>) -> Value {
     })
 }
 
-async fn version() -> Json<Value> {
-    Json(json!({ "version": REPORTED_VERSION, "kiva": env!("CARGO_PKG_VERSION") }))
+async fn cluster_version(State(service): State<SchedulerService>) -> Json<Value> {
+    Json(json!(&*service.reported_version))
+}
+
+async fn version(State(service): State<SchedulerService>) -> Json<Value> {
+    Json(json!({ "version": &*service.reported_version, "kiva": env!("CARGO_PKG_VERSION") }))
 }
 
 /// Address as the URL of an endpoint. The scheme is always `http`: the dialer decides on TLS.

@@ -30,6 +30,6 @@ pub mod store;
 pub mod transport;
 mod wake_batch;
 
-/// Version of TiKV and PD that this server reports, instead of its own. Clients enable features by
-/// it, so it names the release on which they can rely.
+/// Version of TiKV and PD that servers report by default, instead of their own. Clients enable
+/// features by it, so it names the release on which they can rely.
 pub const REPORTED_VERSION: &str = "8.5.0";

@@ -2,12 +2,17 @@
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 mod cluster;
+#[path = "http/pd_ctl.rs"]
+mod pd_ctl;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use kiva_proto::kvrpcpb::SplitRegionRequest;
+use kiva_proto::pdpb::{GetAllStoresRequest, RequestHeader};
 use serde_json::{Value, json};
+use tonic::{Code, Status};
+use tower::ServiceExt;
 
 use crate::cluster::Cluster;
 
@@ -228,6 +233,50 @@ fn a_client_can_detect_versions_and_settings() {
     assert_eq!(config["storage"]["enable-ttl"], true);
     assert_eq!(config["log-backup"], json!({ "enable": false, "max-flush-interval": "3m" }));
     assert_eq!(config["coprocessor"]["region-split-size"], "256MiB");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reported_version_is_a_setting() {
+    let mut options = kiva_node::ClusterOptions::default();
+    options.config.scheduler.reported_version = "7.5.0".into();
+    let cluster = Cluster::start_with("1", options);
+    let client = HttpClient(cluster.scheduler_address);
+    for (path, field) in [
+        ("version", "/version"),
+        ("status", "/version"),
+        ("config/cluster-version", ""),
+        ("members", "/members/0/binary_version"),
+        ("stores", "/stores/0/store/version"),
+    ] {
+        assert_eq!(client.get(path).pointer(field), Some(&json!("7.5.0")), "{path}");
+    }
+    let cluster_id = client.get("cluster")["id"].as_u64().unwrap();
+    let header = Some(RequestHeader { cluster_id, ..Default::default() });
+    let request = GetAllStoresRequest { header, ..Default::default() };
+    let stores = cluster.scheduler_client().await.get_all_stores(request).await.unwrap();
+    assert_eq!(stores.get_ref().stores[0].version, "7.5.0");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tools_that_do_not_work_are_told_what_does() {
+    let cluster = Cluster::start("1");
+    for channel in [cluster.channel().await, cluster.scheduler_channel().await] {
+        for (path, advice) in [
+            ("/backup.Backup/backup", "`kiva ctl backup`"),
+            ("/import_sstpb.ImportSST/Download", "`kiva ctl restore`"),
+            ("/cdcpb.ChangeData/EventFeedV2", "`kiva ctl watch`"),
+            ("/diagnosticspb.Diagnostics/search_log", "`kiva ctl status`"),
+            ("/other.Service/Method", "does not implement"),
+        ] {
+            let request = axum::http::Request::post(path)
+                .header("content-type", "application/grpc")
+                .body(tonic::body::Body::empty());
+            let response = channel.clone().oneshot(request.unwrap()).await.unwrap();
+            let status = Status::from_header_map(response.headers()).unwrap();
+            assert_eq!(status.code(), Code::Unimplemented);
+            assert!(status.message().contains(advice), "{path}: {status}");
+        }
+    }
 }
 
 #[test]

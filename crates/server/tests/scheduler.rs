@@ -725,6 +725,7 @@ async fn tools_find_their_paths_and_fields() {
         ("regions/readflow?limit=1", "/regions/0/read_keys", 700.into()),
         ("hotspot/regions/read", "/as_leader/1/total_flow_keys", 700.into()),
         ("hotspot/regions/write", "/as_peer/1/statistics/0/flow_bytes", 4_000.into()),
+        ("hotspot/regions/write?store_id=1", "/as_leader/1/regions_count", 1.into()),
         ("hotspot/stores", "/keys-write-rate/1", 20.into()),
         ("stats/region", "/store_leader_count/1", 1.into()),
         ("schedulers?status=paused", "/0", "balance-leader-scheduler".into()),

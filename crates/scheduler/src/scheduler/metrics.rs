@@ -1,6 +1,7 @@
 //! Figures for monitoring: counters of this term, and the condition of all regions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use kiva_base::{Peer, PeerRole, RegionLoad, StoreId};
@@ -94,13 +95,30 @@ impl Scheduler {
 
     /// Looks at all regions. Heartbeats wait only while the list of regions is copied.
     pub fn region_census(&self) -> RegionCensus {
-        let shared = &self.shared;
-        let state = shared.state();
-        let cluster = state.cluster(shared.started, shared.clock.now(), shared.flaws);
-        let regions = Vec::from_iter(state.regions().iter().cloned());
-        drop(state);
+        let (regions, cluster) = self.regions_with_cluster();
         let mut census = RegionCensus::default();
         regions.iter().for_each(|report| census.add(report, &cluster));
         census
+    }
+
+    /// Returns the regions that add to one number of the census, in key order.
+    pub fn regions_counted_as(
+        &self,
+        number: impl Fn(&RegionCensus) -> usize,
+    ) -> Vec<Arc<RegionHeartbeat>> {
+        let (mut regions, cluster) = self.regions_with_cluster();
+        regions.retain(|report| {
+            let mut census = RegionCensus::default();
+            census.add(report, &cluster);
+            number(&census) > 0
+        });
+        regions
+    }
+
+    fn regions_with_cluster(&self) -> (Vec<Arc<RegionHeartbeat>>, ClusterView) {
+        let shared = &self.shared;
+        let state = shared.state();
+        let cluster = state.cluster(shared.started, shared.clock.now(), shared.flaws);
+        (state.regions().iter().cloned().collect(), cluster)
     }
 }

@@ -1,14 +1,16 @@
 //! Keyspaces: list, look up, create.
 
 use axum::extract::{Path, State};
+use axum::http::Uri;
 use axum::routing::get;
 use axum::{Json, Router};
 use kiva_scheduler::{Keyspace, RequestError};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::HttpResult;
 use super::json_body::JsonBody;
+use super::query::{UrlQuery, invalid};
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
@@ -18,9 +20,18 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/keyspaces/id/{id}", get(by_id))
 }
 
-async fn all(State(service): State<SchedulerService>) -> Json<Value> {
-    let all: Vec<_> = service.scheduler().keyspaces().iter().map(keyspace).collect();
-    Json(json!({ "keyspaces": all }))
+/// Lists at most `limit` keyspaces, from the id in `page_token` on.
+async fn all(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
+    let query = UrlQuery::of(&uri)?;
+    // pd-ctl sends an empty value for an option that is not set.
+    let number = |name| if query.text(name).is_empty() { Ok(None) } else { query.number(name) };
+    let first = number("page_token")?.unwrap_or(0);
+    let limit = number("limit")?.filter(|limit| *limit > 0).map_or(usize::MAX, |it| it as usize);
+    let all = service.scheduler().keyspaces();
+    let mut rest = all.iter().filter(|keyspace| u64::from(keyspace.id) >= first);
+    let page = Vec::from_iter(rest.by_ref().take(limit).map(keyspace));
+    let next = rest.next().map(|keyspace| keyspace.id.to_string()).unwrap_or_default();
+    Ok(Json(json!({ "keyspaces": page, "next_page_token": next })))
 }
 
 async fn one(State(service): State<SchedulerService>, Path(name): Path<String>) -> HttpResult {
@@ -38,12 +49,16 @@ async fn by_id(State(service): State<SchedulerService>, Path(id): Path<u32>) -> 
 #[derive(Deserialize)]
 struct NewKeyspace {
     name: String,
+    config: Option<Map<String, Value>>,
 }
 
 async fn create(
     State(service): State<SchedulerService>,
-    JsonBody(NewKeyspace { name }): JsonBody<NewKeyspace>,
+    JsonBody(NewKeyspace { name, config }): JsonBody<NewKeyspace>,
 ) -> HttpResult {
+    if config.is_some_and(|config| !config.is_empty()) {
+        return Err(invalid("config", "is not supported: leave it out").into());
+    }
     Ok(Json(keyspace(&service.scheduler().create_keyspace(&name).await?)))
 }
 

@@ -1,5 +1,7 @@
 //! Query parameters of a URL. Keys are arbitrary bytes, percent-encoded; `+` is a space.
 
+use std::borrow::Cow;
+
 use axum::http::Uri;
 use bytes::Bytes;
 use kiva_base::KeyRange;
@@ -23,6 +25,17 @@ impl UrlQuery {
     pub(super) fn get(&self, name: &str) -> Option<&[u8]> {
         let mut pairs = self.0.iter();
         pairs.find(|(other, _)| other == name.as_bytes()).map(|(_, value)| &value[..])
+    }
+
+    /// All values of a name as text.
+    pub(super) fn all(&self, name: &str) -> Vec<Cow<'_, str>> {
+        let pairs = self.0.iter().filter(|(other, _)| other == name.as_bytes());
+        pairs.map(|(_, value)| String::from_utf8_lossy(value)).collect()
+    }
+
+    /// Fails if the query has a parameter of PD that cannot be honoured.
+    pub(super) fn refuse(&self, name: &'static str) -> Result<(), RequestError> {
+        self.get(name).map_or(Ok(()), |_| Err(invalid(name, "is not supported: leave it out")))
     }
 
     /// First value as text; empty without one or if it is not UTF-8.

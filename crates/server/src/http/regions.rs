@@ -7,10 +7,10 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use kiva_base::{KeyRange, Peer, PeerRole, StoreId};
-use kiva_scheduler::{RegionHeartbeat, RegionOrder};
+use kiva_scheduler::{RegionCensus, RegionHeartbeat, RegionOrder, RequestError};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -28,6 +28,12 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/regions/key", get(in_range))
         .route("/regions/sibling/{id}", get(siblings))
         .route("/regions/check/empty-region", get(empty))
+        .route("/regions/check/miss-peer", counted_as(|census| census.missing_peers))
+        .route("/regions/check/extra-peer", counted_as(|census| census.extra_peers))
+        .route("/regions/check/down-peer", counted_as(|census| census.down_peers))
+        .route("/regions/check/pending-peer", counted_as(|census| census.pending_peers))
+        .route("/regions/check/offline-peer", counted_as(|census| census.offline_peers))
+        .route("/regions/check/learner-peer", counted_as(|census| census.learners))
         .route("/region/id/{id}", get(by_id))
         .route("/region/key/{key}", get(by_key))
         .route("/stats/region", get(stats))
@@ -45,9 +51,41 @@ async fn count(State(service): State<SchedulerService>) -> HttpResult {
     Ok(Json(json!({ "count": all.len() })))
 }
 
-async fn on_store(State(service): State<SchedulerService>, Path(id): Path<u64>) -> HttpResult {
+/// Route of the regions in one condition.
+fn counted_as(number: fn(&RegionCensus) -> usize) -> MethodRouter<SchedulerService> {
+    get(move |State(service): State<SchedulerService>| async move {
+        list(&service.scheduler().regions_counted_as(number))
+    })
+}
+
+/// Regions with a peer on a store; with `?type=` only those whose peer has this role or is pending.
+async fn on_store(
+    State(service): State<SchedulerService>,
+    Path(id): Path<u64>,
+    uri: Uri,
+) -> HttpResult {
     let store = service.scheduler().store(id)?.store.id;
-    Ok(list(&service.scheduler().list_regions(RegionOrder::Key, Some(store), usize::MAX)))
+    let is_wanted: fn(&RegionHeartbeat, Peer) -> bool = match query::UrlQuery::of(&uri)?
+        .text("type")
+    {
+        "" | "all" => |_, _| true,
+        "leader" => leads,
+        "follower" => |report, peer| peer.role == PeerRole::Voter && !leads(report, peer),
+        "learner" => |_, peer| peer.role == PeerRole::Learner,
+        "pending" => |report, peer| report.pending.iter().any(|it| it.id == peer.id),
+        _ => {
+            return Err(
+                query::invalid("type", "is not all, leader, follower, learner or pending").into()
+            );
+        }
+    };
+    let mut found = service.scheduler().list_regions(RegionOrder::Key, Some(store), usize::MAX);
+    found.retain(|report| report.region.peer_on(store).is_some_and(|peer| is_wanted(report, peer)));
+    Ok(list(&found))
+}
+
+fn leads(report: &RegionHeartbeat, peer: Peer) -> bool {
+    report.leader.is_some_and(|leader| leader.id == peer.id)
 }
 
 /// Maximum length of a list.
@@ -72,7 +110,7 @@ async fn most_written(
     State(service): State<SchedulerService>,
     Query(ListLimit { limit }): Query<ListLimit>,
 ) -> Json<Value> {
-    most(&service, limit, |report| report.load.keys_written)
+    most(&service, limit, |report| report.load.bytes_written)
 }
 
 fn most(service: &SchedulerService, limit: usize, of: fn(&RegionHeartbeat) -> u64) -> Json<Value> {
@@ -111,11 +149,11 @@ async fn by_key(State(service): State<SchedulerService>, uri: Uri) -> Result<Res
     Ok(one(service.scheduler().region_by_key(&key)?))
 }
 
-/// Regions from `key` to `end_key`, at most `limit`; -1 means all.
+/// Regions from `key` to `end_key`, at most `limit`; 0 and -1 mean all.
 async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
     let query = query::UrlQuery::of(&uri)?;
     let limit = match query.text("limit") {
-        "-1" => usize::MAX,
+        "0" | "-1" => usize::MAX,
         _ => {
             query.number("limit")?.map_or(default_limit(), |it| REGIONS_LISTED_MAX.min(it as usize))
         }
@@ -186,7 +224,7 @@ async fn stats(State(service): State<SchedulerService>, uri: Uri) -> HttpResult 
             add(&mut peer_keys, keys);
             add(&mut bytes_written, load.bytes_written);
             add(&mut keys_written, load.keys_written);
-            if report.leader.is_some_and(|leader| leader.id == peer.id) {
+            if leads(report, *peer) {
                 add(&mut leaders, 1);
                 add(&mut leader_sizes, size);
                 add(&mut leader_keys, keys);
@@ -213,34 +251,52 @@ async fn stats(State(service): State<SchedulerService>, uri: Uri) -> HttpResult 
     })))
 }
 
-async fn hot_read(State(service): State<SchedulerService>) -> Json<Value> {
+async fn hot_read(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
+    let wanted = wanted_stores(&service, &uri)?;
     let leader = |report: &RegionHeartbeat| report.leader.map(|leader| leader.store);
     let read = |report: &RegionHeartbeat| (0, report.load.keys_read);
-    let hot = hot(&by_load(&service), |report| Vec::from_iter(leader(report)), read);
-    Json(json!({ "as_peer": hot, "as_leader": hot }))
+    let hot = hot(&by_load(&service), &wanted, |report| Vec::from_iter(leader(report)), read);
+    Ok(Json(json!({ "as_peer": hot, "as_leader": hot })))
 }
 
-async fn hot_written(State(service): State<SchedulerService>) -> Json<Value> {
+async fn hot_written(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
+    let wanted = wanted_stores(&service, &uri)?;
     let written = |report: &RegionHeartbeat| (report.load.bytes_written, report.load.keys_written);
     let found = by_load(&service);
     let leader = |report: &RegionHeartbeat| report.leader.map(|leader| leader.store);
     let peers = |report: &RegionHeartbeat| report.region.peers.iter().map(|it| it.store).collect();
-    Json(json!({
-        "as_peer": hot(&found, peers, written),
-        "as_leader": hot(&found, |report| Vec::from_iter(leader(report)), written),
-    }))
+    Ok(Json(json!({
+        "as_peer": hot(&found, &wanted, peers, written),
+        "as_leader": hot(&found, &wanted, |report| Vec::from_iter(leader(report)), written),
+    })))
+}
+
+/// Returns the stores of `?store_id=`, or else all.
+fn wanted_stores(service: &SchedulerService, uri: &Uri) -> Result<Vec<StoreId>, RequestError> {
+    let scheduler = service.scheduler();
+    let query = query::UrlQuery::of(uri)?;
+    let ids = query.all("store_id");
+    if ids.is_empty() {
+        return Ok(scheduler.stores().iter().map(|view| view.store.id).collect());
+    }
+    let find = |id: &str| {
+        let id = id.parse().map_err(|_| query::invalid("store_id", "is not a number"))?;
+        Ok(scheduler.store(id)?.store.id)
+    };
+    ids.iter().map(|id| find(id)).collect()
 }
 
 /// Load per store, with the regions that cause it.
 fn hot(
     found: &[Arc<RegionHeartbeat>],
+    wanted: &[StoreId],
     places: impl Fn(&RegionHeartbeat) -> Vec<StoreId>,
     flow: impl Fn(&RegionHeartbeat) -> (u64, u64),
 ) -> Value {
     let mut stores: BTreeMap<StoreId, (u64, u64, Vec<Value>)> = BTreeMap::new();
     for report in found.iter().filter(|report| flow(report).1 > 0) {
         let (bytes, keys) = flow(report);
-        for store in places(report) {
+        for store in places(report).into_iter().filter(|store| wanted.contains(store)) {
             let (all_bytes, all_keys, regions) = stores.entry(store).or_default();
             *all_bytes = all_bytes.saturating_add(bytes);
             *all_keys = all_keys.saturating_add(keys);
@@ -268,8 +324,7 @@ async fn stores(State(service): State<SchedulerService>) -> Json<Value> {
     for report in by_load(&service) {
         let load = report.load;
         for peer in &report.region.peers {
-            let leads = report.leader.is_some_and(|leader| leader.id == peer.id);
-            let read = if leads { load.keys_read } else { 0 };
+            let read = if leads(&report, *peer) { load.keys_read } else { 0 };
             for (rate, one) in rates.iter_mut().zip([load.bytes_written, load.keys_written, read]) {
                 let sum = rate.entry(peer.store.to_string()).or_default();
                 *sum = sum.saturating_add(one);

@@ -180,14 +180,14 @@ fn replace(bundle: BundleJson, changes: &mut Changes) -> Result<(), RequestError
     Ok(())
 }
 
-/// Replaces the given groups. Without `?partial=true` all others are removed.
+/// Replaces the given groups. Without `?partial`, whose value PD ignores, all others are removed.
 async fn put_bundles(
     State(service): Service,
     uri: Uri,
     JsonBody(bundles): JsonBody<Vec<BundleJson>>,
 ) -> HttpResult {
     let mut changes = Changes::new();
-    if UrlQuery::of(&uri)?.text("partial") != "true" {
+    if UrlQuery::of(&uri)?.get("partial").is_none() {
         let rules = service.scheduler().rules();
         let names = rules.groups().iter().map(|(name, _)| name.to_owned());
         changes.extend(names.map(|name| (name, GroupChange::Remove)));
@@ -201,12 +201,16 @@ async fn put_bundle(
     Path(group_id): Path<String>,
     JsonBody(bundle): JsonBody<BundleJson>,
 ) -> HttpResult {
+    if !bundle.group_id.is_empty() && bundle.group_id != group_id {
+        return Err(invalid("group_id", "is not the group of the path").into());
+    }
     let mut changes = Changes::new();
     replace(BundleJson { group_id, ..bundle }, &mut changes)?;
     save(&service, changes).await
 }
 
-async fn remove_bundle(State(service): Service, Path(group): Path<String>) -> HttpResult {
+async fn remove_bundle(State(service): Service, Path(group): Path<String>, uri: Uri) -> HttpResult {
+    UrlQuery::of(&uri)?.refuse("regexp")?;
     save(&service, vec![(group, GroupChange::Remove)]).await
 }
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::http::Uri;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use kiva_scheduler::config::Task;
 use kiva_scheduler::coordinator::OperatorView;
@@ -17,15 +16,15 @@ use serde_json::{Map, Value, json};
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
 use super::time::{duration, duration_to_text};
-use super::{HttpError, HttpResult};
+use super::{HttpError, HttpResult, eviction};
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/operators", get(operators).post(add_operator))
+        .route("/operators", get(operators).post(add_operator).delete(cancel_operators))
         .route("/operators/{region}", get(operator).delete(cancel_operator))
-        .route("/schedulers", get(schedulers))
-        .route("/schedulers/{name}", axum::routing::post(pause))
+        .route("/schedulers", get(schedulers).post(add_scheduler))
+        .route("/schedulers/{name}", post(pause).delete(remove_scheduler))
         .route("/checker/{name}", get(checker).post(pause_checker))
         .route("/config", get(config).post(set_config))
         .route("/config/schedule", get(schedule_config).post(set_config))
@@ -43,10 +42,23 @@ fn operator_to_json(view: &OperatorView) -> Value {
     })
 }
 
-async fn operators(State(service): State<SchedulerService>) -> Json<Value> {
+fn running_operators(service: &SchedulerService) -> Vec<OperatorView> {
     let mut all = service.scheduler().operators();
     all.retain(|view| view.status == OperatorStatus::Running);
-    Json(all.iter().map(operator_to_json).collect())
+    all
+}
+
+async fn operators(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
+    UrlQuery::of(&uri)?.refuse("kind")?;
+    Ok(Json(running_operators(&service).iter().map(operator_to_json).collect()))
+}
+
+async fn cancel_operators(State(service): State<SchedulerService>) -> Json<Value> {
+    for view in running_operators(&service) {
+        // It may have finished meanwhile.
+        let _ = service.scheduler().cancel_operator(view.operator.region.get());
+    }
+    Json("All pending operators are canceled.".into())
 }
 
 async fn operator(State(service): State<SchedulerService>, Path(region): Path<u64>) -> Json<Value> {
@@ -76,7 +88,7 @@ struct OperatorRequest {
 async fn add_operator(
     State(service): State<SchedulerService>,
     JsonBody(request): JsonBody<OperatorRequest>,
-) -> Result<Response, HttpError> {
+) -> HttpResult {
     let kind = match request.name.as_str() {
         "transfer-leader" => ManualOperatorKind::TransferLeader,
         "add-peer" => ManualOperatorKind::AddPeer,
@@ -86,8 +98,9 @@ async fn add_operator(
         }
         other => {
             let known = "transfer-leader, add-peer, remove-peer and merge-region";
-            let error = json!({ "error": format!("no operator `{other}`: there are {known}") });
-            return Ok((StatusCode::BAD_REQUEST, Json(error)).into_response());
+            return Err(HttpError::bad_request(format!(
+                "no operator `{other}`: there are {known}"
+            )));
         }
     };
     let region = request.region_id.or(request.source_region_id).unwrap_or_default();
@@ -95,7 +108,7 @@ async fn add_operator(
     let (_, instruction) =
         service.scheduler().add_operator(ManualOperator { kind, region, store })?;
     instruction.into_iter().for_each(|instruction| service.send_instruction(instruction));
-    Ok(Json("The operator is created.").into_response())
+    Ok(Json("The operator is created.".into()))
 }
 
 /// PD's names of the scheduler's tasks.
@@ -111,16 +124,72 @@ async fn schedulers(State(service): State<SchedulerService>, uri: Uri) -> HttpRe
     let scheduler = service.scheduler();
     let (now, saved) = (scheduler.config(), scheduler.saved_config());
     let query = UrlQuery::of(&uri)?;
+    query.refuse("timestamp")?;
     let is_wanted = |task: Task| match query.text("status") {
         "paused" => !now.is_enabled(task) && saved.is_enabled(task),
         "disabled" => !saved.is_enabled(task),
         _ => saved.is_enabled(task),
     };
     let found = SCHEDULERS.iter().filter(|(_, task)| is_wanted(*task));
-    Ok(Json(found.map(|(name, _)| Value::from(*name)).collect()))
+    let mut names = Vec::from_iter(found.map(|(name, _)| *name));
+    let is_evicting = !eviction::evicted(scheduler).is_empty();
+    if is_evicting && !matches!(query.text("status"), "paused" | "disabled") {
+        names.push(eviction::NAME);
+    }
+    Ok(Json(names.into()))
 }
 
-/// Length of a pause in seconds. Zero resumes at once.
+fn scheduler_named(name: &str) -> Result<Task, HttpError> {
+    let known = SCHEDULERS.iter().find(|(other, _)| *other == name);
+    known.map(|(_, task)| *task).ok_or_else(|| {
+        let names = SCHEDULERS.map(|(name, _)| name).join(", ");
+        HttpError::not_found(format!(
+            "no scheduler `{name}`: there are {names}, {}",
+            eviction::NAME
+        ))
+    })
+}
+
+/// Body of a request to add a scheduler.
+#[derive(Deserialize)]
+struct NewScheduler {
+    name: String,
+    #[serde(flatten)]
+    eviction: eviction::EvictionRequest,
+}
+
+/// Evicts a store, or resumes a task that was paused without a limit.
+async fn add_scheduler(
+    State(service): State<SchedulerService>,
+    JsonBody(request): JsonBody<NewScheduler>,
+) -> HttpResult {
+    if request.name == eviction::NAME {
+        return eviction::add(State(service), JsonBody(request.eviction)).await;
+    }
+    service.scheduler().pause_task(scheduler_named(&request.name)?.name(), false).await?;
+    Ok(Json("The scheduler is created.".into()))
+}
+
+/// Ends the eviction of all stores, or with `-ID` of one, or pauses a task without a limit.
+async fn remove_scheduler(
+    State(service): State<SchedulerService>,
+    Path(name): Path<String>,
+) -> HttpResult {
+    let suffix = name.strip_prefix(eviction::NAME);
+    if let Some(id) = suffix.and_then(|it| it.strip_prefix('-')?.parse().ok()) {
+        return eviction::remove(State(service), Path(id)).await;
+    }
+    if name == eviction::NAME {
+        for id in eviction::evicted(service.scheduler()) {
+            let Json(_) = eviction::remove(State(service.clone()), Path(id.get())).await?;
+        }
+    } else {
+        service.scheduler().pause_task(scheduler_named(&name)?.name(), true).await?;
+    }
+    Ok(Json("The scheduler is removed.".into()))
+}
+
+/// Length of a pause in seconds. Zero ends such a pause, but not one without a limit.
 #[derive(Deserialize)]
 struct PauseRequest {
     delay: u64,
@@ -137,21 +206,9 @@ async fn pause(
         tasks.push(&name);
     }
     for task in tasks {
-        pause_or_resume(&service, task, delay).await?;
+        service.scheduler().pause_task_for(task, Duration::from_secs(delay))?;
     }
     Ok(Json("Pause or resume the scheduler successfully.".into()))
-}
-
-async fn pause_or_resume(
-    service: &SchedulerService,
-    task: &str,
-    seconds: u64,
-) -> Result<(), HttpError> {
-    match seconds {
-        0 => service.scheduler().pause_task(task, false).await?,
-        seconds => service.scheduler().pause_task_for(task, Duration::from_secs(seconds))?,
-    }
-    Ok(())
 }
 
 /// PD's names of the tasks that check single regions.
@@ -174,7 +231,7 @@ async fn pause_checker(
     Path(name): Path<String>,
     JsonBody(PauseRequest { delay }): JsonBody<PauseRequest>,
 ) -> HttpResult {
-    pause_or_resume(&service, checker_named(&name)?.name(), delay).await?;
+    service.scheduler().pause_task_for(checker_named(&name)?.name(), Duration::from_secs(delay))?;
     Ok(Json("Pause or resume the checker successfully.".into()))
 }
 
@@ -217,7 +274,8 @@ async fn set_config(
     uri: Uri,
     JsonBody(changes): JsonBody<Map<String, Value>>,
 ) -> HttpResult {
-    let changes: Vec<_> = changes.iter().map(|(name, value)| setting(name, value)).collect();
+    let changes = changes.iter().map(|(name, value)| setting(name, value));
+    let changes = changes.collect::<Result<Vec<_>, _>>()?;
     match UrlQuery::of(&uri)?.number("ttlSecond")? {
         Some(seconds) => {
             service.scheduler().override_settings(&changes, Duration::from_secs(seconds))?
@@ -228,16 +286,20 @@ async fn set_config(
 }
 
 /// Translates a setting of PD into one of Kiva, with its value.
-fn setting(name: &str, value: &Value) -> (String, String) {
+fn setting(name: &str, value: &Value) -> Result<(String, String), HttpError> {
     let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let ms = || duration(&value).map_or(value.clone(), |time| time.as_millis().to_string());
+    let ms = || {
+        let wrong =
+            || HttpError::bad_request(format!("`{name}` needs a time with a unit, like 30m"));
+        duration(&value).map(|time| time.as_millis().to_string()).ok_or_else(wrong)
+    };
     let (name, value) = match name.rsplit('.').next().unwrap_or_default() {
-        "max-store-down-time" => ("store-down-ms", ms()),
-        "split-merge-interval" => ("merge-after-ms", ms()),
+        "max-store-down-time" => ("store-down-ms", ms()?),
+        "split-merge-interval" => ("merge-after-ms", ms()?),
         "max-pending-peer-count" => ("arriving-max", value),
         "merge-schedule-limit" => ("merges-max", value),
         "max-replicas" => ("replicas", value),
         name => (name, value),
     };
-    (name.to_owned(), value)
+    Ok((name.to_owned(), value))
 }

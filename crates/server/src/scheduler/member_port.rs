@@ -32,6 +32,7 @@ struct Shared {
     etcd: EtcdHandle,
     users: Option<MemberUsers>,
     dialer: Dialer,
+    reported_version: Arc<str>,
     route: watch::Sender<LeaderRoute>,
     /// Local scheduler while this member leads.
     scheduler: watch::Sender<Option<Scheduler>>,
@@ -55,12 +56,23 @@ impl MemberPort {
         etcd: EtcdHandle,
         users: Option<MemberUsers>,
         dialer: Dialer,
+        reported_version: Arc<str>,
         route: watch::Sender<LeaderRoute>,
     ) -> Self {
         let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
         route.send_replace(no_leader(me, &engine));
         Self {
-            shared: Arc::new(Shared { me, engine, etcd, users, dialer, route, scheduler, term }),
+            shared: Arc::new(Shared {
+                me,
+                engine,
+                etcd,
+                users,
+                dialer,
+                reported_version,
+                route,
+                scheduler,
+                term,
+            }),
         }
     }
 
@@ -162,8 +174,15 @@ impl LeaderObserver for MemberPort {
             leadership::SchedulerLeader::Local(scheduler) => {
                 let (trigger, shutdown) = runtime::shutdown();
                 let (etcd, dialer) = (shared.etcd.clone(), shared.dialer.clone());
-                let service =
-                    SchedulerService::new(scheduler.clone(), shared.me, etcd, dialer, shutdown);
+                let version = shared.reported_version.clone();
+                let service = SchedulerService::new(
+                    scheduler.clone(),
+                    shared.me,
+                    etcd,
+                    dialer,
+                    version,
+                    shutdown,
+                );
                 let routes = service.clone().into_routes();
                 let port_service = PortService::new(routes, http::routes(service.clone()));
                 term.service = Some(service);

@@ -299,6 +299,7 @@ impl<'a> MemberStart<'a> {
             self.etcd.clone(),
             self.users.clone(),
             dialer,
+            self.config.reported_version.as_str().into(),
             route,
         );
         replica.watch_storage(&self.monitor);

@@ -67,6 +67,7 @@ mod split;
 mod stream;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
@@ -87,7 +88,6 @@ use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::REPORTED_VERSION;
 use crate::cluster_status::StatusSource;
 use crate::etcd::EtcdHandle;
 use crate::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
@@ -110,6 +110,8 @@ pub struct SchedulerService {
     /// Keeps the pairs that clients share.
     pub(super) etcd: EtcdHandle,
     dialer: Dialer,
+    /// Version of PD and TiKV that is reported for all members and stores.
+    pub(crate) reported_version: Arc<str>,
     shutdown: Shutdown,
 }
 
@@ -124,6 +126,7 @@ impl SchedulerService {
         leader_id: StoreId,
         etcd: EtcdHandle,
         dialer: Dialer,
+        reported_version: Arc<str>,
         shutdown: Shutdown,
     ) -> Self {
         let leader_streams = LeaderStreams::new(scheduler.clone());
@@ -137,6 +140,7 @@ impl SchedulerService {
             leader_streams,
             etcd,
             dialer,
+            reported_version,
             shutdown,
         }
     }
@@ -224,17 +228,23 @@ impl SchedulerService {
             Err(Error::LeadershipLost(lost)) => Err(Status::unavailable(lost.to_string())),
         }
     }
-}
 
-/// Converts a member for clients.
-fn member_to_wire(dialer: &Dialer, member: &kiva_scheduler::Member) -> Member {
-    Member {
-        name: member.name.clone(),
-        member_id: member.id.get(),
-        peer_urls: vec![dialer.url(&member.peer_address)],
-        client_urls: vec![dialer.url(&member.client_address)],
-        binary_version: REPORTED_VERSION.to_owned(),
-        ..Member::default()
+    /// Converts a member for clients.
+    fn member_to_wire(&self, member: &kiva_scheduler::Member) -> Member {
+        Member {
+            name: member.name.clone(),
+            member_id: member.id.get(),
+            peer_urls: vec![self.dialer.url(&member.peer_address)],
+            client_urls: vec![self.dialer.url(&member.client_address)],
+            binary_version: self.reported_version.to_string(),
+            ..Member::default()
+        }
+    }
+
+    /// Converts a store for clients.
+    fn store_to_wire(&self, view: &kiva_scheduler::StoreView) -> kiva_proto::metapb::Store {
+        let version = self.reported_version.to_string();
+        kiva_proto::metapb::Store { version, ..wire::store_view_to_wire(view) }
     }
 }
 
@@ -245,7 +255,7 @@ impl Pd for SchedulerService {
         _: Request<GetMembersRequest>,
     ) -> Result<Response<GetMembersResponse>, Status> {
         let members: Vec<_> =
-            self.members().iter().map(|member| member_to_wire(&self.dialer, member)).collect();
+            self.members().iter().map(|member| self.member_to_wire(member)).collect();
         let leader =
             members.iter().find(|member| member.member_id == self.leader_id.get()).cloned();
         let header = self.header();
@@ -351,7 +361,7 @@ impl Pd for SchedulerService {
         let (header, view) = self.respond(self.scheduler.store(request.store_id))?;
         Ok(Response::new(GetStoreResponse {
             header,
-            store: view.as_ref().map(wire::store_view_to_wire),
+            store: view.as_ref().map(|view| self.store_to_wire(view)),
             stats: view.map(|view| wire::stats_to_wire(view.store.id, &view.stats)),
         }))
     }
@@ -368,7 +378,7 @@ impl Pd for SchedulerService {
         }
         Ok(Response::new(GetAllStoresResponse {
             header: self.header(),
-            stores: stores.iter().map(wire::store_view_to_wire).collect(),
+            stores: stores.iter().map(|view| self.store_to_wire(view)).collect(),
         }))
     }
 
@@ -386,7 +396,7 @@ impl Pd for SchedulerService {
             None => Err(errors::missing("stats").into()),
         };
         let (header, _) = self.respond(processed)?;
-        let cluster_version = REPORTED_VERSION.to_owned();
+        let cluster_version = self.reported_version.to_string();
         Ok(Response::new(StoreHeartbeatResponse { header, cluster_version }))
     }
 
