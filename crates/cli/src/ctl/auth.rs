@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::http::JsonClient;
 use super::region::bound;
-use super::scan::{RangeArgs, explicit_range};
+use super::scan::{RangeArgs, range_of_flags, refuse_empty};
 use crate::connection::{ApiVersionArg, ConnectionArgs};
 use crate::encoding::{Encoding, EncodingArgs};
 use crate::exit::{CliError, ExitStatus};
@@ -251,8 +251,9 @@ impl GrantArgs {
         parse: fn(&RangeArgs, Encoding) -> Result<KeyRange, CliError>,
     ) -> Result<KeyRange, CliError> {
         let encoding = self.access.encoding.get();
+        refuse_empty("end", &self.before, encoding)?;
         match self.before {
-            Some(_) => explicit_range(&None, &None, &self.before, encoding),
+            Some(_) => range_of_flags(&None, &None, &self.before, encoding),
             None => parse(&self.range, encoding),
         }
     }

@@ -13,7 +13,7 @@ use kiva_client::{ApiVersion, Client, KvPair, Raw, Snapshot, Ttl};
 use serde_json::json;
 
 use super::rows::{FormatArgs, RowLayout, RowWriter, TTL};
-use super::scan::{explicit_range, range};
+use super::scan::{range, range_of_flags};
 use crate::connection::ConnectionArgs;
 use crate::encoding::EncodingArgs;
 use crate::exit::{CliError, ExitStatus};
@@ -135,7 +135,7 @@ pub(crate) async fn run(
 }
 
 fn key_range(args: &ExportArgs) -> Result<KeyRange, CliError> {
-    explicit_range(&args.prefix, &args.start, &args.end, args.encoding.get())
+    range_of_flags(&args.prefix, &args.start, &args.end, args.encoding.get())
 }
 
 /// True if the range has transactional keys; false after an error.

@@ -7,7 +7,7 @@ use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
 use serde_json::json;
 
 use super::region::{ModeArg, bound};
-use super::scan::explicit_key;
+use super::scan::note_empty;
 use crate::connection::ConnectionArgs;
 use crate::encoding::{Encoding, EncodingArgs};
 use crate::exit::{CliError, ExitStatus};
@@ -131,13 +131,15 @@ fn rule(
     scheduler: &SchedulerClient,
     encoding: Encoding,
 ) -> Result<RuleSpec, CliError> {
-    let bound = |name, argument: &Option<String>| -> Result<_, CliError> {
-        let key = Key(explicit_key(name, argument, encoding)?);
-        Ok(argument.as_ref().map(|_| scheduler.boundary_at(&key, args.mode.into())))
+    note_empty(&[("--from", &args.from), ("--to", &args.to)], encoding);
+    let bound = |key: Option<String>| match key {
+        None => Ok::<_, CliError>(Default::default()),
+        Some(key) => {
+            let key = Key(encoding.parse(&key).map_err(CliError::usage)?);
+            Ok(scheduler.boundary_at(&key, args.mode.into()))
+        }
     };
-    let start = bound("start", &args.from)?.unwrap_or_default();
-    let end = bound("end", &args.to)?.unwrap_or_default();
-    let range = KeyRange::new(start, end);
+    let range = KeyRange::new(bound(args.from)?, bound(args.to)?);
     Ok(RuleSpec {
         name: args.name,
         level: args.level,

@@ -35,40 +35,50 @@ impl RangeArgs {
         range(start, end)
     }
 
-    /// Returns the range like [`explicit_range`].
+    /// Returns the range, and refuses an empty argument.
     pub(crate) fn explicit(&self, encoding: Encoding) -> Result<KeyRange, CliError> {
-        explicit_range(&self.prefix, &self.start, &self.end, encoding)
+        refuse_empty("prefix", &self.prefix, encoding)?;
+        refuse_empty("start", &self.start, encoding)?;
+        refuse_empty("end", &self.end, encoding)?;
+        self.get(encoding)
     }
 }
 
-/// Returns the range of a prefix or of two bounds, and refuses an empty argument: an unset shell
-/// variable would remove the limit.
-pub(crate) fn explicit_range(
+/// Returns true for an argument that is given but empty, as from an unset shell variable.
+fn is_empty(argument: &Option<String>, encoding: Encoding) -> bool {
+    argument.as_ref().is_some_and(|it| encoding.parse(it).is_ok_and(|key| key.is_empty()))
+}
+
+/// Refuses an empty limit of a range, where more keys would give away or overwrite data.
+pub(crate) fn refuse_empty(
+    name: &str,
+    argument: &Option<String>,
+    encoding: Encoding,
+) -> Result<(), CliError> {
+    if is_empty(argument, encoding) {
+        return Err(CliError::usage(format!("the {name} is empty and would not limit the keys"))
+            .with_hint("check for an unset shell variable; for no limit, leave the argument out"));
+    }
+    Ok(())
+}
+
+/// Prints a note for each flag that is empty. It may be meant: scripts that cut the keys into
+/// ranges begin and end with an empty bound.
+pub(crate) fn note_empty(flags: &[(&str, &Option<String>)], encoding: Encoding) {
+    for (flag, _) in flags.iter().filter(|(_, argument)| is_empty(argument, encoding)) {
+        crate::output::note(&format!("{flag} is empty and does not limit the keys"));
+    }
+}
+
+/// Returns the range of the flags `--prefix`, `--start` and `--end`, with a note for an empty one.
+pub(crate) fn range_of_flags(
     prefix: &Option<String>,
     start: &Option<String>,
     end: &Option<String>,
     encoding: Encoding,
 ) -> Result<KeyRange, CliError> {
-    if prefix.is_some() {
-        return Ok(KeyRange::prefix(explicit_key("prefix", prefix, encoding)?));
-    }
-    range(explicit_key("start", start, encoding)?, explicit_key("end", end, encoding)?)
-}
-
-/// Parses a key that limits a range, and refuses an empty one. The result is empty without an
-/// argument.
-pub(crate) fn explicit_key(
-    name: &str,
-    argument: &Option<String>,
-    encoding: Encoding,
-) -> Result<Bytes, CliError> {
-    let Some(argument) = argument else { return Ok(Bytes::new()) };
-    let key = encoding.parse(argument).map_err(CliError::usage)?;
-    if key.is_empty() {
-        return Err(CliError::usage(format!("the {name} is empty and would not limit the keys"))
-            .with_hint("check for an unset shell variable; for no limit, leave the argument out"));
-    }
-    Ok(key)
+    note_empty(&[("--prefix", prefix), ("--start", start), ("--end", end)], encoding);
+    RangeArgs { start: start.clone(), end: end.clone(), prefix: prefix.clone() }.get(encoding)
 }
 
 /// Parses the bounds of a range; a missing one is empty, which means unbounded.

@@ -276,9 +276,9 @@ fn common_mistakes_get_a_hint() {
     assert_eq!((nowhere.code, nowhere.stdout.as_str()), (Some(2), ""));
 }
 
-/// An empty argument, as from `"$UNSET"`, must not turn a part into the whole.
+/// An empty argument, as from `"$UNSET"`, must not turn a part into the whole unnoticed.
 #[test]
-fn an_empty_limit_is_refused() {
+fn an_empty_limit_is_refused_or_pointed_out() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("out").display().to_string();
     let server = Server::playground(&["--stores", "1"]);
@@ -293,12 +293,7 @@ fn an_empty_limit_is_refused() {
         "role grant r readwrite ''",
         "role grant r readwrite a ''",
         "role grant r readwrite --before ''",
-        "rule put r --count 1 --from a --to ''",
-        &format!("export {path}.csv --prefix ''"),
-        &format!("export {path}.csv --start ''"),
-        &format!("backup create {path} --prefix ''"),
         &format!("restore {path} --prefix ''"),
-        &format!("restore {path} --start a --end ''"),
     ] {
         let refused = ctl(command);
         assert!(refused.code == Some(2) && refused.stderr.contains("is empty"), "{refused:?}");
@@ -310,7 +305,16 @@ fn an_empty_limit_is_refused() {
     assert!(ctl("role grant r read").stderr.contains("covers all keys"));
 
     ctl("raw put k v").done();
-    ctl(&format!("backup create {path}")).done();
+    for (command, flag) in [
+        ("rule put r --count 1 --to a", "--from"),
+        ("export - --format csv", "--start"),
+        (&format!("backup create {path}"), "--prefix"),
+        (&format!("restore {path} --start x --dry-run"), "--end"),
+    ] {
+        let result = ctl(&format!("{command} {flag} ''"));
+        assert!(result.stderr.contains(&format!("{flag} is empty")), "{result:?}");
+        result.done();
+    }
     ctl(&format!("restore {path} --to-prefix old/")).done();
     assert_eq!(ctl("raw get old/k").done(), "v\n");
 

@@ -15,7 +15,7 @@ use kiva_client::{ApiVersion, Client, Options};
 use super::report::StageBar;
 use crate::connection::ConnectionArgs;
 use crate::ctl::DEFAULT_KEYSPACE;
-use crate::ctl::scan::explicit_range;
+use crate::ctl::scan::{range_of_flags, refuse_empty};
 use crate::encoding::EncodingArgs;
 use crate::exit::CliError;
 
@@ -95,8 +95,13 @@ impl SelectionArgs {
             (_, true) => ScopeKinds::Txn,
             _ => ScopeKinds::All,
         };
-        let range = explicit_range(&self.prefix, &self.start, &self.end, self.encoding.get())?;
+        let range = range_of_flags(&self.prefix, &self.start, &self.end, self.encoding.get())?;
         Ok(BackupScope { kinds, keyspace: self.only_keyspace.clone(), range })
+    }
+
+    /// Refuses an empty `--prefix`.
+    pub(crate) fn check_prefix(&self) -> Result<(), CliError> {
+        refuse_empty("prefix", &self.prefix, self.encoding.get())
     }
 
     /// Parses a key in the chosen encoding.
