@@ -36,20 +36,20 @@ pub(crate) struct SchedulerArgs {
     /// Address for other members [default: 127.0.0.1:2380]
     #[arg(long, value_name = "ADDR")]
     peer_addr: Option<String>,
-    /// Advertised address for clients and stores [default: the bound one]
+    /// Advertised address for clients and stores [default: --addr]
     #[arg(long, value_name = "ADDR")]
     advertise_addr: Option<String>,
-    /// Advertised address for other members [default: the bound one]
+    /// Advertised address for other members [default: --peer-addr]
     #[arg(long, value_name = "ADDR")]
     advertise_peer_addr: Option<String>,
     /// API version of a new cluster [default: 1]
     #[arg(long, value_enum, value_name = "VERSION")]
     api_version: Option<ApiVersionArg>,
     /// Members that create a cluster together, the same for each of them [default: this one alone]
-    #[arg(long, value_name = "NAME=PEERADDR,…")]
+    #[arg(long, value_name = "NAME=PEERADDR,…", value_parser = parse_members)]
     initial_cluster: Option<String>,
     /// Client addresses of an existing cluster to join with an empty data directory
-    #[arg(long, value_name = "ADDR,…")]
+    #[arg(long, value_name = "ADDR,…", value_parser = parse_members)]
     join: Option<String>,
     /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
@@ -59,6 +59,15 @@ pub(crate) struct SchedulerArgs {
     check_config: bool,
     #[command(flatten)]
     security: SecurityArgs,
+}
+
+/// Refuses an empty list, as from an unset shell variable.
+fn parse_members(list: &str) -> Result<String, &'static str> {
+    if kiva_base::address::split_list([list]).is_empty() {
+        return Err("without members this one would create a cluster of its own; for that, leave \
+                    the flag out");
+    }
+    Ok(list.to_owned())
 }
 
 impl SchedulerArgs {
@@ -81,6 +90,7 @@ impl SchedulerArgs {
             location_labels: file.location_labels,
             upgrade_delay_ms: file.upgrade_delay_ms,
             quorum_reads: file.quorum_reads,
+            reported_version: file.reported_version,
             etcd: file.etcd,
         };
         let security = self.security.merge(security)?;

@@ -80,8 +80,8 @@ pub(crate) enum AccessDenied {
     #[error("the server has its limit of {0} client connections: close some, or try again later")]
     TooManyConnections(usize),
     /// The path has no class.
-    #[error("no handler for this path")]
-    UnknownPath,
+    #[error("{}", advice.unwrap_or("no handler for this path"))]
+    UnknownPath { advice: Option<&'static str> },
 }
 
 impl AccessDenied {
@@ -93,7 +93,7 @@ impl AccessDenied {
                 (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE)
             }
             // Clients fall back to an older method on this code.
-            Self::UnknownPath => (Code::Unimplemented, StatusCode::NOT_FOUND),
+            Self::UnknownPath { .. } => (Code::Unimplemented, StatusCode::NOT_FOUND),
             _ => (Code::PermissionDenied, StatusCode::FORBIDDEN),
         };
         match request.get(CONTENT_TYPE).is_some_and(is_grpc) {
@@ -136,7 +136,10 @@ pub(crate) fn authorize<B>(
     };
     let checked = match classes::class_of(request.method(), request.uri().path()) {
         Some(class) => check(class, sender.as_ref()).map(|()| class),
-        None => check(CallClass::Client, sender.as_ref()).and(Err(AccessDenied::UnknownPath)),
+        None => {
+            let advice = crate::service::unsupported::advice(request.uri().path());
+            check(CallClass::Client, sender.as_ref()).and(Err(AccessDenied::UnknownPath { advice }))
+        }
     };
     if let Some(sender) = sender {
         request.extensions_mut().insert(sender);

@@ -50,10 +50,9 @@ pub struct SchedulerConfig {
     pub addr: String,
     /// Listening address for other members. Default `127.0.0.1:2380`.
     pub peer_addr: String,
-    /// Address that clients and stores dial; set it when it differs from `addr`. Default: the bound
-    /// address.
+    /// Address that clients and stores dial; set it when it differs from `addr`. Default: `addr`.
     pub advertise_addr: Option<String>,
-    /// Address that other members dial. Default: the bound address.
+    /// Address that other members dial. Default: `peer_addr`.
     pub advertise_peer_addr: Option<String>,
     /// API version of the cluster: `1`, `1ttl` or `2`. Default: that of the existing cluster, and
     /// `1` for a new one.
@@ -83,6 +82,9 @@ pub struct SchedulerConfig {
     /// True if this member confirms timestamps and reads, also those of etcd's API, with a quorum
     /// instead of its lease. For a virtual machine that may be paused or migrated. Default false.
     pub quorum_reads: bool,
+    /// Version of PD and TiKV that the scheduler reports for itself and for all stores. Tools check
+    /// it, and Kiva behaves the same. The value of the leader counts. Default `8.5.0`.
+    pub reported_version: String,
     /// Settings of etcd's API.
     pub etcd: EtcdConfig,
 }
@@ -105,6 +107,7 @@ impl Default for SchedulerConfig {
             join: None,
             upgrade_delay_ms: None,
             quorum_reads: false,
+            reported_version: crate::REPORTED_VERSION.to_owned(),
             etcd: EtcdConfig::default(),
         }
     }
@@ -177,6 +180,12 @@ impl SchedulerConfig {
         check_advertised("scheduler.peer-addr", &self.peer_addr, advertised)?;
         self.settings()?;
         self.etcd.validate()?;
+        let version = &self.reported_version;
+        let is_number = |part: &str| part.parse::<u16>().is_ok_and(|it| it.to_string() == part);
+        if version.split('.').count() != 3 || !version.split('.').all(is_number) {
+            let reason = format!("is `{version}`, expected three numbers such as 7.5.0");
+            return Err(invalid("scheduler.reported-version", reason));
+        }
         check_range(
             "scheduler.store-down-ms",
             self.store_down_ms,
@@ -293,6 +302,23 @@ pub fn check_advertised(
             format!("is the wildcard {bound}: set an advertised address that others can dial"),
         )),
         _ => Ok(()),
+    }
+}
+
+/// Returns the address that others dial: the `advertised` one, or else the `listening` one with the
+/// port that is `bound`. A host name stays a name, because certificates are issued for it, and
+/// because its IP address may change.
+pub(crate) fn advertised_address(
+    advertised: Option<&str>,
+    listening: &str,
+    bound: SocketAddr,
+) -> String {
+    match (advertised, listening.rsplit_once(':')) {
+        (Some(advertised), _) => advertised.to_owned(),
+        (None, Some((name, _))) if listening.parse::<SocketAddr>().is_err() => {
+            format!("{name}:{}", bound.port())
+        }
+        (None, _) => bound.to_string(),
     }
 }
 

@@ -43,8 +43,8 @@ pub(crate) struct RestoreArgs {
     /// File with the key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Replace the --prefix of the keys with this one
-    #[arg(long, value_name = "KEY", requires = "prefix")]
+    /// Replace the --prefix of the keys with this one; without --prefix, put it before all keys
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end"])]
     to_prefix: Option<String>,
     /// Write the keys of --only-keyspace into this keyspace, which is created if necessary
     #[arg(long, value_name = "NAME", requires = "only_keyspace")]
@@ -85,6 +85,7 @@ pub(crate) async fn run(
 }
 
 fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
+    args.selection.check_prefix()?;
     let scope = args.selection.scope()?;
     let to = args.to_prefix.as_deref().map(|to| args.selection.parse_key(to)).transpose()?;
     // Also protects against an unset shell variable.

@@ -7,6 +7,7 @@ use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
 use serde_json::json;
 
 use super::region::{ModeArg, bound};
+use super::scan::note_empty;
 use crate::connection::ConnectionArgs;
 use crate::encoding::{Encoding, EncodingArgs};
 use crate::exit::{CliError, ExitStatus};
@@ -130,6 +131,7 @@ fn rule(
     scheduler: &SchedulerClient,
     encoding: Encoding,
 ) -> Result<RuleSpec, CliError> {
+    note_empty(&[("--from", &args.from), ("--to", &args.to)], encoding);
     let bound = |key: Option<String>| match key {
         None => Ok::<_, CliError>(Default::default()),
         Some(key) => {

@@ -34,6 +34,51 @@ impl RangeArgs {
         let (start, end) = bounds(&self.start, &self.end, encoding)?;
         range(start, end)
     }
+
+    /// Returns the range, and refuses an empty argument.
+    pub(crate) fn explicit(&self, encoding: Encoding) -> Result<KeyRange, CliError> {
+        refuse_empty("prefix", &self.prefix, encoding)?;
+        refuse_empty("start", &self.start, encoding)?;
+        refuse_empty("end", &self.end, encoding)?;
+        self.get(encoding)
+    }
+}
+
+/// Returns true for an argument that is given but empty, as from an unset shell variable.
+fn is_empty(argument: &Option<String>, encoding: Encoding) -> bool {
+    argument.as_ref().is_some_and(|it| encoding.parse(it).is_ok_and(|key| key.is_empty()))
+}
+
+/// Refuses an empty limit of a range, where more keys would give away or overwrite data.
+pub(crate) fn refuse_empty(
+    name: &str,
+    argument: &Option<String>,
+    encoding: Encoding,
+) -> Result<(), CliError> {
+    if is_empty(argument, encoding) {
+        return Err(CliError::usage(format!("the {name} is empty and would not limit the keys"))
+            .with_hint("check for an unset shell variable; for no limit, leave the argument out"));
+    }
+    Ok(())
+}
+
+/// Prints a note for each flag that is empty. It may be meant: scripts that cut the keys into
+/// ranges begin and end with an empty bound.
+pub(crate) fn note_empty(flags: &[(&str, &Option<String>)], encoding: Encoding) {
+    for (flag, _) in flags.iter().filter(|(_, argument)| is_empty(argument, encoding)) {
+        crate::output::note(&format!("{flag} is empty and does not limit the keys"));
+    }
+}
+
+/// Returns the range of the flags `--prefix`, `--start` and `--end`, with a note for an empty one.
+pub(crate) fn range_of_flags(
+    prefix: &Option<String>,
+    start: &Option<String>,
+    end: &Option<String>,
+    encoding: Encoding,
+) -> Result<KeyRange, CliError> {
+    note_empty(&[("--prefix", prefix), ("--start", start), ("--end", end)], encoding);
+    RangeArgs { start: start.clone(), end: end.clone(), prefix: prefix.clone() }.get(encoding)
 }
 
 /// Parses the bounds of a range; a missing one is empty, which means unbounded.

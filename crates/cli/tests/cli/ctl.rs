@@ -275,3 +275,52 @@ fn common_mistakes_get_a_hint() {
     let nowhere = kiva(&["ctl", "log", "inspect", "--data-dir", "/there/is/none"]);
     assert_eq!((nowhere.code, nowhere.stdout.as_str()), (Some(2), ""));
 }
+
+/// An empty argument, as from `"$UNSET"`, must not turn a part into the whole unnoticed.
+#[test]
+fn an_empty_limit_is_refused_or_pointed_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("out").display().to_string();
+    let server = Server::playground(&["--stores", "1"]);
+    let ctl = |command: &str| {
+        let words = command.split(' ').map(|word| if word == "''" { "" } else { word });
+        server.ctl(&Vec::from_iter(words))
+    };
+    ctl("role add r").done();
+    for command in [
+        "role grant r readwrite --prefix ''",
+        "role grant r readwrite --hex --prefix 0x",
+        "role grant r readwrite ''",
+        "role grant r readwrite a ''",
+        "role grant r readwrite --before ''",
+        &format!("restore {path} --prefix ''"),
+    ] {
+        let refused = ctl(command);
+        assert!(refused.code == Some(2) && refused.stderr.contains("is empty"), "{refused:?}");
+    }
+    assert!(ctl("role list").done().contains("nothing"));
+    ctl("role grant r read --raw --before b").done();
+    let roles = ctl("role list").done();
+    assert!(roles.ends_with("raw   -∞     b\n"), "{roles}");
+    assert!(ctl("role grant r read").stderr.contains("covers all keys"));
+
+    ctl("raw put k v").done();
+    for (command, flag) in [
+        ("rule put r --count 1 --to a", "--from"),
+        ("export - --format csv", "--start"),
+        (&format!("backup create {path}"), "--prefix"),
+        (&format!("restore {path} --start x --dry-run"), "--end"),
+    ] {
+        let result = ctl(&format!("{command} {flag} ''"));
+        assert!(result.stderr.contains(&format!("{flag} is empty")), "{result:?}");
+        result.done();
+    }
+    ctl(&format!("restore {path} --to-prefix old/")).done();
+    assert_eq!(ctl("raw get old/k").done(), "v\n");
+
+    for flag in ["--join", "--initial-cluster"] {
+        let refused =
+            kiva(&["scheduler", "--name=a", "--check-config", "--data-dir", &path, flag, ""]);
+        assert!(refused.code == Some(2) && refused.stderr.contains("of its own"), "{refused:?}");
+    }
+}

@@ -10,13 +10,12 @@ use clap::Args;
 use kiva_backup::{
     BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds, TransferLimits,
 };
-use kiva_base::KeyRange;
 use kiva_client::{ApiVersion, Client, Options};
 
 use super::report::StageBar;
 use crate::connection::ConnectionArgs;
 use crate::ctl::DEFAULT_KEYSPACE;
-use crate::ctl::scan::{bounds, range};
+use crate::ctl::scan::{range_of_flags, refuse_empty};
 use crate::encoding::EncodingArgs;
 use crate::exit::CliError;
 
@@ -96,14 +95,13 @@ impl SelectionArgs {
             (_, true) => ScopeKinds::Txn,
             _ => ScopeKinds::All,
         };
-        let range = match &self.prefix {
-            Some(prefix) => KeyRange::prefix(self.parse_key(prefix)?),
-            None => {
-                let (start, end) = bounds(&self.start, &self.end, self.encoding.get())?;
-                range(start, end)?
-            }
-        };
+        let range = range_of_flags(&self.prefix, &self.start, &self.end, self.encoding.get())?;
         Ok(BackupScope { kinds, keyspace: self.only_keyspace.clone(), range })
+    }
+
+    /// Refuses an empty `--prefix`.
+    pub(crate) fn check_prefix(&self) -> Result<(), CliError> {
+        refuse_empty("prefix", &self.prefix, self.encoding.get())
     }
 
     /// Parses a key in the chosen encoding.
