@@ -149,7 +149,9 @@ impl ProposalQueue {
     }
 
     pub(crate) fn push(&mut self, entry: EntryId, proposed_at: u64, completions: Completions) {
-        // A leader of a later term may have replaced entries that are still pending.
+        // A leader of a later term may have replaced entries that are still pending. Other peers
+        // may still have them and commit them (figure 8 of the Raft paper), so their outcome is
+        // unknown. Their latches can go: then no write decided in this term commits.
         while let Some(last) = self.queue.back()
             && last.entry.index >= entry.index
         {
@@ -159,7 +161,7 @@ impl ProposalQueue {
                 last.entry
             );
             let replaced = self.queue.pop_back().expect("checked above");
-            refuse_stale(replaced.completions);
+            complete_unknown(replaced.completions);
         }
         self.queue.push_back(PendingEntry { entry, proposed_at, completions });
     }
@@ -199,9 +201,7 @@ impl ProposalQueue {
     pub(crate) fn on_snapshot(&mut self, index: Index) {
         while self.queue.front().is_some_and(|first| first.entry.index <= index) {
             let skipped = self.queue.pop_front().expect("checked above");
-            skipped.completions.into_iter().for_each(|completion| {
-                completion.complete(Err(ProposalError::Unknown));
-            });
+            complete_unknown(skipped.completions);
         }
     }
 
@@ -231,6 +231,12 @@ impl ProposalQueue {
 fn refuse_stale(completions: Completions) {
     for completion in completions {
         completion.complete(Err(RegionError::StaleCommand.into()));
+    }
+}
+
+fn complete_unknown(completions: Completions) {
+    for completion in completions {
+        completion.complete(Err(ProposalError::Unknown));
     }
 }
 
@@ -299,13 +305,13 @@ mod tests {
     }
 
     #[test]
-    fn a_reelected_leader_refuses_proposals_replaced_by_its_new_entries() {
+    fn a_proposal_replaced_only_in_the_local_log_has_an_unknown_outcome() {
         let mut proposals = ProposalQueue::default();
         let (replaced, mut first) = completion();
         proposals.push(id(3, 7), 0, smallvec![replaced]);
         let (newer, mut second) = completion();
         proposals.push(id(5, 7), 0, smallvec![newer]);
-        assert_eq!((first.heard(), first.is_held()), (Some(STALE), false));
+        assert_eq!((first.heard(), first.is_held()), (Some(Err(ProposalError::Unknown)), false));
         assert_eq!(second.heard(), None);
     }
 
