@@ -64,6 +64,8 @@ pub struct ReadDelegate {
     lease_end: AtomicU64,
     /// All writes committed at or below this timestamp are applied here; zero if unknown.
     safe_ts: AtomicU64,
+    /// Incremented before the replica's data is deleted or replaced.
+    data_generation: AtomicU32,
     /// Number of views taken under the lease, to detect activity.
     views: AtomicU32,
     /// Counters for load-based splits.
@@ -79,6 +81,7 @@ impl ReadDelegate {
             info: RwLock::new(Arc::new(info)),
             lease_end: AtomicU64::new(0),
             safe_ts: AtomicU64::new(0),
+            data_generation: AtomicU32::new(0),
             views: AtomicU32::new(0),
             accesses: AccessCounter::default(),
             is_hibernating: AtomicBool::new(false),
@@ -133,8 +136,15 @@ impl ReadDelegate {
         self.safe_ts.fetch_max(ts.0, Ordering::SeqCst);
     }
 
-    /// Revokes lease and safe timestamp of a removed peer, whose data is about to be deleted.
+    /// Returns a number that changes before the replica's data is deleted or replaced. A reader
+    /// that waited between its checks and its snapshot compares it after the snapshot.
+    pub(crate) fn data_generation(&self) -> u32 {
+        self.data_generation.load(Ordering::SeqCst)
+    }
+
+    /// Fails all reads in progress, because the data is about to be deleted or replaced.
     pub(crate) fn invalidate(&self) {
+        self.data_generation.fetch_add(1, Ordering::SeqCst);
         self.end_lease();
         self.reset_safe_ts();
     }

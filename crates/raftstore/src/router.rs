@@ -356,11 +356,16 @@ impl Replica {
         let (waiter, answer) = oneshot::channel();
         let region = self.info.region.id;
         let read = ReadIndexRequest { replica_read: self.replica_read, read_ts, waiter };
+        let generation = self.delegate.data_generation();
         let mailbox = self.shared.mailbox(region);
         mailbox.request(StoreMsg::ReadIndex(region, read))?;
         let closed = Err(RegionError::Other("store is shutting down".into()));
         answer.await.unwrap_or(closed)?;
         let snapshot = self.shared.engine.snapshot();
+        // Any time may have passed since the answer, in which the replica was moved away.
+        if self.delegate.data_generation() != generation {
+            return Err(RegionError::RegionNotFound { region: region.get() });
+        }
         let info = self.check_range()?;
         // Another peer may have led and written since the request. A write decided on this view
         // must fail then, so the view gets the term from before the request.

@@ -6,13 +6,13 @@ mod cluster;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cluster::{REGION, TestCluster, full_region, peer, region_id, store_id};
+use cluster::{REGION, TestCluster, full_region, peer, poll_once, region_id, store_id};
 use kiva_base::{Clock, ManualClock, RaftTerm, Region, RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
-use kiva_raftstore::router::{Replica, RequestContext};
+use kiva_raftstore::router::{ReadView, Replica, RequestContext};
 use kiva_raftstore::transport::{Content, Envelope};
 
 struct Lockless;
@@ -252,4 +252,57 @@ fn a_region_with_quorum_reads_has_safe_timestamps_and_hibernates() {
     assert!(!first.is_zero() && safe_ts(&cluster, 3) > first);
     cluster.tick(300);
     assert!((1..=3).all(|number| cluster.status(number).raft.is_quiescent));
+}
+
+/// Returns a read on this store that the leader has confirmed, and that has not taken its snapshot.
+fn confirmed_read(
+    cluster: &mut TestCluster,
+    number: u64,
+) -> impl Future<Output = Result<ReadView, RegionError>> + Unpin + use<> {
+    let replica = replica(cluster, number);
+    let mut read = Box::pin(async move { replica.read_view().await });
+    assert!(poll_once(&mut read).is_none());
+    cluster.tick(4);
+    read
+}
+
+#[test]
+fn a_confirmed_read_fails_if_its_replica_is_removed_before_it_continues() {
+    let mut cluster = cluster();
+    cluster.put(1, "k", "v").unwrap();
+    let mut undisturbed = confirmed_read(&mut cluster, 3);
+    assert!(poll_once(&mut undisturbed).unwrap().is_ok());
+
+    let mut read = confirmed_read(&mut cluster, 3);
+    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(3))])).unwrap();
+    cluster.tick(4);
+    assert_eq!(cluster.stored_value(3, "k"), None);
+    let error = poll_once(&mut read).unwrap().err();
+    assert_eq!(error, Some(RegionError::RegionNotFound { region: REGION }));
+}
+
+/// The snapshot has a smaller range, and readers learn of it only after its installation.
+#[test]
+fn a_confirmed_read_fails_if_a_snapshot_replaces_its_data_before_it_continues() {
+    let mut cluster = cluster();
+    cluster.options.log_entries_max = 4;
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    let mut read = confirmed_read(&mut cluster, 3);
+    cluster.isolate(3);
+    cluster.split(1, &full_region(3), &["c"]).unwrap();
+    for _ in 0..20 {
+        cluster::put(&mut cluster, 1, "a").unwrap();
+    }
+    cluster.tick(2 * cluster.options.log_gc_ticks as u32);
+    cluster.store(3).is_task_stalled = true;
+    cluster.heal();
+    cluster.tick(30);
+    assert!(cluster.status(3).is_installing);
+    let install = cluster.take_next_task(3);
+    install.run(&cluster.store(3).engine).unwrap();
+    assert_eq!(cluster.stored_value(3, "k"), None);
+    let error = poll_once(&mut read).unwrap().err();
+    assert_eq!(error, Some(RegionError::RegionNotFound { region: REGION }));
 }

@@ -96,6 +96,7 @@ impl PeerFsm {
             .expect("checked when the snapshot arrived");
         self.hot.phase = PeerPhase::InstallingSnapshot([write].into());
         // The snapshot may have other keys than the range that readers see until it is installed.
+        self.read_delegate.invalidate();
         self.reset_safe_ts();
         let (gc_watermark, flaws) = (self.gc_watermark.clone(), self.flaws);
         // The apply loop would otherwise save the old apply state over that of the snapshot.
