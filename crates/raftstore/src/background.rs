@@ -14,7 +14,7 @@ use kiva_raft::EntryId;
 
 use crate::digest::{DigestFilter, compute_digest};
 use crate::flaw::{StoreFlaw, StoreFlaws};
-use crate::message::{ApplyResult, BackgroundTask, EntryView};
+use crate::message::{ApplyResult, BackgroundTask, EntryView, StoreMsg};
 use crate::meta::{self, ApplyState, MergeState, MetaError, RegionRecord};
 use crate::observer::RegionScan;
 use crate::snapshot::{self, ReceivedSnapshot, SnapshotTotals, WriteMethod};
@@ -79,6 +79,12 @@ impl BackgroundTask {
                 let _ = snapshot::clear(engine, range.as_slice(), batch)?;
                 Ok(ApplyResult::PeerDestroyed { region })
             }
+            Self::Rebuild { rebuild, log, waiter } => {
+                let source = rebuild.source.map(|(region, _)| region);
+                let created = rebuild.run(engine, &log).map_err(engine_error)?;
+                let done = StoreMsg::Rebuilt { source, created, waiter };
+                Ok(ApplyResult::Notify(log.id(), Box::new(done)))
+            }
             Self::CheckSplit { region, version, range, bounds, boundary } => {
                 let measured = find_split_keys(&*engine.snapshot(), &range, &bounds, boundary)?;
                 Ok(ApplyResult::SplitChecked { region, version, measured })
@@ -136,10 +142,13 @@ fn replaced_range(
 
 /// Returns the range in the stored record of a region.
 fn stored_range(engine: &dyn Engine, region: RegionId) -> Result<Option<KeyRange>, EngineError> {
-    let found = meta::load_region(&*engine.snapshot(), region);
-    match found {
-        Ok(record) => Ok(record.map(|record| record.region.range)),
-        Err(MetaError::Engine(error)) => Err(error),
-        Err(_) => Err(EngineError::Malformed("a region record")),
+    let record = meta::load_region(&*engine.snapshot(), region).map_err(engine_error)?;
+    Ok(record.map(|record| record.region.range))
+}
+
+fn engine_error(error: MetaError) -> EngineError {
+    match error {
+        MetaError::Engine(error) => error,
+        _ => EngineError::Malformed("a region record"),
     }
 }

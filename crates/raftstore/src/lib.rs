@@ -39,6 +39,7 @@
 //! | [`peer`], [`apply`], [`background`] | replica state machine; apply loop; slow tasks |
 //! | [`mailbox`] | queue of each store loop |
 //! | [`message`] | messages between callers, loops and tasks |
+//! | [`recovery`] | new regions from the survivors of a lost majority |
 //! | [`membership`], [`placement`] | membership changes; port to the scheduler |
 //! | [`command`], [`wire`] | encoding of log entries and of messages between stores |
 //! | [`registry`], [`options`] | regions of a store, shared by all threads; its options |
@@ -93,6 +94,7 @@ pub mod placement;
 pub mod proposal;
 pub mod proposal_quota;
 pub mod read_delegate;
+pub mod recovery;
 mod region_ranges;
 mod registry;
 pub mod router;

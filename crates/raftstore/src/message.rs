@@ -28,6 +28,7 @@ use crate::command::PeerChange;
 use crate::meta::{ApplyState, RegionRecord};
 use crate::placement::{PlacementCommand, RegionReport, SplitIdRequest};
 use crate::proposal::{ProposalError, WriteProposal};
+use crate::recovery::Rebuild;
 use crate::snapshot::ReceivedSnapshot;
 use crate::transport::{Envelope, Feedback, OutgoingSnapshot};
 
@@ -53,6 +54,17 @@ pub enum StoreMsg {
         source: Region,
         /// The region that has taken it over.
         target: RegionId,
+    },
+    /// Replaces a replica that has lost its majority by new regions.
+    Rebuild(RegionId, Box<Rebuild>, RebuildWaiter),
+    /// The regions of a rebuild are durable.
+    Rebuilt {
+        /// Region of the replaced replica.
+        source: Option<RegionId>,
+        /// The new regions.
+        created: Vec<Arc<RegionRecord>>,
+        /// Receives the outcome.
+        waiter: RebuildWaiter,
     },
     /// A message from a peer on another store.
     Envelope(Envelope),
@@ -115,6 +127,9 @@ impl SplitRequest {
 
 /// Receives the regions after the split, in key order.
 pub type SplitWaiter = oneshot::Sender<Result<Vec<Region>, ProposalError>>;
+
+/// Receives the outcome of a rebuild.
+pub type RebuildWaiter = oneshot::Sender<Result<(), RegionError>>;
 
 /// A change of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]

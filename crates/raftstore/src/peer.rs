@@ -685,21 +685,36 @@ impl PeerFsm {
         }
         let (region_id, peer_id) = (self.region.get(), self.peer.id.get());
         tracing::info!(region_id, peer_id, "destroying a removed peer");
-        self.read_delegate.invalidate();
         let has_data = self.record.is_some() || self.is_installing();
         let is_left_behind =
             self.is_installing() && self.flaws.has(StoreFlaw::RemovedPeerLeavesSnapshot);
         let keeps_data = is_left_behind || epoch.version == Tombstone::MERGED_VERSION;
-        self.hot.phase = PeerPhase::Destroying { has_data, keeps_data };
+        self.stop(PeerPhase::Destroying { has_data, keeps_data }, out);
+        self.save_tombstone(epoch, out);
+    }
+
+    /// Stops the peer, and leaves its data and its log to a [rebuild](crate::recovery).
+    pub(crate) fn stop_for_rebuild(&mut self, out: &mut Outbox) {
+        self.stop(PeerPhase::Destroying { has_data: false, keeps_data: true }, out);
+    }
+
+    /// Leaves the group for good, and answers all waiters.
+    fn stop(&mut self, phase: PeerPhase, out: &mut Outbox) {
+        self.read_delegate.invalidate();
+        self.hot.phase = phase;
         self.incoming_snapshot = None;
-        let gone = RegionError::RegionNotFound { region: region_id };
+        let gone = RegionError::RegionNotFound { region: self.region.get() };
         self.refuse_pending_writes(&gone);
         self.hot.proposals.abandon();
         self.reads.refuse_all(&gone);
         self.fail_split(&gone);
         self.cancel_voter_check(gone);
-        let tombstone = Tombstone { peer_id_max: self.peer.id, epoch };
         out.apply.push(ApplyMsg::Remove(self.region));
+    }
+
+    /// Replaces the log of a stopped peer by a tombstone of this epoch.
+    pub(crate) fn save_tombstone(&self, epoch: Epoch, out: &mut Outbox) {
+        let tombstone = Tombstone { peer_id_max: self.peer.id, epoch };
         match has_no_tombstone(self.flaws, &tombstone) {
             true => out.log.remove_region(self.region),
             false => out.log.save_tombstone(self.region, self.peer.id, epoch),

@@ -54,11 +54,20 @@ impl RegionRanges {
     /// Splits the ranges of a region atomically. `parts` has all resulting regions, beginning with
     /// the region itself.
     pub(crate) fn split<'a>(&self, parts: impl Iterator<Item = (RegionId, &'a KeyRange)>) {
-        let mut table = self.lock();
         let mut parts = parts.peekable();
-        if let Some((region, _)) = parts.peek() {
-            table.release(*region);
+        if let Some(&(region, _)) = parts.peek() {
+            self.replace(region, parts);
         }
+    }
+
+    /// Replaces the ranges of `old` atomically by parts of them.
+    pub(crate) fn replace<'a>(
+        &self,
+        old: RegionId,
+        parts: impl Iterator<Item = (RegionId, &'a KeyRange)>,
+    ) {
+        let mut table = self.lock();
+        table.release(old);
         for (region, range) in parts {
             debug_assert!(
                 table.conflicting_region(region, range).is_none(),

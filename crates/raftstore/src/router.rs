@@ -21,9 +21,11 @@ use crate::mailbox::{Mailbox, loop_of};
 use crate::message::{
     AdminCommand, AdminRequest, PeerStatus, ReadIndexRequest, SplitRequest, StoreMsg,
 };
+use crate::meta::{ApplyState, MetaError, RegionRecord, load_regions};
 use crate::proposal::{Guard, ProposalError, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
+use crate::recovery::{Rebuild, ReplicaState, last_entry};
 use crate::registry::RegionRegistry;
 use crate::timings::ReplicaTimings;
 
@@ -237,6 +239,37 @@ impl Router {
         let request = SplitRequest { version, keys, waiter: Some(waiter) };
         self.shared.mailbox(region).request(StoreMsg::Split(region, request))?;
         answer.await.unwrap_or(Err(ProposalError::Unknown))
+    }
+
+    /// Returns the state of all replicas with data, to plan a [recovery](crate::recovery). Reads
+    /// from the engine.
+    pub fn replica_states(&self) -> Result<Vec<ReplicaState>, MetaError> {
+        let Shared { store, engine, log, regions, .. } = &*self.shared;
+        let state = |(record, state): (RegionRecord, ApplyState)| {
+            let delegate = regions.get(record.region.id);
+            let is_leading = |it: &Arc<ReadDelegate>| it.info().is_leader() && !it.is_hibernating();
+            Some(ReplicaState {
+                peer: record.region.peer_on(*store)?,
+                last: last_entry(&log.region(record.region.id), state.applied),
+                can_vote: delegate.is_some(),
+                is_leading: delegate.as_ref().is_some_and(is_leading),
+                safe_ts: delegate.map_or(Timestamp::ZERO, |delegate| delegate.safe_ts()),
+                record,
+            })
+        };
+        Ok(load_regions(&*engine.snapshot())?.into_iter().filter_map(state).collect())
+    }
+
+    /// Runs one step of a recovery. Returns when the new regions are durable.
+    pub async fn rebuild(&self, rebuild: Rebuild) -> Result<(), ProposalError> {
+        let region = rebuild.check(self.shared.store)?;
+        let (waiter, answer) = oneshot::channel();
+        self.shared.mailbox(region).request(StoreMsg::Rebuild(
+            region,
+            Box::new(rebuild),
+            waiter,
+        ))?;
+        Ok(answer.await.map_err(|_| ProposalError::Unknown)??)
     }
 
     /// Returns the ranges held by each region of this store, in key order, to check invariants in

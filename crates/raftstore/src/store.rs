@@ -31,6 +31,7 @@ mod flaw;
 mod hibernate;
 mod merge;
 mod peers;
+mod recovery;
 mod safe_ts;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ use crate::observer::{RegionEvent, RegionObserver};
 use crate::options::Options;
 use crate::peer::{PeerFsm, PeerParams};
 use crate::placement::PlacementCommand;
+use crate::recovery::FORCED_JUMP;
 use crate::registry::RegionRegistry;
 use crate::safe_ts::SafeTs;
 use crate::snapshot::subtract;
@@ -281,6 +283,11 @@ impl StoreLoop {
             }
             StoreMsg::CreatePeer(new_peer) => self.create_peer(new_peer),
             StoreMsg::SourceMerged { source, target } => self.on_source_merged(&source, target),
+            StoreMsg::Rebuild(region, rebuild, waiter) => self.rebuild(region, *rebuild, waiter),
+            StoreMsg::Rebuilt { source, created, waiter } => {
+                self.on_rebuilt(source, created);
+                let _ = waiter.send(Ok(()));
+            }
             StoreMsg::Envelope(envelope) => {
                 let observer = self.observer.clone();
                 if let Some((peer, message)) = self.recipient(&envelope, now) {
@@ -487,6 +494,10 @@ impl StoreLoop {
             }
             None => {
                 if !may_create(&message.body) || self.keep_early_message(envelope) {
+                    return None;
+                }
+                // A log without data: a crash has come between a rebuild and its tombstone.
+                if self.log.region(*region).last().index > Index::ZERO {
                     return None;
                 }
                 let own_peer = Peer { role: to.role, ..*to };
@@ -742,7 +753,9 @@ impl StoreLoop {
             || peer.is_removed()
             || self.options.flaws.has(StoreFlaw::NewMemberToldRemoved);
         let is_meant = peer.peer().id == removed.id && is_news;
-        if is_meant && !peer.is_leader() {
+        // After a forced recovery, the members that were given up may still form a majority.
+        let is_forced = epoch.conf_ver.saturating_sub(peer.epoch().conf_ver) >= FORCED_JUMP / 2;
+        if is_meant && (!peer.is_leader() || is_forced) {
             peer.destroy(&mut self.out);
             self.regions.remove(region);
         } else if is_meant {

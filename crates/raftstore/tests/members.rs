@@ -3,6 +3,8 @@
 mod cluster;
 #[path = "members/log_loss.rs"]
 mod log_loss;
+#[path = "members/recovery.rs"]
+mod recovery;
 
 use std::collections::BTreeMap;
 

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kiva_base::{KeyRange, RegionId};
 use kiva_raft::EntryId;
+use kiva_raftlog::RegionLog;
 
-use super::{CreatePeer, EntryView, StoreMsg};
+use super::{CreatePeer, EntryView, RebuildWaiter, StoreMsg};
 use crate::digest::DigestFilter;
 use crate::flaw::StoreFlaws;
 use crate::gc_watermark::GcWatermark;
 use crate::meta::RegionRecord;
 use crate::observer::RegionScan;
+use crate::recovery::Rebuild;
 use crate::snapshot::ReceivedSnapshot;
 use crate::split::check::SizeBounds;
 
@@ -39,6 +41,15 @@ pub enum BackgroundTask {
         region: RegionId,
         /// True if the data stays because another region has taken it over.
         keeps_data: bool,
+    },
+    /// Replaces a stopped replica by new regions.
+    Rebuild {
+        /// The request.
+        rebuild: Rebuild,
+        /// Log of the replica.
+        log: RegionLog,
+        /// Receives the outcome.
+        waiter: RebuildWaiter,
     },
     /// Measures a region and finds its split keys.
     CheckSplit {
@@ -96,7 +107,9 @@ impl BackgroundTask {
     pub fn queue(&self) -> TaskQueue {
         match self {
             Self::FlushSplit(_) | Self::Notify { .. } | Self::Scan(_) => TaskQueue::Urgent,
-            Self::InstallSnapshot { .. } | Self::DestroyPeer { .. } => TaskQueue::Data,
+            Self::InstallSnapshot { .. } | Self::DestroyPeer { .. } | Self::Rebuild { .. } => {
+                TaskQueue::Data
+            }
             Self::ComputeDigest { .. } | Self::CheckSplit { .. } => TaskQueue::LowPriority,
         }
     }

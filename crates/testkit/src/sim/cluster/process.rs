@@ -327,6 +327,7 @@ impl StoreProcess {
                 BackgroundTask::InstallSnapshot { .. } => "starts installing a snapshot",
                 BackgroundTask::FlushSplit(_) => "starts creating peers",
                 BackgroundTask::DestroyPeer { .. } => "starts deleting the data of a peer",
+                BackgroundTask::Rebuild { .. } => "starts rebuilding a replica",
                 BackgroundTask::CheckSplit { .. } => "starts measuring a region",
                 BackgroundTask::ComputeDigest { .. } => "starts comparing replicas",
                 BackgroundTask::Scan(_) => "starts scanning data",
