@@ -73,6 +73,7 @@ use crate::access::UserTable;
 use crate::clock::SystemClock;
 use crate::connection_memory::PortMemory;
 use crate::decompression;
+use crate::leader_proxy::LeaderProxy;
 use crate::limits::{ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, REFUSAL_LOG_INTERVAL, SHUTDOWN_GRACE};
 use crate::resources::MemoryLimit;
 use crate::service::store::BATCH_COMMANDS;
@@ -169,6 +170,11 @@ impl PortService {
     /// Puts a service in front of the routes.
     pub(crate) fn with_front(self, front: Arc<dyn FrontService>) -> Self {
         Self { front: Some(front), ..self }
+    }
+
+    /// Passes the gRPC calls of all other services to a proxy.
+    pub(crate) fn with_grpc_fallback(self, proxy: LeaderProxy) -> Self {
+        Self { grpc: self.grpc.fallback_service(proxy).with_state(()), ..self }
     }
 
     /// Puts HTTP routes in front of the present ones.

@@ -206,12 +206,12 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
     };
     let answer = prewrite("k", committed + 1, absent).await;
     assert!(answer.errors[0].assertion_failed.is_some(), "{answer:?}");
-    let checked = |request: &mut PrewriteRequest| {
-        request.for_update_ts = u64::MAX / 2;
-        request.pessimistic_actions =
-            vec![prewrite_request::PessimisticAction::DoConstraintCheck.into()];
+    let checked = PrewriteRequest {
+        for_update_ts: committed + 1,
+        pessimistic_actions: vec![prewrite_request::PessimisticAction::DoConstraintCheck.into()],
+        ..self::prewrite(&context, "k", "v", 6)
     };
-    let answer = prewrite("k", 6, checked).await;
+    let answer = store.clone().kv_prewrite(checked).await.expect("an answer").into_inner();
     assert!(answer.errors[0].conflict.is_some(), "{answer:?}");
 
     let lock = PessimisticLockRequest {

@@ -163,6 +163,9 @@ fn servers_answer_for_themselves_while_others_are_missing() {
         let samples = scrape(address);
         (samples["etcd_server_is_leader"], samples.contains_key("# TYPE pd_cluster_status"))
     };
+    // Only a voter notices that its leader is gone.
+    let list = || kiva(&["ctl", "--schedulers", &a, "member", "list"]).stdout;
+    eventually(|| list().contains("follower").then_some(()));
     let mut members = vec![(&a, first), (&b, second)];
     members.remove(eventually(|| match [role(&a), role(&b)] {
         [(1.0, true), (0.0, false)] => Some(0),

@@ -43,9 +43,16 @@ impl TestMember {
         let log_options = kiva_raftlog::Options { segment_size: 1 << 20 };
         let log = Log::open(Arc::new(MemoryDisk::new()), log_options).unwrap();
         let replicas = kiva_raftstore::options::Options::new(1);
-        let mut opened =
-            kiva_raftstore::open::open(store, &replicas, &engine, log, clock.clone(), 1, 0)
-                .unwrap();
+        let mut opened = kiva_raftstore::open::open(
+            store,
+            &replicas,
+            &engine,
+            log,
+            clock.clone(),
+            1,
+            &Default::default(),
+        )
+        .unwrap();
         let cluster = ClusterId::new(1).unwrap();
         let member =
             EtcdMember::open(cluster, opened.router.clone(), clock.clone(), options).unwrap();

@@ -255,11 +255,10 @@ impl<'a> MemberStart<'a> {
         let MemberMeeting { serving, route, discovery } = meeting;
         let members = replica.network.service(replica.snapshots.clone(), self.stop.clone());
         let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
-        let routes = match self.config.etcd.is_standalone() {
-            true => routes.into_axum_router().fallback_service(scheduler).into(),
-            false => routes,
-        };
-        let port_service = PortService::new(routes, HttpRouter::new());
+        let mut port_service = PortService::new(routes, HttpRouter::new());
+        if self.config.etcd.is_standalone() {
+            port_service = port_service.with_grpc_fallback(scheduler);
+        }
         route.send_replace(LeaderRoute::Local(port_service));
         (serving, route)
     }
