@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# All members of the scheduler are lost with their disks. The stores cannot join another cluster, so
-# a new one is restored from the backup and its log.
+# All members of the scheduler are lost with their disks. A new cluster is restored from the backup
+# and its log.
 source "$(dirname "$0")/lib.sh"
 
 start_cluster 3 3

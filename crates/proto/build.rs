@@ -21,6 +21,7 @@ const ROOTS: &[&str] = &[
     "kivapb.proto",
     "kivapb/changes.proto",
     "kivapb/raw_snapshot.proto",
+    "kivapb/recovery.proto",
     "meta_storagepb.proto",
     "pdpb/pd.proto",
     "resource_manager.proto",

@@ -19,6 +19,7 @@ mod log;
 mod member;
 mod operator;
 mod raw;
+mod recover;
 mod region;
 mod region_check;
 mod region_tree;
@@ -110,6 +111,8 @@ enum CtlCommand {
     Backup(backup::BackupArgs),
     /// Restore a backup, or any moment of its log
     Restore(restore::RestoreArgs),
+    /// Go on after a majority of stores or scheduler members is lost for good
+    Recover(recover::RecoverArgs),
     /// Catches `ctl get` and similar commands, to suggest `ctl raw get` and `ctl txn get`
     #[command(hide = true, name = "get")]
     #[command(aliases = ["put", "set", "delete", "del", "rm", "scan", "delete-range"])]
@@ -141,6 +144,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Scheduler(args) => config::run_tasks(&args, connection, &mut out).await,
             CtlCommand::Config(args) => config::run_config(&args, connection, &mut out).await,
             CtlCommand::Rule(args) => rule::run(args, connection, &mut out).await,
+            CtlCommand::Recover(args) => recover::run(args, connection, &mut out).await,
             CtlCommand::Keyspace(args) => keyspace::run(&args, connection, &mut out).await,
             CtlCommand::Hot(args) => hot::run(&args, connection, &mut out).await,
             CtlCommand::Member(args) => member::run(&args, connection, &mut out).await,

@@ -122,6 +122,7 @@ pub use error::{
 pub use feed::{
     ChangeScan, CommittedTxn, Feed, FeedBuilder, FeedError, FeedEvent, KeyChange, KeyVersion,
 };
+pub use gc::SettledTxn;
 pub use gc_barrier::GcBarrierError;
 pub use grpc::probe::{ProbeResult, probe_address, probe_address_over};
 pub use kiva_base::api_version::{ApiVersion, KeyMode};

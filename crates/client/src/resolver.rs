@@ -95,7 +95,7 @@ pub(crate) async fn resolve_or_wait(
     reads_at: Timestamp,
     retry: &mut RetryState,
 ) -> Result<(), ClientRequestError> {
-    let ResolveResult { mut alive, last } = resolve_locks(core, locks, reads_at, retry).await?;
+    let ResolveResult { mut alive, last, .. } = resolve_locks(core, locks, reads_at, retry).await?;
     let (kind, lock) = match (alive.pop(), last) {
         (Some(lock), _) => (BackoffKind::Soon, lock),
         (None, Some(lock)) => (BackoffKind::Progress, lock),
@@ -109,6 +109,8 @@ pub(crate) async fn resolve_or_wait(
 pub(crate) struct ResolveResult {
     /// Transactions that are still running, with a lock of each.
     pub(crate) alive: Vec<LockInfo>,
+    /// Finished transactions, with a lock of each and their commit timestamps.
+    pub(crate) finished: Vec<(LockInfo, Option<Timestamp>)>,
     /// Last lock that was checked.
     last: Option<LockInfo>,
 }
@@ -134,7 +136,8 @@ pub(crate) fn resolve_locks<'a>(
             };
             match check_lock(core, &lock, reads_at, retry).await? {
                 LockStatus::Finished(outcome) => {
-                    resolve_txn(core, start_ts, outcome, locks, retry).await?
+                    resolve_txn(core, start_ts, outcome, locks, retry).await?;
+                    result.finished.push((lock.clone(), outcome));
                 }
                 LockStatus::Bypassed => retry.resolved_locks.push(start_ts),
                 LockStatus::Alive => result.alive.push(lock.clone()),

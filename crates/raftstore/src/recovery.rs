@@ -33,8 +33,7 @@ use kiva_raftlog::{Log, LogBatch, LogWriteError, RegionLog};
 use crate::meta::{self, ApplyState, MetaError, RegionRecord};
 use crate::snapshot;
 pub use plan::{Plan, PlannedRange, PlannedStep, Unsettled, plan};
-pub(crate) use replay::last_entry;
-use replay::replay;
+pub use replay::{last_entry, replay};
 
 /// Amount by which [`force_single_voter`] raises `conf_ver` and term: more than the old group can
 /// reach if its other members return.
@@ -84,7 +83,10 @@ pub enum ForceVoterError {
 impl Rebuild {
     /// Returns the region whose loop runs the rebuild, or an error if the request is malformed.
     pub(crate) fn check(&self, store: StoreId) -> Result<RegionId, RegionError> {
-        let is_local = |region: &Region| matches!(region.peers[..], [peer] if peer.store == store && peer.role == PeerRole::Voter);
+        let is_local = |region: &Region| match region.peers[..] {
+            [peer] => peer.store == store && peer.role == PeerRole::Voter,
+            _ => false,
+        };
         let follows = |pair: &[Region]| {
             !pair[0].range.end().is_empty() && pair[0].range.end() <= pair[1].range.start()
         };

@@ -50,6 +50,9 @@ pub enum RequestError {
         /// Number of regions that need it.
         regions: usize,
     },
+    /// A store that is declared lost is in contact with the scheduler.
+    #[error("store {0} still sends heartbeats, so it is not lost")]
+    StoreNotSilent(StoreId),
     /// The remaining stores could not hold all replicas.
     #[error(
         "without store {store} there are {remaining} stores, and every region has {replicas} \

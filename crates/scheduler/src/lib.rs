@@ -58,6 +58,7 @@ pub mod operator;
 pub mod operator_history;
 pub mod quota;
 mod range_index;
+pub mod recovery;
 pub mod region_labels;
 pub mod regions;
 pub mod replica;

@@ -37,6 +37,13 @@ pub const DISK_PATH_MAX: usize = 256;
 /// advance cannot be undone, and the oracle runs at half speed until the system clock catches up.
 pub const TIMESTAMP_ADVANCE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// Ids that a recovered scheduler skips: far more than lost members can have allocated unnoticed.
+pub const RECOVERY_ID_GAP: u64 = 100_000_000;
+
+/// Lead of a recovered scheduler's timestamps over its clock and over all that it knows of. It
+/// covers the window of a lost leader, and clocks that differ by seconds.
+pub const RECOVERY_TIMESTAMP_GAP: Duration = Duration::from_secs(10);
+
 /// Maximum number of timestamps per request: those of one millisecond, because they share it.
 pub const TIMESTAMPS_MAX: u32 = Timestamp::PER_MS as u32;
 

@@ -85,6 +85,11 @@ impl Members {
         self.0.values().filter(|member| !member.is_removed)
     }
 
+    /// Returns all members by id, including removed ones.
+    pub fn all(&self) -> impl Iterator<Item = &Member> {
+        self.0.values()
+    }
+
     /// Returns a member unless it was removed.
     pub fn get(&self, id: StoreId) -> Option<&Member> {
         self.0.get(&id).filter(|member| !member.is_removed)

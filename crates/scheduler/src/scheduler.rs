@@ -9,6 +9,7 @@
 
 mod auth;
 mod config;
+mod fence;
 mod gc;
 mod members;
 pub(crate) mod metrics;

@@ -608,6 +608,13 @@ pub fn leader_record(member: StoreId) -> WriteBatch {
     batch
 }
 
+/// Returns the record by which stores know that the cluster has regions.
+pub(crate) fn bootstrapped_record() -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.put(FAMILY, BOOTSTRAPPED, &[VERSION]);
+    batch
+}
+
 fn key_with_id(prefix: &[u8], id: u64) -> Vec<u8> {
     [prefix, &id.to_be_bytes()[..]].concat()
 }

@@ -104,6 +104,20 @@ pub fn log(
         .map_err(|source| InspectError::Log { path, source })
 }
 
+/// Opens and locks the engine of a stopped process, for reading and writing.
+pub(crate) fn open_engine(data_dir: &Path) -> Result<TreeEngine, InspectError> {
+    let path = existing_folder(data_dir, ENGINE_FOLDER)?;
+    let options = Options { cache_bytes: INSPECT_CACHE_BYTES, ..Default::default() };
+    TreeEngine::open(path, options).map_err(open_error)
+}
+
+fn open_error(error: EngineError) -> InspectError {
+    match error {
+        EngineError::InUse { path } => InspectError::InUse { path },
+        error => error.into(),
+    }
+}
+
 /// Snapshot of the data of a stopped store.
 pub struct Data {
     view: Arc<dyn EngineSnapshot>,
@@ -136,10 +150,7 @@ impl Data {
             }
             view => view.map(|view| Self { view, _mirror: None }),
         };
-        opened.map_err(|error| match error {
-            EngineError::InUse { path } => InspectError::InUse { path },
-            error => error.into(),
-        })
+        opened.map_err(open_error)
     }
 
     /// Returns a snapshot, which keeps the directory open and locked.

@@ -21,6 +21,7 @@ pub mod monitor;
 mod private_dir;
 mod reachability;
 mod read_budget;
+pub mod recovery;
 mod replicas;
 mod request_memory;
 pub mod resources;

@@ -30,6 +30,8 @@ use crate::transport::{AddressResolver, LocalStore, Network, TransportOptions};
 pub(crate) const ENGINE_FOLDER: &str = "data";
 /// Folder of the log.
 pub(crate) const LOG_FOLDER: &str = "log";
+/// Folder of etcd's group in the directory of a scheduler member.
+pub(crate) const ETCD_FOLDER: &str = "etcd";
 /// Folder of snapshots that are being received or wait to be installed.
 pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 

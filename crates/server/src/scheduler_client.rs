@@ -619,6 +619,13 @@ impl HeartbeatTask {
             let response = self.scheduler.pd.store_heartbeat(request).await?.into_inner();
             let refusal = response.header.and_then(|header| header.error);
             if refusal.is_some_and(|error| error.r#type() == ErrorType::StoreTombstone) {
+                if !led.is_empty() {
+                    tracing::error!(
+                        "a recovery has declared this store lost, and its regions have been \
+                         replaced: it can only start again with an empty directory"
+                    );
+                    shutdown.supervisor().fail("the registration of the store");
+                }
                 return Err(Status::failed_precondition("all data of the store has been moved"));
             }
             if let Err(error) = self.snapshots.gc(self.clock.now()) {

@@ -6,6 +6,7 @@ pub(crate) mod discovery;
 pub(crate) mod etcd;
 pub(crate) mod health;
 pub mod keyspace;
+pub(crate) mod recovery;
 pub mod replicas;
 pub mod scheduler;
 pub mod store;

@@ -87,7 +87,7 @@ impl MessageList {
             let advice = if status.stores.iter().any(|it| !it.is_live() && it.regions > 0) {
                 "Start the missing stores again. If they are lost for good, run `kiva ctl recover`."
             } else {
-                "All stores run. Check their disks, and that they reach each other's addresses."
+                "All stores run. Check their logs and disks, and that they reach each other."
             };
             self.add(Error, "regions_unavailable", text, advice);
         }

@@ -120,7 +120,7 @@ fn question(keys: &[Key], encoding: Encoding) -> Option<String> {
 }
 
 /// Asks `question` and reads the answer. End of input means no.
-fn is_confirmed(
+pub(super) fn is_confirmed(
     question: &str,
     answer: &mut impl BufRead,
     out: &mut impl Write,

@@ -27,7 +27,7 @@ impl TestDir {
     }
 
     /// Copies the directory of a stopped process.
-    fn copy(&self, from: &str, to: &str) {
+    pub(crate) fn copy(&self, from: &str, to: &str) {
         let copied = Command::new("cp").args(["-R", &self.path(from), &self.path(to)]).status();
         assert!(copied.expect("cp is installed").success());
     }
@@ -50,13 +50,13 @@ impl TestDir {
     }
 
     /// Returns the output of a store that fails to start.
-    fn start_refused(&self, name: &str, scheduler: &Server) -> CommandResult {
+    pub(crate) fn start_refused(&self, name: &str, scheduler: &Server) -> CommandResult {
         let args = self.store_args(name, scheduler);
         kiva(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }
 }
 
-fn objects(lines: &str) -> Vec<Value> {
+pub(crate) fn objects(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("an object a line")).collect()
 }
 

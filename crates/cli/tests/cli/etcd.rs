@@ -12,6 +12,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod members;
+mod recover;
 mod watch;
 
 pub(crate) use client::eventually;

@@ -12,6 +12,7 @@
 //! | `files` | import and export |
 //! | `watch` | change feed |
 //! | `backup` | backup and restore |
+//! | `recover` | recovery from lost majorities |
 //! | `inspect` | consistency check, inspection of stopped stores |
 //! | `limits` | requests past each limit, under a cap on memory |
 //! | `monitoring` | probes, metrics, logs |
@@ -35,6 +36,7 @@ mod limits;
 mod monitoring;
 mod process;
 mod readme;
+mod recover;
 mod serve;
 mod status;
 mod tls;

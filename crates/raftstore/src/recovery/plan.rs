@@ -48,7 +48,7 @@ pub struct PlannedRange {
 
 /// Refusal to plan while a region with a majority has yet to apply a split or a merge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("region {0} has a majority, and a replica of it is still catching up")]
+#[error("region {0} has a majority, but is behind a split or a merge of its keys")]
 pub struct Unsettled(pub RegionId);
 
 /// Replicas and regions that have one interval.
@@ -169,8 +169,9 @@ impl<'a> Interval<'a> {
         let version = |replica: &ReplicaState| replica.record.region.epoch.version;
         let newest = self.orphans.iter().copied().max_by_key(|replica| version(replica));
         let newest_version = newest.map_or(0, version);
+        let known_version = self.known.map_or(0, |known| known.epoch.version);
         match (self.working, self.lagging) {
-            (Some(working), _) if working.epoch.version < newest_version => {
+            (Some(working), _) if working.epoch.version < newest_version.max(known_version) => {
                 return Err(Unsettled(working.id));
             }
             (None, Some(lagging)) if lagging.epoch.version >= newest_version => {

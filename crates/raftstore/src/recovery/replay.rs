@@ -14,7 +14,7 @@ use crate::meta::RegionRecord;
 use crate::split::apply_split;
 
 /// Returns the last entry of a replica: the one before any damage, and at least `applied`.
-pub(crate) fn last_entry(log: &RegionLog, applied: EntryId) -> EntryId {
+pub fn last_entry(log: &RegionLog, applied: EntryId) -> EntryId {
     // A log that does not continue the data is from before a snapshot, or from an older copy.
     if log.term(applied.index) != Ok(applied.term) {
         return applied;
@@ -30,7 +30,7 @@ pub(crate) fn last_entry(log: &RegionLog, applied: EntryId) -> EntryId {
 /// Writes the data of all entries after `applied` to the engine, as far as it is in the range of
 /// `record`, and returns the record that they lead to. Records are not written: changes of the
 /// region only decide which writes count, as they do in the apply loop.
-pub(super) fn replay(
+pub fn replay(
     engine: &dyn Engine,
     log: &RegionLog,
     record: &RegionRecord,

@@ -3,7 +3,8 @@
 //! Such a replica could vote twice in a term, or deny an entry that it has acknowledged. So it gets
 //! no Raft node and serves no request. But it may be the last copy of its range: its data, record
 //! and log stay on disk, and it owns its keys, until its group has removed it. A group can do that
-//! only with a majority of other replicas.
+//! only with a majority of other replicas; without one, a [recovery](crate::recovery) continues
+//! from the data.
 
 use std::sync::Arc;
 
@@ -21,6 +22,15 @@ use crate::meta::RegionRecord;
 pub(super) struct ExcludedPeer {
     record: Arc<RegionRecord>,
     peer: Peer,
+    /// True while a recovery reads its log.
+    is_rebuilding: bool,
+}
+
+impl ExcludedPeer {
+    /// Reserves the replica for a rebuild. Returns false if it has one, or another epoch.
+    pub(super) fn start_rebuild(&mut self, epoch: Epoch) -> bool {
+        self.record.region.epoch == epoch && !std::mem::replace(&mut self.is_rebuilding, true)
+    }
 }
 
 impl StoreLoop {
@@ -39,7 +49,7 @@ impl StoreLoop {
         let region = record.region.id;
         let held = self.regions.ranges.claim(region, std::slice::from_ref(&record.region.range));
         held.map_err(|other| OpenPeerError::Overlap { region, other })?;
-        self.excluded.insert(region, ExcludedPeer { record, peer });
+        self.excluded.insert(region, ExcludedPeer { record, peer, is_rebuilding: false });
         Ok(())
     }
 
@@ -70,33 +80,39 @@ impl StoreLoop {
     /// be lost, or older than this process.
     pub(super) fn check_excluded(&mut self, ticks: u64) {
         let interval = EXCLUDED_PEER_CHECK_TIMEOUTS * u64::from(self.options.election_ticks);
-        for (region, ExcludedPeer { record, peer }) in &self.excluded {
+        for (region, ExcludedPeer { record, peer, .. }) in &self.excluded {
             if region.get() % interval == ticks % interval {
                 self.out.stale_peer_checks.push((record.clone(), *peer));
             }
         }
     }
 
-    /// Removes the log of an excluded peer, so that a newer peer does not start with it, and then
-    /// its data.
+    /// Destroys an excluded peer that its group has removed.
     fn destroy_excluded(&mut self, region: RegionId) {
-        let Some(ExcludedPeer { record, peer }) = self.excluded.get(&region) else { return };
+        let Some(ExcludedPeer { record, peer, is_rebuilding }) = self.excluded.get(&region) else {
+            return;
+        };
         // A merge target may be excluded only because its source is. If it outlived the source, the
         // next start would open it, and it would take over keys whose data is gone.
         let has_excluded_target = record.merge_target().is_some_and(|target| {
             self.regions.ranges.has_ranges(target.id) && self.regions.get(target.id).is_none()
         });
-        if has_excluded_target {
+        if has_excluded_target || *is_rebuilding {
             return;
         }
-        let peer = *peer;
-        let tombstone = Tombstone { peer_id_max: peer.id, epoch: record.region.epoch };
         tracing::info!(
             region_id = region.get(),
             peer_id = peer.id.get(),
             "deleting an excluded replica: its region has removed it"
         );
-        self.excluded.remove(&region);
+        self.remove_excluded(region);
+    }
+
+    /// Removes the log of an excluded peer, so that a newer peer does not start with it, and then
+    /// its data.
+    pub(super) fn remove_excluded(&mut self, region: RegionId) {
+        let Some(ExcludedPeer { record, peer, .. }) = self.excluded.remove(&region) else { return };
+        let tombstone = Tombstone { peer_id_max: peer.id, epoch: record.region.epoch };
         self.tombstones.insert(region, tombstone);
         self.out.log.save_tombstone(region, peer.id, tombstone.epoch);
         self.out.after_sync.push(AfterSync::Tombstone { region, peer, tombstone });

@@ -42,6 +42,15 @@ impl StoreLoop {
                 Err(other) => refuse(format!("region {other} has some of these keys")),
             };
         };
+        if let Some(excluded) = self.excluded.get_mut(&region) {
+            if !excluded.start_rebuild(epoch) {
+                return refuse(format!("region {region} has changed"));
+            }
+            if rebuild.regions.is_empty() {
+                self.remove_excluded(region);
+            }
+            return Ok(());
+        }
         let peer = self.peers.get_mut(&region).filter(|peer| !peer.is_destroying());
         let peer = peer.ok_or(region_not_found(region))?;
         let is_same = peer.record().is_some_and(|record| record.region.epoch == epoch);
@@ -62,8 +71,9 @@ impl StoreLoop {
         if let Some(source) = source {
             let ranges = created.iter().map(|new| (new.region.id, &new.region.range));
             self.regions.ranges.replace(source, ranges);
-            if let Some(peer) = self.peers.get(&source) {
-                peer.save_tombstone(peer.epoch(), &mut self.out);
+            match self.peers.get(&source) {
+                Some(peer) => peer.save_tombstone(peer.epoch(), &mut self.out),
+                None => self.remove_excluded(source),
             }
         }
         for record in created {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kiva_base::{KeyRange, Peer, PeerRole, Region};
 use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::recovery::{Plan, PlannedStep, Unsettled, force_single_voter, plan};
@@ -165,6 +166,35 @@ fn a_region_with_a_majority_is_left_alone_and_its_leader_refuses_a_rebuild() {
     let plan = plan(&mistaken, &[], &[], &[store_id(1)]).unwrap();
     assert!(!run_step(&mut cluster, &plan.steps[0]));
     put(&mut cluster, 1, "a").unwrap();
+}
+
+#[test]
+fn replicas_whose_logs_have_lost_votes_continue_from_the_most_recent_one() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    put(&mut cluster, 1, "a").unwrap();
+    acknowledge_with(&mut cluster, 3, "b");
+    for store in [2, 3] {
+        cluster.lost_peers.insert(store, LostPeers::below(200));
+        cluster.crash(store);
+    }
+    cluster.next_id = 200;
+    lose(&mut cluster, &[1]);
+    recover(&mut cluster, &[full_region(3)]);
+    assert_eq!((cluster.leader(), cluster.data(2)), (Some(3), Vec::new()));
+    cluster.crash(3);
+    cluster.tick(SETTLE_TICKS);
+    assert_eq!(served_keys(&cluster), keys(&["a", "b"]));
+}
+
+/// As when a store returns to the directory that it had before a recovery.
+#[test]
+fn a_group_whose_keys_the_scheduler_has_elsewhere_does_not_count_as_working() {
+    let mut cluster = TestCluster::new(1);
+    cluster.elect(1);
+    let mut newer = Region { id: region_id(90), ..full_region(1) };
+    newer.epoch.version += 1;
+    assert_eq!(make_plan(&cluster, &[newer]), Err(Unsettled(region_id(REGION))));
 }
 
 #[test]

@@ -56,6 +56,11 @@ impl Scheduler {
         let observed = {
             let mut state = self.shared.state_mut();
             if let Some(leader) = report.leader {
+                // A fenced store may still lead a group that a recovery has replaced.
+                let view = state.stores().get(&leader.store);
+                if view.is_some_and(|view| view.store.state == StoreState::Tombstone) {
+                    return Err(RequestError::StoreTombstone(leader.store));
+                }
                 state.on_heartbeat_stream(leader.store, None);
             }
             if self.shared.flaws.has(SchedulerFlaw::AcceptedStaleReport) {
@@ -388,7 +393,7 @@ impl Scheduler {
     }
 
     /// Returns the id of a store that is up or offline.
-    fn active_store(&self, id: u64) -> Result<StoreId, RequestError> {
+    pub(super) fn active_store(&self, id: u64) -> Result<StoreId, RequestError> {
         let store = self.store(id)?.store;
         match store.state {
             StoreState::Up | StoreState::Offline => Ok(store.id),

@@ -44,7 +44,8 @@ use crate::monitor::Monitor;
 use crate::private_dir::create_engine_folder;
 use crate::reachability::AdvertisedAddress;
 use crate::replicas::{
-    ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas, single_region,
+    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
+    single_region,
 };
 use crate::runtime::{
     BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger, cores,
@@ -236,7 +237,7 @@ impl<'a> MemberStart<'a> {
             ident,
             name: self.config.name.clone(),
             scheduler_address: self.member_config.client_address.clone(),
-            path: self.config.data_dir.join("etcd"),
+            path: self.config.data_dir.join(ETCD_FOLDER),
             scheduler: replicas.router.clone(),
             addresses,
             transport,

@@ -242,6 +242,26 @@ impl Cluster for SchedulerService {
         Ok(Response::new(DescribeStoreResponse { header, ..found }))
     }
 
+    async fn fence_store(
+        &self,
+        request: Request<DescribeStoreRequest>,
+    ) -> Result<Response<DescribeStoreResponse>, Status> {
+        let DescribeStoreRequest { header, store_id } = request.into_inner();
+        self.check(&header)?;
+        let (header, _) = self.respond(self.scheduler.fence_store(store_id).await)?;
+        Ok(Response::new(DescribeStoreResponse { header, ..Default::default() }))
+    }
+
+    async fn fence_log(
+        &self,
+        request: Request<DescribeStoreRequest>,
+    ) -> Result<Response<DescribeStoreResponse>, Status> {
+        let DescribeStoreRequest { header, store_id } = request.into_inner();
+        self.check(&header)?;
+        let (header, _) = self.respond(self.scheduler.fence_log(store_id).await)?;
+        Ok(Response::new(DescribeStoreResponse { header, ..Default::default() }))
+    }
+
     async fn add_operator(
         &self,
         request: Request<AddOperatorRequest>,

@@ -49,6 +49,7 @@ use crate::scheduler_client::{
     SchedulerConnection, StoreRegistration, VersionTask, retry_during_election,
 };
 use crate::service::health::StoreHealthReporter;
+use crate::service::recovery::RecoveryService;
 use crate::service::replicas::ReplicasService;
 use crate::service::store::StoreService;
 use crate::service::tinykv;
@@ -384,6 +385,7 @@ impl<'a> StoreStart<'a> {
         let peers = running.network.service(running.snapshots.clone(), stop.clone());
         let local = LocalStore { cluster, store };
         let replicas = ReplicasService::new(local, api, running.router.clone());
+        let recovery = RecoveryService { local, router: running.router.clone() };
         let importer = importer.clone();
         let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
         let make = move || {
@@ -407,6 +409,7 @@ impl<'a> StoreStart<'a> {
                 .add_service(tinykv)
                 .add_service(peers.clone().into_server())
                 .add_service(replicas.clone().into_server())
+                .add_service(recovery.clone().into_server())
                 .add_service(health_service);
             PortService::new(grpc, http::with_server_header(SERVER_NAME, HttpRouter::new()))
                 .with_memory_accounting(executor)

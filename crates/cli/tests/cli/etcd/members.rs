@@ -101,6 +101,12 @@ impl Members {
         });
     }
 
+    /// Starts one member that is down.
+    pub(super) fn start_one(&mut self, at: usize) {
+        let words: Vec<_> = self.commands[at].split_whitespace().collect();
+        self.servers[at] = Some(Server::start(&words));
+    }
+
     pub(super) fn take(&mut self, at: usize) -> Server {
         self.servers[at].take().unwrap()
     }

@@ -22,6 +22,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::TooFewStores { .. }
         | RequestError::StoreNeeded { .. }
         | RequestError::StoreReplaced(_)
+        | RequestError::StoreNotSilent(_)
         | RequestError::MemberNotFound(_)
         | RequestError::MemberRequired { .. }
         | RequestError::VoterDown { .. }

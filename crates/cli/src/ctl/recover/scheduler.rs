@@ -1,0 +1,137 @@
+//! `kiva ctl recover member` and `scheduler`, which work on directories.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use kiva_server::inspect::EntryId;
+use kiva_server::recovery::{LastMember, SchedulerRecoveryError, SurvivingStore};
+use serde_json::json;
+
+use super::Consent;
+use crate::exit::CliError;
+use crate::output::{Output, printable};
+use crate::progress;
+
+/// Flags of `kiva ctl recover member`.
+#[derive(Debug, Args)]
+#[command(after_help = "Stop all members first. If several are left, compare their last entries \
+with --dry-run, and recover the one with the highest term, and then the highest index.")]
+pub(super) struct RecoverMemberArgs {
+    /// Data directory of the surviving member
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+}
+
+/// Flags of `kiva ctl recover scheduler`.
+#[derive(Debug, Args)]
+#[command(after_help = "Stop all stores first. The new directory can be moved to another machine.")]
+pub(super) struct RecoverSchedulerArgs {
+    /// Data directory of any store of the cluster
+    #[arg(long, value_name = "DIR")]
+    from_store: PathBuf,
+    /// Data directory to create for the new scheduler
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Number of replicas of a region [default: 3, or more if a region of the store has more]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    replicas: Option<u32>,
+    /// Raft tick, if the cluster was created with another one than the default
+    #[arg(long, value_name = "MS", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    tick_ms: u32,
+}
+
+/// Runs `kiva ctl recover member`.
+pub(super) fn run_member(
+    args: &RecoverMemberArgs,
+    consent: &Consent,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let member = LastMember::open(&args.data_dir)?;
+    let id = member.ident.store;
+    let others = member.members.iter().filter(|other| other.id != id);
+    let others = Vec::from_iter(others.map(|other| printable(&other.name)));
+    let (own, etcd) = member.last;
+    let object = |last: EntryId| json!({ "term": last.term.0, "index": last.index.0 });
+    let text = |last: EntryId| format!("term {}, index {}", last.term.0, last.index.0);
+    let plan = json!({
+        "kind": "plan",
+        "cluster": member.ident.cluster.get(),
+        "member": id.get(),
+        "removed": others,
+        "scheduler": object(own),
+        "etcd": etcd.map(object),
+    });
+    out.answer(&plan, || {
+        format!(
+            "member {id} of cluster {}\n\
+             last entry of the scheduler: {}\n\
+             last entry of etcd's API: {}\n\
+             members to remove for good: {}\n\
+             Changes that only they had are lost: stores, users, settings, GC barriers and keys of \
+             etcd's API. Clients of that API may see a revision again, so restart them.",
+            member.ident.cluster,
+            text(own),
+            etcd.map_or("none, so it starts empty".into(), text),
+            if others.is_empty() { "none".into() } else { others.join(", ") },
+        )
+    })?;
+    if !consent.ask("continue with this member alone?", out)? {
+        return Ok(());
+    }
+    member.recover()?;
+    out.answer(&json!({ "kind": "recovered" }), || {
+        "recovered: start this member as before, and add others with empty directories. Never \
+         start the removed members with their old ones."
+            .into()
+    })?;
+    Ok(())
+}
+
+/// Runs `kiva ctl recover scheduler`.
+pub(super) fn run_scheduler(
+    args: &RecoverSchedulerArgs,
+    consent: &Consent,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let spinner = progress::counting().with_message("looking for the latest commit");
+    let read = SurvivingStore::read(&args.from_store);
+    spinner.finish_and_clear();
+    let mut store = read?;
+    store.replicas = args.replicas.unwrap_or(store.replicas);
+    let (ident, replicas) = (store.ident, store.replicas);
+    let plan = json!({
+        "kind": "plan",
+        "cluster": ident.cluster.get(),
+        "api_version": ident.api.to_string(),
+        "replicas": replicas,
+    });
+    out.answer(&plan, || {
+        format!(
+            "new scheduler for cluster {}, API version {}, {replicas} replica(s) per region\n\
+             The stores keep all their keys. Lost with the old scheduler are:\n\
+             - users and roles: every client with access to the cluster can read all keys\n\
+             - settings, placement rules, resource groups and the keys of etcd's API\n\
+             - names of keyspaces: create them again in their old order, to get the same ids\n\
+             - GC barriers: garbage collection is off until you set gc-life-ms",
+            ident.cluster, ident.api,
+        )
+    })?;
+    if !consent.ask("are all members of the old scheduler lost for good?", out)? {
+        return Ok(());
+    }
+    store.create_scheduler(&args.data_dir, args.tick_ms)?;
+    out.answer(&json!({ "kind": "recovered" }), || {
+        format!(
+            "created: start `kiva scheduler --name NAME --data-dir {}`, then all stores",
+            args.data_dir.display()
+        )
+    })?;
+    Ok(())
+}
+
+impl From<SchedulerRecoveryError> for CliError {
+    fn from(error: SchedulerRecoveryError) -> Self {
+        Self::refused(error)
+    }
+}

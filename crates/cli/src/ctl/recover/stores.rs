@@ -1,0 +1,186 @@
+//! `kiva ctl recover stores`: shows the plan, asks, rebuilds the regions, and settles transactions.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use kiva_base::StoreId;
+use kiva_client::{ApiVersion, Client, SettledTxn};
+use kiva_server::recovery::{PlannedRange, PlannedStep, StoreRecovery, StoreRecoveryError, Survey};
+use serde_json::json;
+
+use super::Consent;
+use crate::connection::ConnectionArgs;
+use crate::ctl::region::{bound, parse_store};
+use crate::encoding::{Encoding, EncodingArgs, show_hex};
+use crate::exit::{CliError, ExitStatus};
+use crate::output::{Output, Table, note};
+use crate::progress;
+
+/// Flags of `kiva ctl recover stores`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Needs the scheduler and all surviving stores. Regions with a majority are \
+not touched. After an interruption, run the same command again."
+)]
+pub(super) struct RecoverStoresArgs {
+    /// Stores that are lost for good; they can never start again, even with their data
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = parse_store)]
+    lost: Vec<StoreId>,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+/// Runs the command.
+pub(super) async fn run(
+    args: &RecoverStoresArgs,
+    consent: &Consent,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let client = connection.connect(connection.options()).await?;
+    // Transactions are settled in all keyspaces, so the flag for the API version is not needed.
+    let api_version = client.scheduler().api_version().await?;
+    let options = kiva_client::Options { api_version, ..connection.options() };
+    let client = connection.connect(options).await?;
+    let recovery = StoreRecovery::new(client.clone(), connection.dialer()?, connection.timeout);
+    let recovery = recovery.await?;
+    let lost = BTreeSet::from_iter(args.lost.iter().copied());
+    let spinner = progress::counting().with_message("asking the stores for their replicas");
+    let survey = recovery.survey(&lost).await;
+    spinner.finish_and_clear();
+    let survey = survey?;
+    let encoding = args.encoding.get();
+    show_plan(&survey, encoding, out)?;
+    let is_idle = survey.plan.steps.is_empty() && lost.is_empty();
+    if is_idle || !consent.ask("give up the lost stores, and recover?", out)? {
+        return Ok(());
+    }
+
+    let again = |error| CliError::from(error).with_hint("run the same command again to go on");
+    let bar = progress::over_count(survey.plan.steps.len() as u64, "replicas");
+    for store in &survey.lost {
+        recovery.fence(*store).await.map_err(again)?;
+    }
+    for step in &survey.plan.steps {
+        recovery.run(&survey, step).await.map_err(again)?;
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    if !recovery.survey(&lost).await.map_err(again)?.plan.steps.is_empty() {
+        return Err(again(StoreRecoveryError::Changing));
+    }
+    if api_version != ApiVersion::V1Ttl {
+        settle(&client, encoding, out).await?;
+    }
+    out.answer(&json!({ "kind": "recovered" }), || {
+        "recovered: the scheduler adds replicas as far as there are stores. Check the data of \
+         the ranges above, and take a full backup."
+            .into()
+    })?;
+    Ok(())
+}
+
+fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<(), CliError> {
+    let lost = Vec::from_iter(survey.lost.iter().map(|store| store.get()));
+    let survivors = Vec::from_iter(survey.survivors.keys().map(|store| store.get()));
+    out.answer(&json!({ "kind": "stores", "lost": lost, "surviving": survivors }), || {
+        format!("lost stores: {}; surviving stores: {}", list(&lost), list(&survivors))
+    })?;
+    let steps = survey.plan.steps.iter();
+    let mut ranges: Vec<_> =
+        steps.flat_map(|step| step.ranges.iter().map(move |range| (step, range))).collect();
+    ranges.sort_by_key(|(_, planned)| planned.range.start());
+    let mut table = Table::new(&["START", "END", "FROM REGION", "ON STORE", "MISSING"]);
+    for &(step, planned) in &ranges {
+        let region = step.source.as_ref().map(|source| source.record.region.id.get());
+        let start = bound(planned.range.start(), "-∞", encoding);
+        let end = bound(planned.range.end(), "+∞", encoding);
+        let missing = missing(step, planned);
+        if out.is_json() {
+            out.object(&json!({
+                "kind": "range",
+                "start_hex": show_hex(planned.range.start()),
+                "end_hex": show_hex(planned.range.end()),
+                "from_region": region,
+                "store": step.store.get(),
+                "is_outdated": planned.is_outdated,
+                "safe_ts": step.source.as_ref().map(|source| source.safe_ts.0),
+            }))?;
+        }
+        let region = region.map_or("-".into(), |region| region.to_string());
+        table.row([start, end, region, step.store.to_string(), missing]);
+    }
+    if out.is_json() {
+        return Ok(());
+    }
+    if ranges.is_empty() {
+        return Ok(out.line("every key has a region with a majority")?);
+    }
+    out.table(&table)?;
+    out.line(
+        "A transaction that wrote both to these ranges and to others may survive in part, and so \
+         may indexes of SQL tables.",
+    )?;
+    Ok(())
+}
+
+/// Describes what a range may lack.
+fn missing(step: &PlannedStep, planned: &PlannedRange) -> String {
+    let Some(source) = &step.source else { return "ALL DATA: no replica is left".into() };
+    let writes = if planned.is_outdated {
+        "the replica is outdated: all writes that it has missed"
+    } else {
+        "at most writes that only lost stores had"
+    };
+    if source.safe_ts.is_zero() {
+        return writes.into();
+    }
+    format!("{writes}; none before {}", kiva_backup::time::format_time(source.safe_ts))
+}
+
+/// Resolves the locks of transactions that the loss has interrupted, and lists the outcomes.
+async fn settle(client: &Client, encoding: Encoding, out: &mut Output) -> Result<(), CliError> {
+    let now = client.timestamp().await?;
+    let settled = client.settle_transactions(now).await.map_err(|error| {
+        CliError::from(error)
+            .with_context("the regions are rebuilt, but their locks were not resolved")
+            .with_hint("stores and clients resolve them in time; check `kiva ctl status`")
+    })?;
+    let committed = settled.iter().filter(|txn| txn.commit_ts.is_some()).count();
+    let rolled_back = settled.len() - committed;
+    let counts = json!({ "kind": "settled", "committed": committed, "rolled_back": rolled_back });
+    out.answer(&counts, || {
+        format!("unfinished transactions: {committed} committed, {rolled_back} rolled back")
+    })?;
+    for SettledTxn { start_ts, primary, .. } in settled.iter().filter(|it| it.commit_ts.is_none()) {
+        let primary = encoding.show(primary.as_bytes());
+        let object = json!({ "kind": "rolled_back", "start_ts": start_ts.0, "primary": primary });
+        out.answer(&object, || format!("  rolled back: {start_ts}, primary key {primary}"))?;
+    }
+    if rolled_back > 0 {
+        note("one whose primary key is in a recovered range may have been reported as committed");
+    }
+    Ok(())
+}
+
+fn list(ids: &[u64]) -> String {
+    if ids.is_empty() {
+        return "none".into();
+    }
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(",")
+}
+
+impl From<StoreRecoveryError> for CliError {
+    fn from(error: StoreRecoveryError) -> Self {
+        match error {
+            StoreRecoveryError::Scheduler(error) => error.into(),
+            StoreRecoveryError::Silent(ref stores) => {
+                let ids = list(&Vec::from_iter(stores.keys().map(|store| store.get())));
+                Self::new(ExitStatus::Unreachable, &error).with_hint(format!(
+                    "start every store that still has its disk; add the others to --lost ({ids})"
+                ))
+            }
+            error => Self::refused(error),
+        }
+    }
+}

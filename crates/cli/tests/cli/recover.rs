@@ -1,0 +1,156 @@
+//! Recovery of real processes from a lost majority of stores, and from a lost scheduler.
+
+use std::fs;
+
+use kiva_base::Timestamp;
+use kiva_client::{Client, Options};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::cluster::{TestDir, objects, replicated};
+use crate::process::{Server, kiva};
+
+/// Returns the id in the directory of a stopped store.
+fn store_id(dir: &TestDir, name: &str) -> String {
+    let shown = kiva(&["ctl", "--json", "data", "inspect", "--data-dir", &dir.path(name)]).done();
+    objects(&shown)[0]["store"].to_string()
+}
+
+fn timestamp(scheduler: &Server) -> u64 {
+    objects(&scheduler.ctl(&["tso", "--json"]).done())[0]["timestamp"].as_u64().expect("a number")
+}
+
+#[tokio::test]
+async fn regions_continue_from_the_last_of_three_stores() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let [a, b, c] = ["a", "b", "c"].map(|name| dir.store(name, &scheduler));
+    scheduler.ctl(&["region", "split", "m"]).done();
+    replicated(&scheduler, 3);
+    scheduler.ctl(&["txn", "put", "kept", "1"]).done();
+    scheduler.ctl(&["raw", "put", "raw", "2"]).done();
+    let client = Client::connect([&scheduler.address], Options::default()).await.expect("ready");
+    let mut unfinished = client.begin_large().await.expect("ready").with_flush_size(1);
+    for key in ["half", "x", "y", "z"] {
+        unfinished.put(key, "never committed").await.expect("no conflict");
+    }
+    std::mem::forget(unfinished);
+    // The survivor has everything once all replicas agree.
+    scheduler.ctl(&["region", "check"]).done();
+    let idle = scheduler.ctl(&["recover", "stores"]).done();
+    assert!(idle.contains("every key has a region with a majority"), "{idle}");
+    a.kill();
+    b.kill();
+    let lost = [store_id(&dir, "a"), store_id(&dir, "b")].join(",");
+
+    let unnamed = scheduler.ctl(&["recover", "stores", "--yes"]);
+    assert_eq!(unnamed.code, Some(3), "{unnamed:?}");
+    assert!(unnamed.stderr.contains(&format!("--lost ({lost})")), "{unnamed:?}");
+    let stores = objects(&scheduler.ctl(&["store", "list", "--json"]).done());
+    let all = Vec::from_iter(stores.iter().map(|store| store["id"].to_string())).join(",");
+    let too_many = scheduler.ctl(&["recover", "stores", "--lost", &all, "--yes"]);
+    assert!(too_many.stderr.contains("is running, so it is not lost"), "{too_many:?}");
+    let unconfirmed = scheduler.ctl(&["recover", "stores", "--lost", &lost]);
+    assert_eq!(unconfirmed.code, Some(1), "{unconfirmed:?}");
+    assert!(unconfirmed.stdout.contains("writes that only lost stores had"), "{unconfirmed:?}");
+
+    let done = scheduler.ctl(&["recover", "stores", "--lost", &lost, "--yes", "--json"]).done();
+    let done = objects(&done);
+    assert_eq!(done.iter().filter(|it| it["kind"] == "range").count(), 3, "{done:?}");
+    assert_eq!(done.last(), Some(&json!({ "kind": "recovered" })));
+    assert_eq!(scheduler.ctl(&["txn", "get", "kept"]).done(), "1\n");
+    assert_eq!(scheduler.ctl(&["raw", "get", "raw"]).done(), "2\n");
+    scheduler.ctl(&["txn", "put", "half", "3"]).done();
+    assert_eq!(scheduler.ctl(&["txn", "get", "x"]).code, Some(1));
+    // A client from before finds the new regions.
+    client.raw().put("raw", "4").await.expect("the region has a leader");
+
+    let fenced = dir.start_refused("a", &scheduler);
+    assert!(fenced.stderr.contains("tombstone"), "{fenced:?}");
+    let _new = ["d", "e"].map(|name| dir.store(name, &scheduler));
+    replicated(&scheduler, 3);
+    // The others can elect a leader once they have applied the last promotion.
+    scheduler.ctl(&["region", "check"]).done();
+    c.kill();
+    assert_eq!(scheduler.ctl(&["raw", "get", "raw"]).done(), "4\n");
+}
+
+#[test]
+fn keys_without_a_replica_are_empty_and_a_lost_store_that_returns_stops() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let lost = dir.store("lost", &scheduler);
+    scheduler.ctl(&["raw", "put", "k", "old"]).done();
+    let id = objects(&scheduler.ctl(&["store", "list", "--json"]).done())[0]["id"].to_string();
+    lost.send(Signal::STOP);
+    let _new = dir.store("new", &scheduler);
+    let done = scheduler.ctl(&["recover", "stores", "--lost", &id, "--yes"]).done();
+    assert!(done.contains("ALL DATA"), "{done}");
+    assert_eq!(scheduler.ctl(&["raw", "get", "k"]).code, Some(1));
+    scheduler.ctl(&["raw", "put", "k", "new"]).done();
+
+    let stopped = lost.signal(Signal::CONT);
+    assert!(stopped.stderr.contains("has declared this store lost"), "{}", stopped.stderr);
+    assert_eq!(scheduler.ctl(&["raw", "get", "k"]).done(), "new\n");
+}
+
+#[test]
+fn the_only_store_continues_from_an_older_copy() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let put = |name, key| {
+        let store = dir.store(name, &scheduler);
+        scheduler.ctl(&["raw", "put", key, "v"]).done();
+        store.signal(Signal::TERM);
+    };
+    put("store", "old");
+    dir.copy("store", "copy");
+    put("store", "gone");
+    // This start tells the scheduler how far the log has grown.
+    dir.store("store", &scheduler).signal(Signal::TERM);
+
+    let store = dir.store("copy", &scheduler);
+    scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    store.signal(Signal::TERM);
+    put("copy", "new");
+    let original = dir.store("store", &scheduler).signal(Signal::TERM).stderr;
+    assert!(original.contains("replicas do not vote or serve"), "{original}");
+    let _store = dir.store("copy", &scheduler);
+    let found = ["old", "gone", "new"].map(|key| scheduler.ctl(&["raw", "get", key]).code);
+    assert_eq!(found, [Some(0), Some(1), Some(0)]);
+}
+
+#[tokio::test]
+async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
+    let dir = TestDir::new();
+    let old = dir.scheduler("old");
+    let stores = ["a", "b", "c"].map(|name| dir.store(name, &old));
+    replicated(&old, 3);
+    // As after a restore from a cluster whose clock was an hour ahead.
+    let before = Timestamp(timestamp(&old) + 3_600_000 * Timestamp::PER_MS);
+    let client = Client::connect([&old.address], Options::default()).await.expect("ready");
+    client.scheduler().advance_timestamp(before).await.expect("less than a day");
+    old.ctl(&["txn", "put", "k", "old"]).done();
+    old.ctl(&["region", "check"]).done();
+    old.kill();
+    fs::remove_dir_all(dir.path("old")).expect("it has a directory");
+
+    let (from, new) = (dir.path("a"), dir.path("new"));
+    let recover = ["ctl", "recover", "scheduler", "--from-store", &from, "--data-dir", &new];
+    let in_use = kiva(&[&recover[..], &["--yes"]].concat());
+    assert!(in_use.stderr.contains("is in use"), "{in_use:?}");
+    stores.into_iter().for_each(Server::kill);
+    let plan = kiva(&[&recover[..], &["--dry-run"]].concat()).done();
+    assert!(plan.contains("3 replica(s)") && plan.contains("users and roles"), "{plan}");
+    kiva(&[&recover[..], &["--yes"]].concat()).done();
+    let twice = kiva(&[&recover[..], &["--yes"]].concat());
+    assert!(twice.stderr.contains("is not empty"), "{twice:?}");
+
+    let new = dir.scheduler("new");
+    let _stores = ["a", "b", "c", "d"].map(|name| dir.store(name, &new));
+    assert!(timestamp(&new) > before.0);
+    assert_eq!(new.ctl(&["txn", "get", "k", "--timeout", "60"]).done(), "old\n");
+    new.ctl(&["region", "split", "m"]).done();
+    new.ctl(&["txn", "put", "x", "new"]).done();
+    assert_eq!(replicated(&new, 3).len(), 3);
+}

@@ -1,0 +1,66 @@
+//! Records for a scheduler that has lost its majority, or all of its members.
+//!
+//! The lost members may have allocated ids and timestamps that nobody else knows of. Both continue
+//! after a gap.
+
+use std::time::Duration;
+
+use kiva_base::{ClusterVersion, StoreId, Timestamp};
+use kiva_engine::WriteBatch;
+
+use crate::config::ScheduleConfig;
+use crate::limits::{RECOVERY_ID_GAP, RECOVERY_TIMESTAMP_GAP};
+use crate::members::Member;
+use crate::replica::create_cluster;
+use crate::state::{ClusterMeta, State, StateCommand, bootstrapped_record};
+use crate::upgrade::VersionRecord;
+
+/// Facts about a lost scheduler, from the directory of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreEvidence {
+    /// Id and settings of the cluster.
+    pub meta: ClusterMeta,
+    /// Cluster version.
+    pub version: ClusterVersion,
+    /// Largest id of a store, a region or a peer.
+    pub id_max: u64,
+    /// Largest timestamp of a commit.
+    pub timestamp_max: Timestamp,
+    /// Timestamp below which old versions may be gone.
+    pub safe_point: Timestamp,
+}
+
+/// Returns the records that leave `survivor` as the only member of the scheduler with this state.
+pub fn records_of_last_member(state: &State, survivor: StoreId, wall_ms: u64) -> WriteBatch {
+    let mut batch = skip_allocations(state.ids_end(), state.window_end_ms().max(wall_ms));
+    for member in state.members().all() {
+        let member = Member { is_removed: member.id != survivor, ..member.clone() };
+        batch.append(&StateCommand::PutMember(member).records());
+    }
+    batch
+}
+
+/// Returns the first data of a new scheduler for existing stores, which tell it their regions.
+///
+/// Garbage collection is off: barriers and the lifetime of old versions are unknown.
+pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64) -> WriteBatch {
+    let StoreEvidence { meta, version, id_max, timestamp_max, safe_point } = evidence;
+    let mut batch = WriteBatch::new();
+    create_cluster(meta, first, &mut batch);
+    batch.append(&bootstrapped_record());
+    batch.append(&skip_allocations(id_max, timestamp_max.physical_ms().max(wall_ms)));
+    let commands = [
+        StateCommand::PutVersion(VersionRecord { version, is_held: false }),
+        StateCommand::AdvanceSafePoint(safe_point),
+        StateCommand::PutConfig(ScheduleConfig { gc_life: Duration::ZERO, ..Default::default() }),
+    ];
+    commands.iter().for_each(|command| batch.append(&command.records()));
+    batch
+}
+
+fn skip_allocations(id_max: u64, latest_ms: u64) -> WriteBatch {
+    let end_ms = latest_ms + RECOVERY_TIMESTAMP_GAP.as_secs() * 1_000;
+    let mut batch = StateCommand::ReserveIds { end: id_max + RECOVERY_ID_GAP }.records();
+    batch.append(&StateCommand::ExtendTimestampWindow { end_ms }.records());
+    batch
+}

@@ -1,0 +1,219 @@
+//! Recovery of the scheduler, on directories of stopped processes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use kiva_base::{Clock, KeyRange, PeerRole, Region, RegionId, Timestamp};
+use kiva_engine::memory::MemoryEngine;
+use kiva_engine::tree::TreeEngine;
+use kiva_engine::{Cf, Engine, EngineError, Order, WriteBatch};
+use kiva_raft::EntryId;
+use kiva_raftlog::disk::FileDisk;
+use kiva_raftlog::{Log, LogOpenError};
+use kiva_raftstore::meta::{self, MetaError, StoreIdent};
+use kiva_raftstore::recovery::{ForceVoterError, force_single_voter, replay};
+use kiva_scheduler::limits::TIMESTAMP_ADVANCE_MAX;
+use kiva_scheduler::recovery::{StoreEvidence, records_for_stores, records_of_last_member};
+use kiva_scheduler::replica::REGION;
+use kiva_scheduler::state::{self, ClusterMeta, ETCD_FOUNDER};
+use kiva_scheduler::{ClusterSettings, Member, SchedulerOpenError};
+
+use crate::clock::SystemClock;
+use crate::inspect::{InspectError, open_engine};
+use crate::limits::MEMBER_SEGMENT_BYTES;
+use crate::private_dir::create_engine_folder;
+use crate::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
+
+/// Error of a recovery of the scheduler.
+#[derive(Debug, thiserror::Error)]
+pub enum SchedulerRecoveryError {
+    /// The directory is missing, in use or damaged.
+    #[error(transparent)]
+    Directory(#[from] InspectError),
+    /// The directory is of another kind.
+    #[error("{path} is not the directory of {wanted}", path = path.display())]
+    WrongDirectory {
+        /// The directory.
+        path: PathBuf,
+        /// Kind that the command needs.
+        wanted: &'static str,
+    },
+    /// The directory for a new scheduler has data.
+    #[error("{path} is not empty: a new scheduler needs a new directory", path = .0.display())]
+    NotEmpty(PathBuf),
+    /// A file operation has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The engine has failed.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// The metadata is unreadable.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// The log is unreadable.
+    #[error(transparent)]
+    Log(#[from] LogOpenError),
+    /// The scheduler's records are unreadable.
+    #[error(transparent)]
+    Records(#[from] SchedulerOpenError),
+    /// The group could not be changed.
+    #[error(transparent)]
+    Force(#[from] ForceVoterError),
+}
+
+type Result<T> = std::result::Result<T, SchedulerRecoveryError>;
+
+/// Locked directory of a stopped member of the scheduler, or of `kiva etcd`.
+pub struct LastMember {
+    path: PathBuf,
+    engine: TreeEngine,
+    log: Log,
+    /// Cluster and id of the member.
+    pub ident: StoreIdent,
+    /// Members as far as this one has applied them.
+    pub members: Vec<Member>,
+    /// Term and index of the last entry in the scheduler's group, and in etcd's if there is one.
+    pub last: (EntryId, Option<EntryId>),
+}
+
+impl LastMember {
+    /// Opens the directory. Changes nothing that a start would not change.
+    pub fn open(path: &Path) -> Result<Self> {
+        let wrong = || SchedulerRecoveryError::WrongDirectory {
+            path: path.to_owned(),
+            wanted: "a scheduler member that has joined its cluster",
+        };
+        let engine = open_engine(path)?;
+        let view = engine.snapshot();
+        meta::load_cluster_version(&*view)?;
+        let ident = meta::load_ident(&*view)?.ok_or_else(wrong)?;
+        let members =
+            state::load(&*view)?.ok_or_else(wrong)?.members().present().cloned().collect();
+        let log = open_log(path)?;
+        let own = last_entry(&engine, &log, REGION)?.ok_or_else(wrong)?;
+        let etcd = match open_etcd(path)? {
+            Some((engine, log)) => last_entry(&engine, &log, kiva_etcd::REGION)?,
+            None => None,
+        };
+        Ok(Self { path: path.to_owned(), engine, log, ident, members, last: (own, etcd) })
+    }
+
+    /// Makes this member the only one of both groups. Can be repeated after a crash.
+    pub fn recover(self) -> Result<()> {
+        let member = self.ident.store;
+        let mut batch = WriteBatch::new();
+        if let Some((engine, log)) = open_etcd(&self.path)?.filter(|_| self.last.1.is_some()) {
+            force_single_voter(&engine, &log, kiva_etcd::REGION, member)?;
+        } else {
+            // The member had not received etcd's data yet, so it founds that group again.
+            let (family, key) = ETCD_FOUNDER;
+            batch.delete(family, key);
+            match fs::remove_dir_all(self.path.join(ETCD_FOLDER)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            }
+        }
+        force_single_voter(&self.engine, &self.log, REGION, member)?;
+        let state = state::load(&*self.engine.snapshot())?.ok_or(SchedulerOpenError::NoCluster)?;
+        batch.append(&records_of_last_member(&state, member, SystemClock.wall_ms()));
+        self.engine.write(&batch)?;
+        Ok(self.engine.flush()?)
+    }
+}
+
+/// Facts about a cluster, from the directory of a stopped store.
+pub struct SurvivingStore {
+    /// Cluster and id of the store.
+    pub ident: StoreIdent,
+    /// Number of replicas for the new scheduler to keep.
+    pub replicas: u32,
+    evidence: StoreEvidence,
+}
+
+impl SurvivingStore {
+    /// Reads the directory, including the timestamps of all commits.
+    pub fn read(path: &Path) -> Result<Self> {
+        let wrong =
+            || SchedulerRecoveryError::WrongDirectory { path: path.to_owned(), wanted: "a store" };
+        let view = open_engine(path)?.snapshot();
+        let version = meta::load_cluster_version(&*view)?;
+        let ident = meta::load_ident(&*view)?.ok_or_else(wrong)?;
+        if path.join(ETCD_FOLDER).exists() {
+            return Err(wrong());
+        }
+        // After a crash, the latest changes are in the log only.
+        let log = open_log(path)?;
+        let unflushed = MemoryEngine::new();
+        let mut regions = Vec::new();
+        for (record, state) in meta::load_regions(&*view)? {
+            let entries = log.region(record.region.id);
+            regions.push(replay(&unflushed, &entries, &record, state.applied)?.region);
+        }
+        let voters = |it: &Region| it.peers.iter().filter(|it| it.role == PeerRole::Voter).count();
+        // Too high rather than too low, which would remove replicas.
+        let replicas = regions.iter().map(voters).max().unwrap_or(0) as u32;
+        let replicas = replicas.max(ClusterSettings::default().replicas);
+        let peers = regions.iter().flat_map(|region| &region.peers);
+        let ids = peers.flat_map(|peer| [peer.id.get(), peer.store.get()]);
+        let id_max = ids
+            .chain(regions.iter().map(|region| region.id.get()))
+            .fold(ident.store.get(), u64::max);
+
+        let now_ms = SystemClock.wall_ms();
+        // Raw keys of early versions share this family, and end in any bytes.
+        let plausible_ms = now_ms + TIMESTAMP_ADVANCE_MAX.as_secs() * 1_000;
+        let safe_point = meta::load_gc_watermark(&*view)?;
+        let mut timestamp_max = safe_point;
+        for view in [view, unflushed.snapshot()] {
+            let mut commits = view.iter(Cf::Write, &KeyRange::ALL, Order::Forward);
+            while let Some((key, _)) = commits.next()? {
+                let ts = key.last_chunk().map(|suffix| Timestamp(!u64::from_be_bytes(*suffix)));
+                let ts = ts.filter(|ts| ts.physical_ms() <= plausible_ms).unwrap_or_default();
+                timestamp_max = timestamp_max.max(ts);
+            }
+        }
+
+        let settings = ClusterSettings { api_version: ident.api, replicas, ..Default::default() };
+        let meta = ClusterMeta { cluster: ident.cluster, settings, created_ms: now_ms };
+        let evidence = StoreEvidence { meta, version, id_max, timestamp_max, safe_point };
+        Ok(Self { ident, replicas, evidence })
+    }
+
+    /// Creates the directory of a new scheduler for this store's cluster, in one atomic write.
+    pub fn create_scheduler(mut self, path: &Path, tick_ms: u32) -> Result<()> {
+        if path.join(ENGINE_FOLDER).exists() {
+            return Err(SchedulerRecoveryError::NotEmpty(path.to_owned()));
+        }
+        create_engine_folder(path)?;
+        let engine = TreeEngine::open(path.join(ENGINE_FOLDER), Default::default())?;
+        self.evidence.meta.settings.replicas = self.replicas;
+        self.evidence.meta.settings.tick_ms = tick_ms;
+        // A member registers its name and its addresses at each start.
+        let unset = || "127.0.0.1:0".to_owned();
+        let first = Member::founder("recovered".into(), unset(), unset());
+        let mut batch = records_for_stores(self.evidence, &first, SystemClock.wall_ms());
+        meta::save_ident(&StoreIdent { store: first.id, ..self.ident }, &mut batch);
+        engine.write(&batch)?;
+        Ok(engine.flush()?)
+    }
+}
+
+fn open_log(path: &Path) -> Result<Log> {
+    let disk = Arc::new(FileDisk::open(&path.join(LOG_FOLDER))?);
+    Ok(Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?.log)
+}
+
+fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, Log)>> {
+    let path = path.join(ETCD_FOLDER);
+    match open_engine(&path) {
+        Ok(engine) => Ok(Some((engine, open_log(&path)?))),
+        Err(InspectError::NoStore { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn last_entry(engine: &TreeEngine, log: &Log, region: RegionId) -> Result<Option<EntryId>> {
+    let state = meta::load_apply_state(&*engine.snapshot(), region)?;
+    Ok(state.map(|state| kiva_raftstore::recovery::last_entry(&log.region(region), state.applied)))
+}
