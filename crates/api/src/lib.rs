@@ -17,6 +17,7 @@
 //! Encoding is exact. Decoding is tolerant: other stores and clients of the protocol leave fields
 //! out or use older ones, and a malformed refusal is still a refusal.
 
+pub mod admission;
 pub mod placement;
 pub mod store;
 pub mod wire;

@@ -40,7 +40,6 @@
 //! This crate has no sockets, threads or generated types, and no clock except the
 //! [`kiva_base::Clock`] passed in.
 
-pub mod admission;
 pub mod api_check;
 mod async_commit;
 mod cancellation;
@@ -83,6 +82,7 @@ pub use digest_filter::digest_filter;
 pub use error::{Error, Failure, Refusal};
 pub use executor::{BlockingPool, Executor};
 pub use flashback::Flashback;
+pub use kiva_api::admission;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use metrics::{CommandKind, CommandStage, CommandTotals, KindTotals, RefusalReason};
 pub use options::Options;

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use crate::error::Refusal;
 
+pub use kiva_api::admission::{
+    LOCK_WAITS_MAX, LONG_READS_MAX, POINT_READS_MAX, TXN_CONTROL_MAX, WRITES_MAX,
+};
+
 /// Largest unencoded key in bytes. Keys are stored in every index block and in log entries; the
 /// entry of a split has three of them.
 pub const KEY_SIZE_MAX: usize = 8 * 1024;
@@ -54,23 +58,6 @@ pub(crate) const MEMORY_LOCKS_MAX: usize = 100_000;
 /// Pause of in-memory locking after a planned leader change, counted in timestamps of the
 /// scheduler, which arrive about once a second. Such a change takes at most an election timeout.
 pub(crate) const MEMORY_LOCKS_PAUSED_TIMESTAMPS: u32 = 3;
-
-/// Most point reads in flight. They take microseconds, unless a region has no confirmed leader;
-/// then they wait and take a few kilobytes each.
-pub const POINT_READS_MAX: usize = 32 * 1024;
-
-/// Most long reads in flight. A thread executes about a thousand per second, and most clients time
-/// out after two seconds.
-pub const LONG_READS_MAX: usize = 4 * 1024;
-
-/// Most writes in flight. Each takes a few kilobytes in addition to its data.
-pub const WRITES_MAX: usize = 32 * 1024;
-
-/// Most transaction control commands in flight, more than well-behaved clients ever send.
-pub const TXN_CONTROL_MAX: usize = 32 * 1024;
-
-/// Most transactions that wait for locks. Deadlock detection may visit all of them.
-pub const LOCK_WAITS_MAX: usize = 16 * 1024;
 
 /// Pairs between two cancellation checks of a long read, which take less than a millisecond.
 pub(crate) const CANCELLATION_CHECK_STEPS: u32 = 256;

@@ -8,10 +8,9 @@
 //! the files of an interrupted operation; readable data is never removed. Without the right to
 //! write, it opens a [`mirror`] in a temporary directory.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
@@ -20,7 +19,10 @@ use kiva_engine::{Engine, EngineError, EngineSnapshot, Order};
 use kiva_raftlog::LogOpenError;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::meta::{self, MetaError};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER};
 use tempfile::TempDir;
+
+use crate::limits::INSPECT_CACHE_BYTES;
 
 pub use kiva_engine::Cf;
 pub use kiva_raft::{EntryId, HardState};
@@ -29,9 +31,6 @@ pub use kiva_raftlog::{
     UnreadableRange,
 };
 pub use kiva_raftstore::meta::{ApplyState, RegionRecord, StoreIdent};
-
-use crate::limits::INSPECT_CACHE_BYTES;
-use crate::replicas::{ENGINE_FOLDER, LOG_FOLDER};
 
 /// Reasons why a directory cannot be inspected.
 #[derive(Debug, thiserror::Error)]

@@ -1,41 +1,32 @@
-//! Kiva on the network: gRPC services, HTTP routes, configuration and shutdown.
+//! All servers of Kiva under one name, with their [configuration file](config) and the tools that
+//! [inspect] and [recover](recovery) their data.
 //!
-//! A service decodes a request, calls the crate that executes it, and encodes the response; no
-//! decisions are made here. Every port is served by [`runtime::serve`].
+//! Each process has a crate of its own, whose public items are re-exported here.
 
-mod access;
-mod call_memory;
-pub mod clock;
-mod cluster_status;
 pub mod config;
-mod connection_memory;
-mod decompression;
-pub mod etcd;
-mod grpc_message;
-pub mod http;
-mod initial_regions;
 pub mod inspect;
-mod leader_proxy;
 pub mod limits;
-pub mod monitor;
-mod private_dir;
-mod reachability;
-mod read_budget;
 pub mod recovery;
-mod replicas;
-mod request_memory;
-pub mod resources;
-mod response_memory;
-pub mod runtime;
-pub mod scheduler;
-pub mod scheduler_client;
-pub mod service;
-mod start_error;
-pub mod store;
-mod tidb_txns;
-pub mod transport;
-mod wake_batch;
 
-/// Version of TiKV and PD that servers report by default, instead of their own. Clients enable
-/// features by it, so it names the release on which they can rely.
-pub const REPORTED_VERSION: &str = "8.5.0";
+pub use kiva_server_etcd as etcd;
+pub use kiva_server_rpc::{REPORTED_VERSION, clock, monitor, resources, runtime};
+pub use kiva_server_scheduler::scheduler;
+pub use kiva_server_store::{scheduler_client, store};
+
+/// HTTP API of the scheduler.
+pub mod http {
+    pub use kiva_server_rpc::http::{not_found, url};
+    pub use kiva_server_scheduler::http::routes;
+}
+
+/// gRPC services.
+pub mod service {
+    pub use kiva_server_scheduler::service::{cluster, keyspace, scheduler};
+    pub use kiva_server_store::service::{replicas, store};
+}
+
+/// Raft messages and snapshots between stores.
+pub mod transport {
+    pub use kiva_server_store::scheduler_client::SchedulerAddressResolver;
+    pub use kiva_server_transport::network::*;
+}

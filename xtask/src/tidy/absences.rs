@@ -46,7 +46,7 @@ const ABSENCES: [Absence; 8] = [
         ],
         may: |source| {
             is_in(source, &["runtime"])
-                || source.path == "crates/server/src/clock.rs"
+                || source.path == "crates/server-rpc/src/clock.rs"
                 || is_crate(source, &["cli"])
                 || source.path.starts_with("xtask/src/")
         },
@@ -58,8 +58,8 @@ const ABSENCES: [Absence; 8] = [
         may: |source| {
             is_in(source, &["wire", "grpc", "service"])
                 || is_crate(source, &["proto", "etcd"])
-                || (is_crate(source, &["server"])
-                    && is_in(source, &["transport", "scheduler_client"]))
+                || (is_crate(source, &["server-store", "server-transport"])
+                    && is_in(source, &["network", "scheduler_client"]))
         },
         wrong: "generated types stay in `wire`, `grpc` and `service`",
         instead: "convert in a `wire` module, and use our own types from there on",
@@ -166,17 +166,17 @@ mod tests {
         for (line, bad, good) in [
             ("std::thread::spawn(f);", kv, "crates/kv/src/runtime.rs"),
             ("std::thread::Builder::new();", kv, "crates/kv/src/local/runtime.rs"),
-            ("tokio::spawn(f);", "crates/server/src/lib.rs", "crates/server/src/runtime.rs"),
+            ("tokio::spawn(f);", "crates/server/src/lib.rs", "crates/server-rpc/src/runtime.rs"),
             ("spawn_blocking(f);", "crates/server/src/lib.rs", "crates/server/src/runtime/io.rs"),
             ("runtime::Builder::new();", "crates/cli/src/main.rs", "crates/cli/src/runtime.rs"),
-            ("Instant::now();", kv, "crates/server/src/clock.rs"),
+            ("Instant::now();", kv, "crates/server-rpc/src/clock.rs"),
             ("SystemTime::now();", "crates/server/src/lib.rs", "crates/cli/src/bench.rs"),
             ("rand::rng();", kv, "crates/kv/benches/b.rs"),
             ("use kiva_proto::pdpb;", kv, "crates/scheduler/src/wire.rs"),
             (
                 "use kiva_proto::pdpb;",
                 "crates/kv/src/transport.rs",
-                "crates/server/src/transport.rs",
+                "crates/server-transport/src/network.rs",
             ),
             (
                 "use kiva_proto::pdpb;",

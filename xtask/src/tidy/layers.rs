@@ -9,76 +9,61 @@ use super::repo::{File, Repo};
 /// A crate and the crates it may import.
 struct Row {
     name: &'static str,
-    imports: &'static [&'static str],
+    imports: &'static str,
 }
 
-const fn row(name: &'static str, imports: &'static [&'static str]) -> Row {
+const fn row(name: &'static str, imports: &'static str) -> Row {
     Row { name, imports }
 }
 
 /// Bottom up. A crate may only import from rows above its own in this list.
-const TABLE: [Row; 23] = [
-    row("base", &[]),
-    row("proto", &[]),
-    row("metrics", &[]),
-    row("net", &[]),
-    row("raft", &[]),
-    row("auth", &["base"]),
-    row("status", &["base"]),
-    row("api", &["base", "proto"]),
-    row("engine", &["base"]),
-    row("txn", &["base", "api", "engine"]),
-    row("coprocessor", &["base", "api", "engine", "txn"]),
-    row("raftlog", &["base", "raft"]),
-    row("raftstore", &["base", "proto", "metrics", "raft", "engine", "raftlog"]),
-    row("kv", &["base", "metrics", "api", "engine", "txn", "coprocessor", "raftstore"]),
-    row("scheduler", &["base", "auth", "proto", "metrics", "api", "engine", "raftstore"]),
-    row("etcd", &["base", "auth", "proto", "engine", "raftstore"]),
-    row("client", &["base", "proto", "net", "api"]),
+const TABLE: &[Row] = &[
+    row("base", ""),
+    row("proto", ""),
+    row("metrics", ""),
+    row("net", ""),
+    row("raft", ""),
+    row("auth", "base"),
+    row("status", "base"),
+    row("api", "base proto"),
+    row("engine", "base"),
+    row("txn", "base api engine"),
+    row("coprocessor", "base api engine txn"),
+    row("raftlog", "base raft"),
+    row("raftstore", "base proto metrics raft engine raftlog"),
+    row("kv", "base metrics api engine txn coprocessor raftstore"),
+    row("scheduler", "base auth proto metrics api engine raftstore"),
+    row("etcd", "base auth proto engine raftstore"),
+    row("client", "base proto net api"),
+    row("server-rpc", "base proto metrics net auth api raftlog scheduler client"),
+    row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
+    row(
+        "server-etcd",
+        "base proto net api engine raftlog raftstore scheduler etcd server-rpc server-transport",
+    ),
+    row(
+        "server-store",
+        "base proto metrics net raft auth status api engine txn coprocessor raftlog raftstore kv \
+         scheduler client server-rpc server-transport",
+    ),
+    row(
+        "server-scheduler",
+        "base proto metrics net auth status api engine raftlog raftstore scheduler etcd client \
+         server-rpc server-transport server-etcd",
+    ),
     row(
         "server",
-        &[
-            "base",
-            "proto",
-            "raft",
-            "api",
-            "engine",
-            "txn",
-            "coprocessor",
-            "raftlog",
-            "raftstore",
-            "kv",
-            "scheduler",
-            "etcd",
-            "client",
-            "net",
-            "status",
-            "auth",
-            "metrics",
-        ],
+        "base proto net raft api engine txn raftlog raftstore kv scheduler etcd client server-rpc \
+         server-transport server-etcd server-store server-scheduler",
     ),
-    row("backup", &["base", "client"]),
-    row("node", &["client", "net", "server"]),
-    row("kiva", &["client", "node"]),
+    row("backup", "base client"),
+    row("node", "client net server"),
+    row("kiva", "client node"),
     // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
-    row("cli", &["base", "proto", "net", "client", "status", "auth", "backup", "server", "node"]),
+    row("cli", "base proto net client status auth backup server node"),
     row(
         "testkit",
-        &[
-            "base",
-            "proto",
-            "raft",
-            "api",
-            "engine",
-            "txn",
-            "coprocessor",
-            "raftlog",
-            "raftstore",
-            "kv",
-            "scheduler",
-            "etcd",
-            "client",
-        ],
+        "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client",
     ),
 ];
 
@@ -139,12 +124,14 @@ fn check_crate(name: &str, manifest: &File) -> Vec<Finding> {
                 format!("`{name}` depends on testkit"),
                 "make it a dev-dependency: the product knows nothing of its tests",
             )),
-            Some(room) if !row.imports.contains(&room) => findings.push(at(
-                line,
-                format!("`{name}` may not import `{room}`"),
-                "imports point down: move what is needed to a lower room, or let this room \
+            Some(room) if !row.imports.split_whitespace().any(|it| it == room) => {
+                findings.push(at(
+                    line,
+                    format!("`{name}` may not import `{room}`"),
+                    "imports point down: move what is needed to a lower room, or let this room \
                  declare a port that the other one is plugged into from above",
-            )),
+                ))
+            }
             _ => {}
         }
     }
@@ -223,8 +210,8 @@ mod tests {
     fn the_table_itself_points_down() {
         for (position, row) in TABLE.iter().enumerate() {
             let below: Vec<&str> = TABLE[..position].iter().map(|row| row.name).collect();
-            for import in row.imports {
-                assert!(below.contains(import), "{} imports {import}", row.name);
+            for import in row.imports.split_whitespace() {
+                assert!(below.contains(&import), "{} imports {import}", row.name);
             }
         }
     }

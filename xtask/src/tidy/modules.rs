@@ -11,7 +11,17 @@ use super::repo::Repo;
 use super::source::Source;
 
 /// Crates whose modules form layers. Others are free to join.
-const ACYCLIC: [&str; 3] = ["base", "engine", "raftstore"];
+const ACYCLIC: &[&str] = &[
+    "base",
+    "engine",
+    "raftstore",
+    "server",
+    "server-etcd",
+    "server-rpc",
+    "server-scheduler",
+    "server-store",
+    "server-transport",
+];
 
 /// Imports of a crate: for each module, the imported ones with one place of each import.
 type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, (&'a str, usize)>>;

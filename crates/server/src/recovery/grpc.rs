@@ -16,10 +16,10 @@ use kiva_raft::{EntryId, Index, Term};
 use kiva_raftstore::meta::decode_region;
 use kiva_raftstore::recovery::{Rebuild, ReplicaState};
 use kiva_scheduler::wire;
+use kiva_server_rpc::http;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::http;
 use crate::limits::{REBUILD_TIMEOUT, REPLICA_LIST_BYTES_MAX};
 
 /// Caller of one cluster. Each call has a connection of its own.

@@ -18,12 +18,12 @@ use kiva_scheduler::recovery::{StoreEvidence, records_for_stores, records_of_las
 use kiva_scheduler::replica::REGION;
 use kiva_scheduler::state::{self, ClusterMeta, ETCD_FOUNDER};
 use kiva_scheduler::{ClusterSettings, Member, SchedulerOpenError};
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_scheduler::limits::MEMBER_SEGMENT_BYTES;
+use kiva_server_transport::private_dir::create_engine_folder;
+use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
 
-use crate::clock::SystemClock;
 use crate::inspect::{InspectError, open_engine};
-use crate::limits::MEMBER_SEGMENT_BYTES;
-use crate::private_dir::create_engine_folder;
-use crate::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
 
 /// Error of a recovery of the scheduler.
 #[derive(Debug, thiserror::Error)]

@@ -1,0 +1,124 @@
+//! Health checks, version and metrics of etcd's API. Each member answers for itself.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Json, Router};
+use kiva_etcd::backup::STORAGE_VERSION;
+use kiva_etcd::pb::AlarmType;
+use kiva_etcd::{EtcdError, EtcdResult};
+use kiva_server_rpc::monitor::Probe;
+use serde_json::json;
+
+use crate::host::{ETCD_VERSION, EtcdHandle, EtcdHost};
+
+type QueryPairs = Query<Vec<(String, String)>>;
+
+const CHECKS: [(Probe, &str); 4] = [
+    (Probe::Readiness, "data_corruption"),
+    (Probe::Liveness, "serializable_read"),
+    (Probe::Readiness, "linearizable_read"),
+    (Probe::Readiness, "non_learner"),
+];
+
+pub(crate) fn routes(host: EtcdHandle) -> Router {
+    let version = json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": STORAGE_VERSION,
+        "storage": STORAGE_VERSION,
+    });
+    Router::new()
+        .route("/health", get(health))
+        .route("/version", get(async || Json(version)))
+        .with_state(host.clone())
+        .merge(host.monitor.routes())
+        .fallback(kiva_server_rpc::http::not_found)
+}
+
+fn has(query: &QueryPairs, name: &str, value: &str) -> bool {
+    query.iter().any(|pair| pair.0 == name && pair.1 == value)
+}
+
+async fn health(State(host): State<EtcdHandle>, query: QueryPairs) -> impl IntoResponse {
+    match unhealthy(&host, &query).await {
+        None => (StatusCode::OK, Json(json!({ "health": "true", "reason": "" }))),
+        Some(reason) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "health": "false", "reason": reason })))
+        }
+    }
+}
+
+async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
+    let is_local = has(query, "serializable", "true");
+    if let Some(disk) = host.monitor.machine.hung_disk().filter(|_| !is_local) {
+        return Some(format!("DISK HANGS:{disk}"));
+    }
+    let Some(group) = host.group.get().filter(|it| is_local || it.member.leader().is_some()) else {
+        return Some("RAFT NO LEADER".to_owned());
+    };
+    let view =
+        if is_local { group.member.local_view() } else { group.member.linearizable_view().await };
+    match view {
+        Ok(view) => view
+            .state
+            .alarms
+            .iter()
+            .map(|it| it.alarm().as_str_name())
+            .find(|name| !has(query, "exclude", name))
+            .map(|name| format!("ALARM {name}")),
+        Err(error) => Some(format!("RANGE ERROR:{error}")),
+    }
+}
+
+/// Adds etcd's checks to the probes of the member.
+pub(super) fn register_checks(host: &EtcdHandle) {
+    for (probe, name) in CHECKS {
+        let weak = Arc::downgrade(host);
+        host.monitor.add_check(probe, name, move || {
+            let host = weak.upgrade();
+            async move {
+                let host = host.ok_or("the member has stopped")?;
+                check(&host, name).await.map_err(|error| error.to_string())
+            }
+        });
+    }
+}
+
+async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
+    let Some(group) = host.group.get() else {
+        // The member waits for others, which a restart would not change.
+        // Before the end of an upgrade the member serves without the group.
+        let is_ok = name == "serializable_read" || host.awaits_upgrade().is_some();
+        return if is_ok { Ok(()) } else { Err(EtcdError::NO_LEADER) };
+    };
+    let view = group.member.local_view()?;
+    match name {
+        "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),
+        "linearizable_read" => group.member.linearizable_view().await.map(drop),
+        "non_learner" if group.stays_learner(group.member.id().get()) => {
+            Err(EtcdError::other("is a learner"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Adds the size and the revisions of the data to the metrics of the member.
+pub(super) fn register_metrics(host: &EtcdHandle) {
+    let weak = Arc::downgrade(host);
+    host.monitor.add_metrics(move |out| {
+        let Some(host) = weak.upgrade() else { return };
+        let view = host.group.get().and_then(|group| group.member.local_view().ok());
+        let state = view.map(|view| view.state).unwrap_or_default();
+        for (name, help, value) in [
+            ("etcd_mvcc_db_total_size_in_bytes", "Size of the data.", state.size),
+            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the data.", state.size),
+            ("etcd_debugging_mvcc_current_revision", "Current revision.", state.revision),
+            ("etcd_debugging_mvcc_compact_revision", "Compacted revision.", state.compacted),
+        ] {
+            out.gauge(name, help).sample(&[], value);
+        }
+    });
+}

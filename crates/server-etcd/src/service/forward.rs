@@ -1,0 +1,91 @@
+//! Commands between members, both ends.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use kiva_base::StoreId;
+use kiva_base::clock::BoxFuture;
+use kiva_etcd::pb::forwarding_client::ForwardingClient;
+use kiva_etcd::pb::forwarding_server::{Forwarding, ForwardingServer};
+use kiva_etcd::pb::{Command, ForwardRequest, ForwardResponse, Reply};
+use kiva_etcd::{EtcdError, EtcdMember, ForwardError, LeaderPort};
+use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
+use kiva_server_rpc::runtime::PortService;
+use kiva_server_transport::network::{PeersService, connect};
+use tokio::sync::Mutex;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{ConnectError, Request};
+
+use super::{Served, respond};
+use crate::host::EtcdPlace;
+
+/// Returns the services for the other members.
+pub(crate) fn peer_service(member: Arc<EtcdMember>, raft: PeersService) -> PortService {
+    let forwarding = ForwardingServer::new(ForwardingService(member))
+        .max_decoding_message_size(NODE_REQUEST_SIZE_MAX);
+    PortService::new(Routes::new(forwarding).add_service(raft.into_server()), axum::Router::new())
+}
+
+struct ForwardingService(Arc<EtcdMember>);
+
+#[tonic::async_trait]
+impl Forwarding for ForwardingService {
+    async fn forward(&self, request: Request<ForwardRequest>) -> Served<ForwardResponse> {
+        let ForwardRequest { cluster_id, commands } = request.into_inner();
+        if self.0.header(0).is_none_or(|own| own.cluster_id != cluster_id) {
+            return respond(Err(EtcdError::WRONG_CLUSTER));
+        }
+        respond(Ok(ForwardResponse { replies: self.0.execute_forwarded(commands).await }))
+    }
+}
+
+/// Connection to the leader, kept until it fails or the leader changes.
+pub(crate) struct GrpcLeaderPort {
+    place: EtcdPlace,
+    connection: Mutex<Option<(StoreId, Channel)>>,
+}
+
+impl GrpcLeaderPort {
+    pub(crate) fn new(place: EtcdPlace) -> Self {
+        Self { place, connection: Mutex::default() }
+    }
+
+    async fn channel(&self, leader: StoreId) -> Option<Channel> {
+        let mut connection = self.connection.lock().await;
+        if connection.as_ref().is_none_or(|(known, _)| *known != leader) {
+            let address = self.place.addresses.find(leader).await.ok()?;
+            *connection =
+                Some((leader, connect(&self.place.transport.dialer, &address).await.ok()?));
+        }
+        connection.as_ref().map(|(_, channel)| channel.clone())
+    }
+}
+
+impl LeaderPort for GrpcLeaderPort {
+    fn forward(
+        &self,
+        leader: StoreId,
+        commands: Vec<Command>,
+    ) -> BoxFuture<'_, Result<Vec<Reply>, ForwardError>> {
+        Box::pin(async move {
+            let channel = self.channel(leader).await.ok_or(ForwardError::Unsent)?;
+            let request = ForwardRequest { cluster_id: self.place.ident.cluster.get(), commands };
+            let failure = match ForwardingClient::new(channel)
+                .max_decoding_message_size(usize::MAX)
+                .forward(request)
+                .await
+            {
+                Ok(response) => return Ok(response.into_inner().replies),
+                Err(failure) => failure,
+            };
+            *self.connection.lock().await = None;
+            let mut causes = std::iter::successors(failure.source(), |cause| (*cause).source());
+            Err(if causes.any(|it| it.is::<ConnectError>()) {
+                ForwardError::Unsent
+            } else {
+                ForwardError::Lost
+            })
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! Routes requests for etcd's API to its services, before a port forwards anything to the
+//! scheduler's leader.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, Request, Response};
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use kiva_etcd::limits::REQUEST_TIMEOUT;
+use kiva_etcd::{EncodedList, EtcdError};
+use kiva_net::Identity;
+use kiva_proto::etcdserverpb::auth_server::AuthServer;
+use kiva_proto::etcdserverpb::cluster_server::ClusterServer;
+use kiva_proto::etcdserverpb::kv_server::KvServer;
+use kiva_proto::etcdserverpb::lease_server::LeaseServer;
+use kiva_proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use kiva_proto::etcdserverpb::watch_server::WatchServer;
+use kiva_proto::v3electionpb::election_server::ElectionServer;
+use kiva_proto::v3lockpb::lock_server::LockServer;
+use kiva_server_rpc::access::Caller;
+use kiva_server_rpc::grpc::is_grpc;
+use kiva_server_rpc::grpc_message;
+use kiva_server_rpc::monitor::log_level;
+use kiva_server_rpc::runtime::{FrontService, spawn};
+use kiva_server_rpc::wake_batch::WakeBatch;
+use kiva_server_transport::network::GROUP_HEADER;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::service::Routes;
+use tower::Service;
+
+use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, gateway, status};
+use crate::host::EtcdHandle;
+use crate::http;
+use crate::limits::ETCD_REQUEST_SLACK;
+
+/// Beginnings of the paths that a scheduler's port leaves to etcd's API. `/health` is not among
+/// them: the scheduler has its own.
+const PATHS: [&str; 7] =
+    ["/etcdserverpb.", "/v3", "/version", "/livez", "/ready", "/metrics", "/log-level"];
+
+/// Client port on one runtime.
+pub struct ClientFront {
+    host: EtcdHandle,
+    wakeups: WakeBatch,
+    http: Router,
+    grpc: OnceLock<EtcdRoutes>,
+}
+
+/// Services of an open replica. The busiest one is called without a router.
+struct EtcdRoutes {
+    kv: KvServer<EtcdService>,
+    others: Routes,
+}
+
+impl ClientFront {
+    /// Creates the front on the current runtime.
+    pub fn start(host: EtcdHandle) -> Arc<Self> {
+        let wakeups = WakeBatch::default();
+        spawn(host.stop.supervisor().task("the delivery of answers", wakeups.driver()));
+        let http = match host.config.is_standalone() {
+            // Everything else that changes such a member is subject to etcd's users and roles.
+            true => http::routes(host.clone()),
+            false => http::routes(host.clone()).merge(log_level::routes()),
+        };
+        Arc::new(Self { http, host, wakeups, grpc: OnceLock::new() })
+    }
+
+    /// Returns the size limit of a message.
+    pub(super) fn message_size_max(&self) -> usize {
+        self.host.config.max_request_bytes as usize + ETCD_REQUEST_SLACK
+    }
+
+    /// Serves a gRPC call.
+    pub(super) async fn call(&self, mut request: Request<Body>) -> Response<tonic::body::Body> {
+        if self.grpc.get().is_none()
+            && let Some(disabled) = self.host.awaits_upgrade()
+        {
+            return Status::failed_precondition(disabled.to_string()).into_http();
+        }
+        if self.host.config.has_certificate_users {
+            let name = request.extensions().get::<Identity>().map(|it| it.name.as_bytes());
+            // Always set, which replaces a value that the client has sent.
+            let name = name.and_then(|name| HeaderValue::from_bytes(name).ok());
+            let name = name.unwrap_or(HeaderValue::from_static(""));
+            request.headers_mut().insert(CERTIFICATE_USER, name);
+        }
+        if request.extensions().get::<Caller>().and_then(Caller::restricted_name).is_some() {
+            request.headers_mut().insert(RESTRICTED, HeaderValue::from_static("1"));
+        }
+        let routes = match self.grpc.get() {
+            Some(routes) => Some(routes),
+            None => Box::pin(timeout(REQUEST_TIMEOUT, self.routes())).await.ok(),
+        };
+        let lacks_leader = request.headers().get(REQUIRES_LEADER).is_some_and(|it| it == "true")
+            && self.host.phase.borrow().is_leaderless;
+        let Some(routes) = routes.filter(|_| !lacks_leader) else {
+            return status(EtcdError::NO_LEADER).into_http();
+        };
+        let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
+        let Ok(mut response) = match is_kv {
+            true => routes.kv.clone().call(request.map(tonic::body::Body::new)).await,
+            false => routes.others.clone().call(request).await,
+        };
+        let Some(list) = response.extensions_mut().remove::<EncodedList>() else { return response };
+        let parts = stream::iter([grpc_message::header(list.size())].into_iter().chain(list));
+        grpc_message::response(parts, async { Status::ok("") }).map(tonic::body::Body::new)
+    }
+
+    async fn routes(&self) -> &EtcdRoutes {
+        let group = self.host.opened().await.clone();
+        // A group with keys goes on serving while the leader of the scheduler is not upgraded.
+        if group.member.local_view().is_ok_and(|view| view.state.revision == 1) {
+            self.host.with_all_pairs().await;
+        }
+        let service = EtcdService {
+            host: self.host.clone(),
+            member: group.member.clone(),
+            group,
+            wakeups: self.wakeups.clone(),
+        };
+        let (limit, (_, health)) =
+            (self.message_size_max(), tonic_health::server::health_reporter());
+        self.grpc.get_or_init(|| EtcdRoutes {
+            kv: KvServer::new(service.clone()).max_decoding_message_size(limit),
+            others: Routes::new(health)
+                .add_service(WatchServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(LeaseServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(ClusterServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(
+                    MaintenanceServer::new(service.clone()).max_decoding_message_size(limit),
+                )
+                .add_service(AuthServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(LockServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(ElectionServer::new(service.clone()).max_decoding_message_size(limit))
+                .prepare(),
+        })
+    }
+}
+
+impl FrontService for ClientFront {
+    fn claims(&self, path: &str, _: &HeaderMap) -> bool {
+        self.host.config.is_standalone() || PATHS.iter().any(|start| path.starts_with(start))
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        if request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
+            return Box::pin(async move {
+                Ok(self.wakeups.wait_for(pin!(self.call(request))).await.map(Body::new))
+            });
+        }
+        match gateway::method(request.uri().path()) {
+            Some(method) => {
+                Box::pin(async move { Ok(gateway::serve(&self, method, request).await) })
+            }
+            None => Box::pin(self.http.clone().call(request)),
+        }
+    }
+}
+
+/// Peer port: Raft messages of the group, and forwarded commands.
+pub struct PeerFront(pub EtcdHandle);
+
+impl FrontService for PeerFront {
+    fn claims(&self, path: &str, headers: &HeaderMap) -> bool {
+        path.starts_with("/kivaetcdpb.") || headers.contains_key(GROUP_HEADER)
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        Box::pin(async move {
+            let group = match self.0.group.get() {
+                Some(group) => Ok(group),
+                None => timeout(kiva_server_transport::limits::LINK_TIMEOUT, self.0.opened()).await,
+            };
+            match group {
+                Ok(group) => group.peers.clone().call(request).await,
+                Err(_) => Ok(status(EtcdError::NO_LEADER).into_http()),
+            }
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! `etcdserverpb.Maintenance`.
+
+use std::fs::File;
+use std::io::{Read, Seek};
+
+use futures_util::{TryStreamExt, stream};
+use kiva_base::PeerRole;
+use kiva_etcd::backup::{self, CHECKSUM_SIZE, EtcdBackupError, STORAGE_VERSION};
+use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
+use kiva_etcd::pb::*;
+use kiva_etcd::{EtcdError, REGION};
+use kiva_raftstore::message::AdminCommand;
+use kiva_server_rpc::runtime::blocking;
+use tokio::time::{sleep, timeout};
+use tonic::codegen::BoxStream;
+use tonic::{Request, Status};
+
+use super::{EtcdService, Served, respond, status};
+use crate::host::ETCD_VERSION;
+
+/// Bytes of a backup in one message.
+const BLOB_SIZE: u64 = 256 * 1024;
+/// Size that an empty database reports: clients take zero for a failure.
+const EMPTY_SIZE: i64 = 4096;
+
+#[tonic::async_trait]
+impl maintenance_server::Maintenance for EtcdService {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Served<AlarmResponse> {
+        let (header, Some(Outcome::Alarms(alarms))) = self.execute(request, Op::Alarm).await?
+        else {
+            return respond(Err(EtcdError::NOT_CAPABLE));
+        };
+        respond(Ok(AlarmResponse { header, ..alarms }))
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> Served<StatusResponse> {
+        let view = self.as_user(request.metadata()).await?;
+        let (peer, leader) = (self.member.router().inspect(REGION).await, self.member.leader());
+        let alarm = |it: &AlarmMember| {
+            format!("memberID:{} alarm:{} ", it.member_id, it.alarm().as_str_name())
+        };
+        let no_leader = leader.is_none().then(|| EtcdError::NO_LEADER.to_string());
+        let size = EMPTY_SIZE + view.state.size;
+        let free = self.group.free_bytes();
+        respond(Ok(StatusResponse {
+            header: self.header(&view),
+            version: ETCD_VERSION.into(),
+            db_size: size,
+            leader: leader.map_or(0, |id| id.get()),
+            raft_index: peer.as_ref().map_or(0, |it| it.raft.hard_state.commit.0),
+            raft_term: peer.as_ref().map_or(0, |it| it.raft.hard_state.term.0),
+            raft_applied_index: peer.as_ref().map_or(0, |it| it.state.applied.index.0),
+            errors: no_leader.into_iter().chain(view.state.alarms.iter().map(alarm)).collect(),
+            db_size_in_use: size,
+            is_learner: self.group.stays_learner(self.member.id().get()),
+            storage_version: STORAGE_VERSION.into(),
+            db_size_quota: self
+                .member
+                .options()
+                .quota_bytes
+                .unwrap_or(size.saturating_add_unsigned(free)),
+            downgrade_info: Some(DowngradeInfo::default()),
+        }))
+    }
+
+    /// Frees space early. Requests are served meanwhile. As in etcd, the response has no header.
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> Served<DefragmentResponse> {
+        self.as_root(request.metadata()).await?;
+        let reclaimed = self.group.reclaim_space().await.map_err(EtcdError::other);
+        respond(reclaimed.map(|()| DefragmentResponse::default()))
+    }
+
+    async fn hash(&self, request: Request<HashRequest>) -> Served<HashResponse> {
+        let HashKvResponse { header, hash, .. } =
+            self.hash_kv(request.map(|_| HashKvRequest::default())).await?.into_inner();
+        respond(Ok(HashResponse { header, hash }))
+    }
+
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Served<HashKvResponse> {
+        let view = self.as_root(request.metadata()).await?;
+        let (header, compact_revision, revision) =
+            (self.header(&view), view.state.compacted, request.get_ref().revision);
+        let hashed = self.member.blocking(move || view.hash(revision)).await;
+        respond(hashed.map(|(hash, hash_revision)| HashKvResponse {
+            header,
+            hash,
+            compact_revision,
+            hash_revision,
+        }))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Served<BoxStream<SnapshotResponse>> {
+        let view = self.as_root(request.metadata()).await?;
+        let (header, path) = (self.header(&view), self.group.place.path.clone());
+        // A file, because the first pages of a backup are known last.
+        let saved = blocking(move || -> Result<_, EtcdBackupError> {
+            let mut file = tempfile::tempfile_in(path)?;
+            backup::save(&view, &mut file)?;
+            let size = file.stream_position()?;
+            file.rewind()?;
+            Ok((file, size))
+        });
+        let saved = saved
+            .await
+            .map_err(|error| Status::internal(format!("cannot write the snapshot: {error}")))?;
+        let blobs =
+            stream::try_unfold(saved, |(file, left)| blocking(move || next_blob(file, left)));
+        self.stream(
+            request.metadata(),
+            blobs.map_ok(move |blob| SnapshotResponse { header, ..blob }),
+        )
+    }
+
+    /// Transfers the leadership. As in etcd, the response has no header.
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Served<MoveLeaderResponse> {
+        self.as_root(request.metadata()).await?;
+        let me = self
+            .member
+            .peer()
+            .filter(|it| it.is_leader())
+            .ok_or_else(|| status(EtcdError::NOT_LEADER))?;
+        let target =
+            me.region.peers.iter().find(|it| {
+                it.store.get() == request.get_ref().target_id && it.role == PeerRole::Voter
+            });
+        let target = *target.ok_or_else(|| status(EtcdError::BAD_TRANSFEREE))?;
+        let moved = async {
+            while self.member.leader() != Some(target.store) {
+                // Refused while the target catches up, and once the transfer runs.
+                let _ = self
+                    .member
+                    .router()
+                    .admin(REGION, me.region.epoch, AdminCommand::TransferLeader(target))
+                    .await;
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout(REQUEST_TIMEOUT, moved).await.map_err(|_| status(EtcdError::TIMEOUT))?;
+        respond(Ok(MoveLeaderResponse::default()))
+    }
+
+    /// Refuses every version: no etcd can start on these files.
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Served<DowngradeResponse> {
+        self.as_root(request.metadata()).await?;
+        respond(Err(match request.get_ref().action() {
+            downgrade_request::DowngradeAction::Cancel => EtcdError::NO_DOWNGRADE,
+            _ => EtcdError::INVALID_DOWNGRADE,
+        }))
+    }
+}
+
+/// File of a backup, with the bytes that are left to send.
+type BackupRest = (File, u64);
+
+/// Reads the next part of a backup. The checksum has a message of its own.
+fn next_blob(mut file: File, left: u64) -> Result<Option<(SnapshotResponse, BackupRest)>, Status> {
+    let size = match left {
+        0 => return Ok(None),
+        1..=CHECKSUM_SIZE => left,
+        _ => BLOB_SIZE.min(left - CHECKSUM_SIZE),
+    };
+    let mut blob = vec![0; size as usize];
+    file.read_exact(&mut blob)?;
+    let response = SnapshotResponse {
+        header: None,
+        remaining_bytes: (left - size).saturating_sub(CHECKSUM_SIZE),
+        blob: blob.into(),
+        version: STORAGE_VERSION.into(),
+    };
+    Ok(Some((response, (file, left - size))))
+}

@@ -1,0 +1,338 @@
+//! Start and stop of a member's replica and ports.
+
+use std::fs::{self, File};
+use std::future::poll_fn;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use kiva_base::{Clock, ClusterId, Epoch, Feature, KeyRange, Peer, PeerId, PeerRole, Region};
+use kiva_engine::tree::{self, TreeEngine};
+use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_etcd::limits::RETRY_INTERVAL;
+use kiva_etcd::{EtcdMember, REGION, backup};
+use kiva_net::Listener;
+use kiva_raftlog::disk::FileDisk;
+use kiva_raftlog::{Log, LogOpenError};
+use kiva_raftstore::lost_peers::LostPeers;
+use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident, save_initial_region};
+use kiva_raftstore::open;
+use kiva_raftstore::options::Options;
+use kiva_scheduler::SchedulerOpenError;
+use kiva_scheduler::replica::LeaderReplica;
+use kiva_scheduler::state::{ETCD_FOUNDER, load_cluster_meta, load_version};
+use kiva_scheduler::storage::RecordStorage;
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::resources::MemoryLimit;
+use kiva_server_rpc::runtime::{
+    BackgroundRuntime, PortService, RunningServer, Shutdown, cores, serve, shutdown, spawn_guarded,
+};
+use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_transport::network::{LocalStore, TransportOptions};
+use kiva_server_transport::private_dir::create_engine_folder;
+use kiva_server_transport::replicas::{
+    ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
+    single_region,
+};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::config::EtcdConfig;
+use crate::host::{EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
+use crate::limits::{
+    ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
+};
+use crate::service::{ClientFront, GrpcLeaderPort, peer_service};
+use crate::{background, http};
+
+/// Reasons why a member cannot serve etcd's API.
+#[derive(Debug, thiserror::Error)]
+pub enum EtcdStartError {
+    /// Failure of a file, a thread or a socket.
+    #[error(transparent)]
+    Io(#[from] StartIoError),
+    /// Failure of the engine.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// Unreadable metadata of the member.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// Failure to open the Raft log.
+    #[error(transparent)]
+    Log(#[from] LogOpenError),
+    /// Failure to load the replica.
+    #[error(transparent)]
+    Replica(#[from] open::OpenStoreError),
+    /// Unreadable records of the scheduler.
+    #[error(transparent)]
+    Records(#[from] SchedulerOpenError),
+    /// Unreadable data of etcd's API.
+    #[error(transparent)]
+    Etcd(#[from] kiva_etcd::EtcdError),
+    /// Failure to load a backup of etcd.
+    #[error("cannot restore: {0}")]
+    Restore(#[from] backup::EtcdBackupError),
+}
+
+/// Thread of the group.
+pub struct RunningEtcd {
+    /// Shared state.
+    pub handle: EtcdHandle,
+    /// Requested when the work has ended.
+    pub failure: Shutdown,
+    runtime: BackgroundRuntime,
+    result: oneshot::Receiver<Result<(), EtcdStartError>>,
+}
+
+impl EtcdHost {
+    /// Creates the state of a member whose replica is not open yet.
+    pub fn new(config: EtcdConfig, stop: Shutdown) -> EtcdHandle {
+        let host = Arc::new(Self {
+            config,
+            monitor: Monitor::new(stop.clone()),
+            stop,
+            phase: watch::Sender::default(),
+            group: OnceLock::new(),
+        });
+        http::register_metrics(&host);
+        http::register_checks(&host);
+        host
+    }
+
+    /// Opens the replica in the background, and runs it until the member stops.
+    pub fn start(self: &Arc<Self>, place: EtcdPlace) -> Result<RunningEtcd, EtcdStartError> {
+        let mut runtime = BackgroundRuntime::start("etcd")
+            .map_err(io_error("start", "the thread of etcd's API"))?;
+        let ((alive, failure), (sender, result), host) =
+            (shutdown(), oneshot::channel(), self.clone());
+        runtime.spawn(self.stop.supervisor().task(
+            "the background work of etcd's API",
+            async move {
+                let ended = host.run(place).await;
+                let _ = sender.send(
+                    ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
+                );
+                drop(alive);
+            },
+        ));
+        Ok(RunningEtcd { handle: self.clone(), failure, runtime, result })
+    }
+
+    /// Serves clients on a further address.
+    pub fn serve_clients(self: &Arc<Self>, listener: Listener) -> io::Result<RunningServer> {
+        let host = self.clone();
+        let make = move || {
+            PortService::from_router(axum::Router::new())
+                .with_front(ClientFront::start(host.clone()))
+        };
+        serve("etcd-clients", listener, cores(), make, self.stop.clone())
+            .inspect(|server| self.monitor.add_port("client", server))
+    }
+
+    /// Serves only health checks and metrics on an address.
+    pub fn serve_health(self: &Arc<Self>, listener: Listener) -> io::Result<RunningServer> {
+        let routes = http::routes(self.clone());
+        serve(
+            "etcd-health",
+            listener,
+            1,
+            move || PortService::from_router(routes.clone()),
+            self.stop.clone(),
+        )
+        .inspect(|server| self.monitor.add_port("status", server))
+    }
+
+    /// Waits until the cluster version allows the group.
+    async fn enabled(&self, place: &EtcdPlace) -> Result<(), EtcdStartError> {
+        loop {
+            let view = place.scheduler.engine().snapshot();
+            // A member that has just joined has no records yet.
+            let has_records = load_cluster_meta(&*view)?.is_some();
+            let disabled = load_version(&*view)?.version.check(Feature::EtcdApi).err();
+            drop(view);
+            self.phase.send_modify(|phase| phase.disabled = disabled.filter(|_| has_records));
+            match disabled {
+                None => return Ok(()),
+                Some(_) if has_records => sleep(ETCD_GATE_POLL_INTERVAL).await,
+                Some(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn run(&self, place: EtcdPlace) -> Result<(), EtcdStartError> {
+        let mut stop = self.stop.clone();
+        let is_founder = async {
+            self.enabled(&place).await?;
+            place.is_founder().await
+        };
+        let is_founder = tokio::select! {
+            is_founder = is_founder => is_founder?,
+            () = stop.requested() => return Ok(()),
+        };
+        let engine = place.open_engine(&self.config, is_founder)?;
+        let (member, replicas) = place.open(&self.config, engine.clone())?;
+        replicas.watch_disk(&self.monitor);
+        let (end_streams, streams) = shutdown();
+        let peers = peer_service(
+            member.clone(),
+            replicas.network.service(replicas.snapshots.clone(), streams),
+        );
+        let port = GrpcLeaderPort::new(place.clone());
+        let (runner, mut failure) = (replicas.threads.inline_runner(), replicas.failure.clone());
+        let group = self.group.get_or_init(|| {
+            Arc::new(EtcdGroup {
+                member: member.clone(),
+                place,
+                engine,
+                runner: runner.clone(),
+                peers,
+            })
+        });
+        self.phase.send_modify(|_| {});
+        let supervisor = self.stop.supervisor().clone();
+        let tasks = [
+            spawn_guarded(supervisor.task("a store loop", poll_fn(move |it| runner.poll(it)))),
+            spawn_guarded(supervisor.task("the sequencer", async move { member.run(&port).await })),
+        ];
+        tokio::select! {
+            () = background::run(self, group) => {}
+            () = failure.requested() => {}
+            () = stop.requested() => group.transfer_leadership().await,
+        }
+        group.member.close();
+        drop((tasks, end_streams));
+        kiva_server_rpc::runtime::blocking(move || replicas.stop(&supervisor)).await;
+        Ok(())
+    }
+}
+
+impl RunningEtcd {
+    /// Waits until the replica has stopped after a requested shutdown.
+    pub fn join(mut self) -> Result<(), EtcdStartError> {
+        self.runtime.join();
+        self.result.try_recv().ok().flatten().unwrap_or(Ok(()))
+    }
+}
+
+impl EtcdPlace {
+    /// Waits until the founder of the group is recorded.
+    async fn is_founder(&self) -> Result<bool, EtcdStartError> {
+        let ((family, key), me) = (ETCD_FOUNDER, self.ident.store.get().to_be_bytes());
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        loop {
+            if let Some(founder) = self.scheduler.engine().snapshot().get(family, key)? {
+                return Ok(founder[..] == me);
+            }
+            if let Some(replica) = LeaderReplica::if_leader(&self.scheduler, &clock)
+                && let Ok(view) = replica.take_over().await
+                && view.snapshot.get(family, key)?.is_none()
+            {
+                let mut record = WriteBatch::new();
+                record.put(family, key, &me);
+                if replica.save(record).await.is_ok() {
+                    continue;
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn open(
+        &self,
+        config: &EtcdConfig,
+        engine: Arc<dyn Engine>,
+    ) -> Result<(Arc<EtcdMember>, RunningReplicas), EtcdStartError> {
+        let StoreIdent { cluster, store, .. } = self.ident;
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let settings = load_cluster_meta(&*self.scheduler.engine().snapshot())?
+            .map(|meta| meta.settings)
+            .unwrap_or_default();
+        let options = Options {
+            quorum_reads: self.quorum_reads,
+            log_entries_max: config.log_entries_max,
+            // A digest would read all data. `HashKV` compares the members on request.
+            consistency_check_ticks: NEVER_TICKS,
+            ..single_region(Duration::from_millis(settings.tick_ms.into()))
+        };
+        let path = self.path.join(LOG_FOLDER);
+        let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
+        let log =
+            Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: ETCD_SEGMENT_BYTES })?;
+        let mut opened =
+            open::open(store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
+        let member = EtcdMember::open(
+            cluster,
+            opened.router.clone(),
+            clock.clone(),
+            config.member_options(),
+        )?;
+        opened.set_observer(&member.observer());
+        // Another cluster id, so that a member of an earlier version refuses these messages instead
+        // of taking them for the scheduler's.
+        let cluster = ClusterId::new(cluster.get().wrapping_add(1).max(1)).expect("not zero");
+        let ports = ReplicaPorts {
+            local: LocalStore { cluster, store },
+            engine,
+            clock,
+            addresses: self.addresses.clone(),
+            transport: TransportOptions { group: Some("etcd"), ..self.transport.clone() },
+            placement: NoPlacement,
+        };
+        Ok((member, RunningReplicas::start(opened, &self.path, ports)?))
+    }
+
+    /// Opens the engine, and gives a new one its first records. Safe to repeat after a crash.
+    fn open_engine(
+        &self,
+        config: &EtcdConfig,
+        is_founder: bool,
+    ) -> Result<Arc<TreeEngine>, EtcdStartError> {
+        let path = self.path.join(ENGINE_FOLDER);
+        create_engine_folder(&self.path).map_err(io_error("create", path.display()))?;
+        MemoryLimit::of_process().warn_if_above("cache-bytes", config.cache_bytes);
+        let options = tree::Options {
+            cache_bytes: config.cache_bytes,
+            memtable_bytes: ETCD_MEMTABLE_BYTES,
+            bytes_per_sync: Some(ETCD_BYTES_PER_SYNC),
+            ..Default::default()
+        };
+        let engine = TreeEngine::open(&path, options)?;
+        if load_ident(&*engine.snapshot())?.is_some() {
+            return Ok(Arc::new(engine));
+        }
+        if kiva_etcd::MvccView::open(engine.snapshot())?.has_writes() {
+            tracing::warn!("discarding the data of an interrupted restore");
+            drop(engine);
+            fs::remove_dir_all(&path).map_err(io_error("remove", path.display()))?;
+            return self.open_engine(config, is_founder);
+        }
+        let mut batch = WriteBatch::new();
+        save_ident(&self.ident, &mut batch);
+        if is_founder {
+            if let Some(backup) = &config.restore_from {
+                tracing::info!(file = %backup.display(), "restoring a snapshot");
+                let mut file = File::open(backup).map_err(io_error("open", backup.display()))?;
+                if !config.skips_hash_check {
+                    backup::verify(&mut file)?;
+                }
+                let revision = backup::restore(file, &engine, token_key()?)?;
+                tracing::info!(revision, "restored a snapshot");
+            }
+            let store = self.ident.store;
+            let peer = Peer {
+                id: PeerId::new(store.get()).expect("not zero"),
+                store,
+                role: PeerRole::Voter,
+            };
+            save_initial_region(
+                Region { id: REGION, range: KeyRange::ALL, epoch: Epoch::FIRST, peers: vec![peer] },
+                &mut batch,
+            );
+        }
+        engine.write(&batch)?;
+        engine.flush()?;
+        Ok(Arc::new(engine))
+    }
+}

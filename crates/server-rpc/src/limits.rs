@@ -1,0 +1,211 @@
+//! Limits and timeouts, each with the reason for its value.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// Largest gRPC request in bytes, and largest command of a batch stream: twice the largest entry of
+/// the Raft log. Frames of a stream have no limit.
+pub const REQUEST_SIZE_MAX: usize = 16 * 1024 * 1024;
+
+/// Largest encoded gRPC response in bytes. Clients refuse more than 4 MiB by default, and pages are
+/// well below that; this limit only stops a bug before it fills the memory.
+pub const RESPONSE_SIZE_MAX: usize = 64 * 1024 * 1024;
+
+/// Largest request between nodes in bytes: writes that a member of etcd's group forwards.
+pub const NODE_REQUEST_SIZE_MAX: usize = 2 * ETCD_REQUEST_SIZE_MAX;
+
+/// Factor by which such a request may have more fields than one of a client: it has several.
+pub const NODE_FIELDS_FACTOR: usize = 4;
+
+/// Minimum size at which a chunk of a response is counted until the client has read it. Smaller
+/// ones take less memory than the state of their request.
+pub const COUNTED_CHUNK_SIZE_MIN: usize = 1024;
+
+/// Minimum size at which the fields of a request are counted. A smaller one takes 32 KiB at most
+/// once it is decoded.
+pub const INSPECTED_MESSAGE_SIZE_MIN: usize = 512;
+
+/// Minimum size at which a request or a response always counts towards the limits of its port.
+/// Smaller ones mostly fit into one frame.
+pub const LARGE_MESSAGE_SIZE_MIN: usize = 16 * 1024;
+
+/// Memory of a connection for smaller ones in bytes, which it has however busy its port is.
+pub const CONNECTION_ALLOWANCE: usize = 256 * 1024;
+
+/// Least and most memory for requests on a port that is not a store's, in bytes. Clients that look
+/// up thousands of ranges send some megabytes.
+pub const PORT_MEMORY: Range<usize> = REQUEST_SIZE_MAX..8 * REQUEST_SIZE_MAX;
+
+/// Multiple of a port's memory for single responses from which further large ones are dropped:
+/// a quarter of a store's budget, and on other ports 1 GiB at most.
+pub const UNREAD_FACTOR_MAX: usize = 8;
+
+/// Longest wait for the rest of a request, and for a client that has used up its share to read a
+/// response. Clients give up earlier.
+pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The same while other clients are refused for lack of that memory: enough for the largest
+/// response at 50 Mbit/s.
+pub const CONTENDED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval of the checks of these timeouts.
+pub const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which the rest of a request is read and discarded after an early response: several
+/// round trips, after which the client has stopped sending.
+pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Largest request without a client certificate in bytes. A health check has the name of a service.
+pub const ANONYMOUS_REQUEST_SIZE_MAX: usize = 4 * 1024;
+
+/// Concurrent requests of a connection without a certificate.
+pub const ANONYMOUS_STREAMS_MAX: u32 = 16;
+
+/// Flow-control window of such a connection in bytes: the least that HTTP/2 starts with.
+pub const ANONYMOUS_WINDOW: u32 = 64 * 1024;
+
+/// Connections without a certificate per process: probes, load balancers and Prometheus.
+pub const ANONYMOUS_CONNECTIONS_MAX: usize = 256;
+
+/// Memory for the responses to them in bytes, per port: dozens of pages of metrics.
+pub const ANONYMOUS_MEMORY_MAX: usize = 8 * 1024 * 1024;
+
+/// HTTP/2 flow-control window of one stream in bytes.
+pub const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
+
+/// HTTP/2 flow-control window of one connection in bytes, over all its streams.
+pub const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
+
+/// Largest HTTP/2 frame from clients in bytes: twice the usual size, because every frame is a
+/// separate read and wakes a thread. Larger ones brought no measurable gain, and partial frames are
+/// memory per connection that no budget counts.
+pub const HTTP_FRAME_SIZE: u32 = 32 * 1024;
+
+/// Bytes that a connection reads before its requests run: one frame. A thread has many connections,
+/// and all bytes they have read are in memory.
+pub const READ_BUDGET: usize = HTTP_FRAME_SIZE as usize;
+
+/// Concurrent requests per connection. Load generators put some thousands on one connection; each
+/// open stream costs about a kilobyte.
+pub const STREAMS_MAX: u32 = 16 * 1024;
+
+/// Requests of one connection that may be cancelled before the server has accepted them. Beyond
+/// that the connection is closed with all its calls, so short deadlines against a busy store must
+/// not reach the limit. Each costs no more than an open request, and the requests read in one poll
+/// are accepted before the next.
+pub const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
+
+/// Largest size of a request's headers in bytes. gRPC clients send some hundred.
+pub const HEADERS_SIZE_MAX: u32 = 16 * 1024;
+
+/// Streams of one connection that the server may reset for errors of the client, such as frames
+/// that arrive long after an early response. The count never falls, and at the limit the connection
+/// is closed with all its calls. Without a limit, resets that a client does not read would pile up.
+pub const ERROR_RESETS_MAX: usize = STREAMS_MAX as usize;
+
+/// Connections of clients per process, if the limit of open files allows as many.
+pub const CONNECTIONS_MAX: usize = 8 * 1024;
+
+/// Limit of open files to which a server raises its own, if the hard limit allows.
+pub const OPEN_FILES_WANTED: u64 = 1024 * 1024;
+
+/// Limit of open files below which a server warns. Connections take up to half of it, and an engine
+/// has some hundred files open.
+pub const OPEN_FILES_MIN: u64 = 4 * 1024;
+
+/// Accepted connections in the queue of a runtime. When it is full the listener pauses, and new
+/// connections wait in the system's backlog.
+pub const ACCEPT_QUEUE_MAX: usize = 64;
+
+/// Time for requests in progress to complete after a shutdown was requested.
+pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+/// Interval of pings to a silent HTTP/2 peer, which detect machines that have disappeared.
+pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Timeout of such a ping.
+pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Timeout for the header of an HTTP/1.1 request.
+pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for the handshake on a port with TLS, and then for the first request or the preface of
+/// HTTP/2. A client without a certificate has to make a request.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Most bytes that are read from a refused connection, so that it receives the reason: more than a
+/// client sends before it reads.
+pub const REFUSED_BYTES_MAX: u64 = 128 * 1024;
+
+/// Interval at which the files of TLS are compared with those in use. A change of time or size is
+/// noticed earlier, by the next connection.
+pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time before the end of a certificate at which warnings begin: enough for a slow procedure.
+pub const EXPIRY_WARNING_AHEAD: Duration = Duration::from_secs(30 * 86_400);
+
+/// Interval of these warnings.
+pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+/// Interval at which one refusal of one host is logged. Refused clients retry all the time.
+pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Most different refusals that are logged per [`REFUSAL_LOG_INTERVAL`], so that a client without a
+/// certificate cannot fill the disk.
+pub const THROTTLED_LINES_MAX: usize = 256;
+
+/// Pause of the listener after a failed accept, for example for lack of file descriptors.
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Time for a starting store to find a scheduler, and for a member to find the others.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval of probes for other servers at the endpoints of a scheduler. The first one follows the
+/// first failure.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Timeout of the check whether other machines can reach an address.
+pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval at which a server that does not answer at its advertised address tries again and warns.
+pub const SELF_DIAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Pause before the next attempt to reach a scheduler.
+pub const SCHEDULER_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Timeout of a call to the scheduler.
+pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for one check of a probe. A supervisor that waits for some seconds learns the reason.
+pub const PROBE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Size of a request to change the log level: room for dozens of modules.
+pub const LOG_FILTER_SIZE_MAX: usize = 4096;
+
+/// Interval of reports of the resolved timestamp. Clients with stale reads ask for it every two
+/// seconds.
+pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between the version reports of a node: the delay of a new cluster version or a drain.
+pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
+/// not ready. Longer than a leader waits: that has a better disk to compare with.
+pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);
+
+/// Longest round trip after which the cluster time in an answer is still used.
+pub const CLUSTER_TIME_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Default memory budget of a store in bytes where the memory of the machine is unknown, and the
+/// largest default for all stores of a cluster in one process.
+pub const STORE_MEMORY_BYTES: u64 = 1024 * 1024 * 1024;
+
+/// Smallest memory budget of a store in bytes: an entry of the largest size must fit into each
+/// part.
+pub const STORE_MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
+
+/// Upper bound of `max-request-bytes` of etcd's API. Its documentation advises at most 10 MiB.
+pub const ETCD_REQUEST_SIZE_MAX: usize = 32 * 1024 * 1024;
+
+const _: () = assert!(STREAM_WINDOW <= CONNECTION_WINDOW);
+const _: () = assert!(REQUEST_SIZE_MAX <= RESPONSE_SIZE_MAX);

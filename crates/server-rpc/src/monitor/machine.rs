@@ -1,0 +1,59 @@
+//! Disks and clock of a server's machine, for its probes, its log and its reports to the scheduler.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kiva_base::Clock;
+use kiva_raftlog::Log;
+use kiva_scheduler::node_report::{HungDisk, NodeReport};
+
+use super::MetricsText;
+use crate::clock::{ClusterClock, SystemClock};
+use crate::limits::DISK_HUNG_AFTER;
+
+/// Observer of the Raft logs and the clock of one server.
+#[derive(Default)]
+pub struct MachineMonitor {
+    /// Clock that follows the cluster time.
+    pub clock: Arc<ClusterClock>,
+    /// Logs with their directories.
+    logs: Mutex<Vec<(String, Log)>>,
+    /// True if the last report had a hung disk.
+    was_hung: AtomicBool,
+}
+
+impl MachineMonitor {
+    /// Watches the writes of the log in the directory at `path`.
+    pub fn add_log(&self, path: &Path, log: Log) {
+        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        logs.push((path.display().to_string(), log));
+    }
+
+    /// Returns the disk on which a write has been waiting for [`DISK_HUNG_AFTER`], if any.
+    pub fn hung_disk(&self) -> Option<HungDisk> {
+        let now = SystemClock.now();
+        let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let waits = logs.iter().map(|(path, log)| (log.slow_store().longest_wait(now), path));
+        let (waited, path) = waits.max().filter(|(waited, _)| *waited >= DISK_HUNG_AFTER)?;
+        Some(HungDisk { path: path.clone(), waited })
+    }
+
+    /// Returns the next report to the scheduler, and logs when a disk hangs or recovers.
+    pub fn report(&self) -> NodeReport {
+        let hung_disk = self.hung_disk();
+        match (self.was_hung.swap(hung_disk.is_some(), Ordering::Relaxed), &hung_disk) {
+            (false, Some(disk)) => tracing::error!("the disk hangs: {disk}"),
+            (true, None) => tracing::info!("the disk responds again"),
+            _ => {}
+        }
+        NodeReport { wall_ms: Some(SystemClock.wall_ms()), hung_disk, ..NodeReport::default() }
+    }
+
+    pub(super) fn write_metrics(&self, out: &mut MetricsText) {
+        out.gauge("kiva_disk_hung", "1 while a write of the Raft log does not finish.")
+            .sample(&[], u8::from(self.hung_disk().is_some()));
+        out.gauge("kiva_clock_offset_seconds", "Lead of the system clock over the cluster time.")
+            .sample(&[], self.clock.offset_ms() as f64 / 1_000.0);
+    }
+}

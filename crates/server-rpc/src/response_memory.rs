@@ -1,0 +1,175 @@
+//! Memory accounting of unread responses.
+//!
+//! A response stays in memory until the client reads it, so a client that requests much and reads
+//! nothing would fill the memory. A chunk therefore counts until its connection has sent it. Beyond
+//! the connection's share:
+//!
+//! | response | consequence |
+//! |---|---|
+//! | of a store's read | it is replaced by `server is busy`, and the client repeats the read |
+//! | of a stream | the stream waits until the client has read |
+//! | of any other call | it is sent, and the next calls of the connection wait until it is read |
+//!
+//! Calls that run already can still exceed the limit of the port many times over. As a last resort
+//! their responses are dropped, and the client learns that the outcome is unknown.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, stream};
+use hyper::body::{Frame, SizeHint};
+use kiva_api::admission::AdmissionClass;
+use kiva_base::RegionError;
+use tonic::Status;
+
+use crate::call_memory::CallMemory;
+use crate::grpc::{MethodInfo, busy_response};
+use crate::grpc_message;
+use crate::limits::COUNTED_CHUNK_SIZE_MIN;
+
+/// Class of the chunks of streams and of HTTP responses.
+const STREAMED: AdmissionClass = AdmissionClass::LongRead;
+
+/// Response body whose chunks count until they are sent.
+pub(crate) struct CountedResponse {
+    body: Body,
+    call: Arc<CallMemory>,
+    has_started: bool,
+    /// Wait of a stream for its client.
+    pause: Option<BoxFuture<'static, ()>>,
+}
+
+impl CountedResponse {
+    /// Adds accounting to a body.
+    pub(crate) fn new(body: Body, call: Arc<CallMemory>) -> Self {
+        Self { body, call, has_started: false, pause: None }
+    }
+
+    fn is_stream(&self) -> bool {
+        self.call.method().is_some_and(|method| method.is_server_streaming)
+    }
+
+    fn count(&mut self, chunk: Bytes) -> Result<Bytes, RegionError> {
+        let has_started = std::mem::replace(&mut self.has_started, true);
+        let (call, size) = (&self.call, chunk.len());
+        if size < COUNTED_CHUNK_SIZE_MIN || call.is_batch {
+            return Ok(chunk);
+        }
+        let held = if has_started || self.is_stream() || call.is_between_nodes() {
+            call.connection.track_response(STREAMED, size)
+        } else if let Some(class) = call.method().and_then(read_class) {
+            call.connection.reserve_read(class, size)?
+        } else {
+            call.connection.reserve_response(response_class(call), size)?
+        };
+        Ok(hold(chunk, held))
+    }
+
+    /// Returns the body that takes the place of a response for which there is no memory.
+    fn replacement(&self, busy: RegionError) -> Result<Body, axum::Error> {
+        let status = dropped_response(&busy);
+        if !self.call.is_grpc {
+            return Err(axum::Error::new(status));
+        }
+        let read = self.call.method().filter(|method| read_class(method).is_some());
+        Ok(match read.and_then(|method| busy_response(method, busy)) {
+            Some(response) => response.into_body(),
+            None => Body::new(grpc_message::response(stream::empty(), async { status })),
+        })
+    }
+}
+
+impl HttpBody for CountedResponse {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let connection = &self.call.connection;
+        if self.pause.is_none()
+            && connection.is_at_share(STREAMED)
+            && self.is_stream()
+            && !self.call.is_batch
+        {
+            self.pause = Some(Box::pin(connection.clone().below_share(STREAMED)));
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
+        let chunk = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(chunk) => chunk,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+            },
+            end => return Poll::Ready(end),
+        };
+        match self.count(chunk) {
+            Ok(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
+            Err(busy) => {
+                self.body = self.replacement(busy)?;
+                Pin::new(&mut self.body).poll_frame(context)
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Returns the wait of a new call for its client to read earlier responses, if it has to wait.
+pub(crate) fn backpressure(call: &CallMemory) -> Option<BoxFuture<'static, ()>> {
+    let class = response_class(call);
+    let has_to_wait = call.connection.is_at_share(class) && !call.is_between_nodes();
+    has_to_wait.then(|| call.connection.clone().below_share(class).boxed())
+}
+
+/// Returns the class of a response that is neither a stream nor that of a store's read.
+fn response_class(call: &CallMemory) -> AdmissionClass {
+    if call.is_grpc { AdmissionClass::PointRead } else { STREAMED }
+}
+
+/// Returns the admission class of a store's method that is known to change nothing.
+fn read_class(method: &MethodInfo) -> Option<AdmissionClass> {
+    method.region_error_field?;
+    match method.path.rsplit_once('/')?.1 {
+        "RawGet" | "KvGet" => Some(AdmissionClass::PointRead),
+        "RawBatchGet" | "RawScan" | "RawBatchScan" | "KvBatchGet" | "KvBufferBatchGet"
+        | "KvScan" | "KvScanLock" | "Coprocessor" | "ScanChanges" | "Step" => {
+            Some(AdmissionClass::LongRead)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the status of a call that was executed, and whose response was dropped.
+pub fn dropped_response(busy: &RegionError) -> Status {
+    Status::unavailable(format!("the response was dropped, and the outcome is unknown: {busy}"))
+}
+
+/// Attaches reservations to bytes, which release them when they are dropped.
+pub fn hold(bytes: Bytes, reservations: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(CountedBytes { bytes, _reservations: reservations })
+}
+
+struct CountedBytes<P> {
+    bytes: Bytes,
+    _reservations: P,
+}
+
+impl<P> AsRef<[u8]> for CountedBytes<P> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,11 @@
+//! The process of a scheduler member: its [start](scheduler), PD's [gRPC](service) and [HTTP](http)
+//! interfaces, and the status page.
+
+mod cluster_status;
+pub mod config;
+pub mod http;
+mod leader_proxy;
+pub mod limits;
+pub mod scheduler;
+pub mod service;
+mod tidb_txns;

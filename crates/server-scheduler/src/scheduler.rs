@@ -1,0 +1,282 @@
+//! One member of the scheduler, assembled: directory, engine, log, replica, services.
+//!
+//! Start-up order:
+//!
+//! 1. open the engine, load the member's id, and answer probes and members that discover this one
+//! 2. without an id, join or bootstrap a cluster ([`bootstrap`])
+//! 3. open the replica of the scheduler's region, and take part in its Raft group
+//! 4. serve requests while this member leads, otherwise forward them to the leader
+//!    ([`crate::leader_proxy`])
+
+mod addresses;
+mod background;
+mod bootstrap;
+mod gc;
+mod grpc;
+mod member_port;
+mod metrics;
+mod migration;
+mod start;
+mod status_page;
+mod upgrade;
+mod users;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use kiva_base::{KeyRange, PeerRole, StoreId};
+use kiva_engine::EngineError;
+use kiva_net::Listener;
+use kiva_raftlog::LogOpenError;
+use kiva_raftstore::meta::MetaError;
+use kiva_raftstore::open;
+use kiva_scheduler::regions::RegionHeartbeat;
+use kiva_scheduler::settings::SettingsMismatch;
+use kiva_scheduler::{Scheduler, SchedulerOpenError};
+use kiva_server_etcd::{EtcdStartError, RunningEtcd};
+use kiva_server_rpc::config::ServerConfigError;
+use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::runtime::{
+    BackgroundRuntime, RunningServer, ServerFailure, Shutdown, ShutdownTrigger,
+};
+use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_transport::replicas::RunningReplicas;
+use tokio::time::sleep;
+
+use crate::config::SchedulerConfig;
+use member_port::MemberPort;
+use start::MemberStart;
+
+/// Interval between checks whether every region has a leader. An election takes about a hundred of
+/// them.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Checks between two warnings about regions without a leader: ten seconds.
+const POLLS_PER_WARNING: u32 = 1_000;
+
+/// Errors that prevent a member of the scheduler from starting or from a clean stop.
+#[derive(Debug, thiserror::Error)]
+pub enum SchedulerStartError {
+    /// Invalid settings.
+    #[error(transparent)]
+    Config(#[from] ServerConfigError),
+    /// Failure of a file, a thread or a socket.
+    #[error(transparent)]
+    Io(#[from] StartIoError),
+    /// Failure of the engine.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// Unreadable metadata of the member.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// Failure to open the Raft log.
+    #[error(transparent)]
+    Log(#[from] LogOpenError),
+    /// Failure to load the replica.
+    #[error(transparent)]
+    Replica(#[from] open::OpenStoreError),
+    /// Unreadable records of the scheduler.
+    #[error(transparent)]
+    Records(#[from] SchedulerOpenError),
+    /// A setting differs from the one that the cluster was created with.
+    #[error(transparent)]
+    Settings(#[from] SettingsMismatch),
+    /// Unreadable data of etcd's API.
+    #[error(transparent)]
+    Etcd(#[from] kiva_etcd::EtcdError),
+    /// Failure to load a backup of etcd.
+    #[error("cannot restore: {0}")]
+    Restore(#[from] kiva_etcd::backup::EtcdBackupError),
+    /// The directory belongs to a store, whose id a member may have as well.
+    #[error(
+        "{path} belongs to a store: give the scheduler its own --data-dir",
+        path = path.display()
+    )]
+    StoreDirectory {
+        /// Data directory.
+        path: PathBuf,
+    },
+    /// Failure of the running member.
+    #[error(transparent)]
+    Failed(#[from] ServerFailure),
+    /// The existing members refuse this one.
+    #[error("cannot join the scheduler: {reason}")]
+    JoinRefused {
+        /// Reason of the refusal.
+        reason: String,
+    },
+}
+
+impl From<EtcdStartError> for SchedulerStartError {
+    fn from(error: EtcdStartError) -> Self {
+        match error {
+            EtcdStartError::Io(error) => error.into(),
+            EtcdStartError::Engine(error) => error.into(),
+            EtcdStartError::Meta(error) => error.into(),
+            EtcdStartError::Log(error) => error.into(),
+            EtcdStartError::Replica(error) => error.into(),
+            EtcdStartError::Records(error) => error.into(),
+            EtcdStartError::Etcd(error) => error.into(),
+            EtcdStartError::Restore(error) => error.into(),
+        }
+    }
+}
+
+/// Handle of a running scheduler member.
+#[must_use = "a scheduler runs until it is joined"]
+pub struct RunningScheduler {
+    serving: RunningServer,
+    peers: RunningServer,
+    port: MemberPort,
+    background: BackgroundRuntime,
+    /// Ends the background work of the member.
+    background_end: ShutdownTrigger,
+    failures: [Shutdown; 3],
+    etcd: RunningEtcd,
+    replicas: RunningReplicas,
+}
+
+/// Starts a member on addresses that are already bound, one for clients and one for other members.
+/// Returns once it belongs to a cluster. The member stops when `stop` is requested; then call
+/// [`RunningScheduler::join`].
+pub fn run(
+    config: &SchedulerConfig,
+    listener: impl Into<Listener>,
+    peer_listener: impl Into<Listener>,
+    stop: Shutdown,
+) -> Result<RunningScheduler, SchedulerStartError> {
+    let (listener, peer_listener) = (listener.into(), peer_listener.into());
+    let (address, peer_address) = (local_addr(&listener)?, local_addr(&peer_listener)?);
+    let start = MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
+    let meeting = start.serve_members(peer_listener)?;
+    let (serving, route, proxy) = start.serve_clients(listener)?;
+    let mut background = BackgroundRuntime::start("leadership")
+        .map_err(io_error("start", "the leadership thread"))?;
+    start.check_addresses(&background, address, peer_address);
+    start.monitor.set_starting("the member waits for the others, to join or create the cluster");
+    let bootstrapped = start.bootstrap(&background, &meeting)?;
+    start.monitor.set_starting("the member opens its data");
+    let ident = bootstrapped.ident;
+    let (replicas, etcd) = start.start_replicas(bootstrapped)?;
+    let port = start.member_port(ident, route, &replicas);
+    let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
+    let (background_end, ended) =
+        start.start_background(&mut background, ident, &replicas, port.clone(), peer_route);
+    let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
+    etcd.handle.monitor.set_started();
+    Ok(RunningScheduler {
+        serving,
+        peers,
+        port,
+        background,
+        background_end,
+        failures,
+        etcd,
+        replicas,
+    })
+}
+
+impl RunningScheduler {
+    /// Address for clients.
+    pub fn address(&self) -> SocketAddr {
+        self.serving.address()
+    }
+
+    /// Address for other members.
+    pub fn peer_address(&self) -> SocketAddr {
+        self.peers.address()
+    }
+
+    /// Handle to etcd's API on this member.
+    pub fn etcd(&self) -> &kiva_server_etcd::EtcdHandle {
+        &self.etcd.handle
+    }
+
+    /// Probes and metrics of the member.
+    pub fn monitor(&self) -> &Monitor {
+        &self.etcd.handle.monitor
+    }
+
+    /// Scheduler in this process; `None` while another member leads.
+    pub fn scheduler(&self) -> Option<Scheduler> {
+        self.port.scheduler().borrow().clone()
+    }
+
+    /// Waits until the leader of every region has sent a heartbeat since this scheduler began to
+    /// lead, so that clients are sent to stores that serve them. Returns at once on a member that
+    /// does not lead.
+    pub fn wait_for_leaders(&self) -> impl Future<Output = ()> + Send + use<> {
+        let leads = self.port.scheduler();
+        async move {
+            let mut attempts = 0_u32;
+            loop {
+                let Some(scheduler) = leads.borrow().clone() else { return };
+                let regions = scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default();
+                let is_led =
+                    |report: &RegionHeartbeat| report.is_reported() && report.leader.is_some();
+                let waiting = regions.iter().filter(|report| !is_led(report)).count();
+                if waiting == 0 {
+                    return;
+                }
+                attempts += 1;
+                if attempts.is_multiple_of(POLLS_PER_WARNING) {
+                    tracing::warn!(waiting, "waiting for regions without a leader");
+                }
+                sleep(LEADER_POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the stores without which a region has no majority while only `running` are up. Empty
+    /// on a member that does not lead.
+    pub fn missing_stores(&self, running: &[StoreId]) -> BTreeSet<StoreId> {
+        let regions = self.scheduler().and_then(|it| it.regions(&KeyRange::ALL, usize::MAX).ok());
+        let mut missing = BTreeSet::new();
+        for report in regions.unwrap_or_default() {
+            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
+            let (up, down): (Vec<_>, Vec<_>) =
+                voters.map(|peer| peer.store).partition(|store| running.contains(store));
+            if up.len() <= down.len() {
+                missing.extend(down);
+            }
+        }
+        missing
+    }
+
+    /// Ready when the disk has failed, a task has panicked, or the member was removed: it has to be
+    /// stopped.
+    pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let failures = self
+            .failures
+            .clone()
+            .map(|mut failure| async move { failure.requested().await }.boxed());
+        let panicked = self.monitor().supervisor().failed().boxed();
+        select_all(failures.into_iter().chain([panicked])).map(|_| ())
+    }
+
+    /// Waits until the member has stopped after a requested shutdown: requests answered, region
+    /// heartbeats saved, memtables flushed. Returns the failure of the member, if it had one.
+    pub fn join(self) -> Result<(), SchedulerStartError> {
+        let supervisor = self.monitor().supervisor().clone();
+        self.serving.join();
+        let last = self.port.scheduler().borrow().clone();
+        // The state that a panic has left behind is not saved.
+        if let Some(scheduler) = last.filter(|_| supervisor.check().is_ok()) {
+            // A failure is ignored: another member may have taken over.
+            let _ = self.background.block_on(async move { scheduler.maintain().await });
+        }
+        self.background_end.request();
+        self.background.join();
+        let stopped = self.etcd.join().map_err(Into::into);
+        self.peers.join();
+        self.replicas.stop(&supervisor);
+        stopped.and(supervisor.check().map_err(Into::into))
+    }
+}
+
+fn local_addr(listener: &Listener) -> Result<SocketAddr, SchedulerStartError> {
+    Ok(listener.address().map_err(io_error("read the address of", "a socket"))?)
+}

@@ -1,0 +1,217 @@
+//! Connects the client port of a member to the current leader of the scheduler.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kiva_base::StoreId;
+use kiva_engine::Engine;
+use kiva_net::Dialer;
+use kiva_scheduler::leadership::{self, LeaderObserver};
+use kiva_scheduler::{Instruction, Scheduler, state};
+use kiva_server_etcd::EtcdHandle;
+use kiva_server_rpc::runtime::{self, PortService, ShutdownTrigger};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::users::MemberUsers;
+use crate::http;
+use crate::leader_proxy::{AddressLookup, LeaderRoute};
+use crate::limits::LEADER_WAIT_MAX;
+use crate::service::scheduler::SchedulerService;
+
+/// Client port of this member: serves the local scheduler while it leads, otherwise forwards.
+/// Clones share the state.
+#[derive(Clone)]
+pub(super) struct MemberPort {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    me: StoreId,
+    /// Engine with the applied list of members.
+    engine: Arc<dyn Engine>,
+    etcd: EtcdHandle,
+    users: Option<MemberUsers>,
+    dialer: Dialer,
+    reported_version: Arc<str>,
+    route: watch::Sender<LeaderRoute>,
+    /// Local scheduler while this member leads.
+    scheduler: watch::Sender<Option<Scheduler>>,
+    term: Mutex<LeaderTerm>,
+}
+
+/// State that belongs to one term of leadership.
+#[derive(Default)]
+struct LeaderTerm {
+    service: Option<SchedulerService>,
+    /// Ends the streams of this term's clients.
+    streams: Option<ShutdownTrigger>,
+    /// True during shutdown: new streams end at once.
+    is_over: bool,
+}
+
+impl MemberPort {
+    pub(super) fn new(
+        me: StoreId,
+        engine: Arc<dyn Engine>,
+        etcd: EtcdHandle,
+        users: Option<MemberUsers>,
+        dialer: Dialer,
+        reported_version: Arc<str>,
+        route: watch::Sender<LeaderRoute>,
+    ) -> Self {
+        let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
+        route.send_replace(no_leader(me, &engine));
+        Self {
+            shared: Arc::new(Shared {
+                me,
+                engine,
+                etcd,
+                users,
+                dialer,
+                reported_version,
+                route,
+                scheduler,
+                term,
+            }),
+        }
+    }
+
+    /// Local scheduler while this member leads.
+    pub(super) fn scheduler(&self) -> watch::Receiver<Option<Scheduler>> {
+        self.shared.scheduler.subscribe()
+    }
+
+    /// Client addresses of the other members as applied here, the leader first if it is known.
+    pub(super) fn other_members(&self) -> Vec<String> {
+        let mut other_members = match &*self.shared.route.borrow() {
+            LeaderRoute::Remote(find) => Vec::from_iter(find()),
+            LeaderRoute::Local(_) | LeaderRoute::NoLeader(_) => Vec::new(),
+        };
+        if let Ok(members) = state::load_members(&*self.shared.engine.snapshot()) {
+            let known = members.present().filter(|member| member.id != self.shared.me);
+            other_members.extend(known.map(|member| member.client_address.clone()));
+        }
+        other_members
+    }
+
+    /// Logs a warning when there is no leader for longer than an election takes. Never returns.
+    pub(super) async fn warn_without_leader(&self) {
+        let is_without_leader = |route: &LeaderRoute| matches!(route, LeaderRoute::NoLeader(_));
+        let mut changes = self.shared.route.subscribe();
+        loop {
+            let _ = changes.wait_for(is_without_leader).await.map(drop);
+            let filled = changes.wait_for(|route| !is_without_leader(route));
+            if timeout(LEADER_WAIT_MAX, filled).await.is_ok() {
+                continue;
+            }
+            let why = match &*changes.borrow() {
+                LeaderRoute::NoLeader(why) => why.clone(),
+                LeaderRoute::Local(_) | LeaderRoute::Remote(_) => continue,
+            };
+            tracing::warn!(%why, "the scheduler has no leader");
+            let _ = changes.wait_for(|route| !is_without_leader(route)).await.map(drop);
+        }
+    }
+
+    /// Keeps the users and roles of this member up to date. Never returns.
+    pub(super) async fn refresh_users(&self) {
+        match &self.shared.users {
+            Some(users) => users.run().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Ends all client streams; their clients look for another member.
+    pub(super) fn end_streams(&self) {
+        let mut term = self.term();
+        term.is_over = true;
+        term.streams = None;
+    }
+
+    fn term(&self) -> std::sync::MutexGuard<'_, LeaderTerm> {
+        self.shared.term.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Route without a leader, with the members to start. Clients recognise the first two words of the
+/// reason.
+fn no_leader(me: StoreId, engine: &Arc<dyn Engine>) -> LeaderRoute {
+    let members = state::load_members(&*engine.snapshot());
+    let other_members: Vec<_> = members.iter().flat_map(|members| members.present()).collect();
+    let other_members = other_members.into_iter().filter(|member| member.id != me);
+    let other_members: Vec<_> = other_members
+        .map(|member| format!("{} at {}", member.name, member.client_address))
+        .collect();
+    LeaderRoute::NoLeader(match other_members.is_empty() {
+        true => "not leader: this scheduler member is not elected yet".into(),
+        false => {
+            let other_members = other_members.join(", ");
+            format!("not leader: the scheduler needs a majority of members; start {other_members}")
+                .into()
+        }
+    })
+}
+
+/// Lookup of a member's client address in the records applied here.
+fn address_lookup(engine: &Arc<dyn Engine>, member: StoreId) -> AddressLookup {
+    let engine = engine.clone();
+    Arc::new(move || match state::load_members(&*engine.snapshot()) {
+        Ok(members) => members.get(member).map(|member| member.client_address.clone()),
+        Err(error) => {
+            tracing::error!(%error, "cannot read the list of members");
+            None
+        }
+    })
+}
+
+impl LeaderObserver for MemberPort {
+    fn on_leader_change(&self, route: leadership::SchedulerLeader) {
+        let shared = &self.shared;
+        // After a crash the records have only now caught up with the log.
+        shared.users.iter().for_each(MemberUsers::refresh);
+        let mut term = self.term();
+        let (leads, route) = match route {
+            leadership::SchedulerLeader::Local(scheduler) => {
+                let (trigger, shutdown) = runtime::shutdown();
+                let (etcd, dialer) = (shared.etcd.clone(), shared.dialer.clone());
+                let version = shared.reported_version.clone();
+                let service = SchedulerService::new(
+                    scheduler.clone(),
+                    shared.me,
+                    etcd,
+                    dialer,
+                    version,
+                    shutdown,
+                );
+                let routes = service.clone().into_routes();
+                let port_service = PortService::new(routes, http::routes(service.clone()));
+                term.service = Some(service);
+                term.streams = Some(trigger).filter(|_| !term.is_over);
+                (Some(scheduler), LeaderRoute::Local(port_service))
+            }
+            leadership::SchedulerLeader::Remote(leader) => {
+                (None, LeaderRoute::Remote(address_lookup(&shared.engine, leader)))
+            }
+            leadership::SchedulerLeader::Unknown => (None, no_leader(shared.me, &shared.engine)),
+        };
+        if leads.is_none() {
+            (term.service, term.streams) = (None, None);
+        }
+        drop(term);
+        shared.route.send_replace(route);
+        shared.scheduler.send_replace(leads);
+    }
+
+    fn send_instruction(&self, instruction: Instruction) {
+        if let Some(service) = &self.term().service {
+            service.send_instruction(instruction);
+        }
+    }
+
+    /// Lets a member vote once it does in etcd's group. A learner of that group then neither counts
+    /// as a successor, nor blocks the scheduler when it dies.
+    fn may_vote(&self, member: StoreId) -> bool {
+        let etcd = &self.shared.etcd;
+        etcd.awaits_upgrade().is_some() || etcd.voters().contains(&member)
+    }
+}

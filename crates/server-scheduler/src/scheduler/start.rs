@@ -1,0 +1,372 @@
+//! Steps of a member's start, in their order.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router as HttpRouter;
+use futures_util::future::{Either, select};
+use kiva_base::Clock;
+use kiva_engine::Engine;
+use kiva_engine::tree::{self, TreeEngine};
+use kiva_net::{Dialer, Listener};
+use kiva_raftlog::Log;
+use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::lost_peers::LostPeers;
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
+use kiva_raftstore::open;
+use kiva_raftstore::options::Options;
+use kiva_scheduler::LeadershipLost;
+use kiva_scheduler::leadership::LeaderLoop;
+use kiva_scheduler::replica::is_member_region;
+use kiva_server_etcd::service::{ClientFront, PeerFront};
+use kiva_server_etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::config::advertised_address;
+use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::reachability::AdvertisedAddress;
+use kiva_server_rpc::runtime::{
+    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger, cores,
+    random_seed, serve, shutdown, spawn,
+};
+use kiva_server_rpc::start_error::io_error;
+use kiva_server_transport::network::{LocalStore, TransportOptions};
+use kiva_server_transport::private_dir::create_engine_folder;
+use kiva_server_transport::replicas::{
+    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
+    single_region,
+};
+use tokio::sync::watch;
+use tonic::service::Routes;
+
+use super::SchedulerStartError;
+use super::addresses::MemberAddressResolver;
+use super::background::{FileSettings, MemberTask};
+use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
+use super::member_port::MemberPort;
+use super::status_page::StatusPage;
+use super::upgrade::UpgradeTask;
+use super::users::MemberUsers;
+use crate::config::{BootstrapMode, SchedulerConfig};
+use crate::leader_proxy::{LeaderProxy, LeaderRoute};
+use crate::limits::{
+    MEMBER_SEGMENT_BYTES, MEMBER_TICK, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
+    UPGRADE_DELAY_MS,
+};
+use crate::service::discovery::DiscoveryService;
+
+/// Settings and handles that all steps share.
+pub(super) struct MemberStart<'a> {
+    config: &'a SchedulerConfig,
+    member_config: MemberConfig,
+    clock: Arc<dyn Clock>,
+    engine: Arc<TreeEngine>,
+    etcd: EtcdHandle,
+    /// `None` without TLS, and in a standalone etcd, which has only its own users.
+    users: Option<MemberUsers>,
+    stop: Shutdown,
+    pub(super) monitor: Monitor,
+}
+
+/// Port for other members. Until this one belongs to a cluster it serves the discovery only.
+pub(super) struct MemberMeeting {
+    serving: RunningServer,
+    route: watch::Sender<LeaderRoute>,
+    discovery: DiscoveryService,
+}
+
+impl<'a> MemberStart<'a> {
+    /// Checks the settings and opens the engine.
+    pub(super) fn new(
+        config: &'a SchedulerConfig,
+        dialer: Dialer,
+        address: SocketAddr,
+        peer_address: SocketAddr,
+        stop: Shutdown,
+    ) -> Result<Self, SchedulerStartError> {
+        config.validate()?;
+        let peer_address = advertised_address(
+            config.advertise_peer_addr.as_deref(),
+            &config.peer_addr,
+            peer_address,
+        );
+        let member_config = MemberConfig {
+            dialer,
+            name: config.name.clone(),
+            client_address: match config.etcd.is_standalone() {
+                // The scheduler only keeps the list of members then, out of reach of etcd's
+                // clients.
+                true => peer_address.clone(),
+                false => {
+                    advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
+                }
+            },
+            peer_address,
+            is_standalone: config.etcd.is_standalone(),
+            settings: config.settings()?,
+            bootstrap_mode: config.bootstrap_mode()?,
+        };
+        let engine = open_engine(config)?;
+        // Refuses the directory of a later version before its records are read.
+        load_cluster_version(&*engine.snapshot())?;
+        let regions = load_regions(&*engine.snapshot())?;
+        if regions.iter().any(|(record, _)| !is_member_region(&record.region)) {
+            return Err(SchedulerStartError::StoreDirectory { path: config.data_dir.clone() });
+        }
+        let mut etcd = config.etcd.clone();
+        let has_users = !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
+        let users = has_users.then(|| MemberUsers::load(engine.clone()));
+        etcd.has_certificate_users |= has_users;
+        let etcd = EtcdHost::new(etcd, stop.clone());
+        let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
+        Ok(Self { config, etcd, member_config, clock, engine, users, stop, monitor })
+    }
+
+    /// Answers other members that discover this one.
+    pub(super) fn serve_members(
+        &self,
+        listener: Listener,
+    ) -> Result<MemberMeeting, SchedulerStartError> {
+        let MemberConfig { name, client_address, .. } = &self.member_config;
+        let discovery = DiscoveryService::new(name, client_address);
+        // Before the first answer: a member that has lost its disk creates a second cluster if all
+        // others say that they have none.
+        if let Some(ident) = load_ident(&*self.engine.snapshot())? {
+            discovery.joined(ident.cluster);
+        }
+        let routes = Routes::new(discovery.clone().into_server());
+        let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
+        let route = watch::Sender::new(route);
+        let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
+        let etcd = self.etcd.clone();
+        let make =
+            move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
+        let address = super::local_addr(&listener)?;
+        let make_front = || {
+            spawn(self.stop.supervisor().task("a store loop", self.etcd.clone().run_inline()));
+            make()
+        };
+        let serving = FrontRuntimes::start("etcd-members", 1, make_front)
+            .and_then(|front| front.serve("members", listener, 1, make, self.stop.clone()))
+            .map_err(io_error("serve", address))?;
+        self.monitor.add_port("peer", &serving);
+        Ok(MemberMeeting { serving, route, discovery })
+    }
+
+    /// Starts to check that the advertised addresses lead to the bound ones.
+    pub(super) fn check_addresses(
+        &self,
+        background: &BackgroundRuntime,
+        clients: SocketAddr,
+        peers: SocketAddr,
+    ) {
+        let MemberConfig { dialer, client_address, peer_address, .. } = &self.member_config;
+        let check = |advertised: &String, bound, flag| {
+            let address =
+                AdvertisedAddress { advertised: advertised.clone(), bound, flag, server: None };
+            let check = address.warn_until_answered(dialer.clone());
+            background.block_on(async { spawn(check) });
+        };
+        if self.config.etcd.is_standalone() {
+            check(peer_address, peers, "--initial-advertise-peer-urls");
+        } else {
+            check(peer_address, peers, "--advertise-peer-addr");
+            check(client_address, clients, "--advertise-addr");
+        }
+    }
+
+    /// Loads the identity of the member, or joins or creates a cluster.
+    pub(super) fn bootstrap(
+        &self,
+        background: &BackgroundRuntime,
+        meeting: &MemberMeeting,
+    ) -> Result<Bootstrapped, SchedulerStartError> {
+        let (member_config, mut stop) = (self.member_config.clone(), self.stop.clone());
+        let (engine, clock) = (self.engine.clone(), self.clock.clone());
+        let bootstrapped = background.block_on(async move {
+            let stopped = pin!(stop.requested());
+            let bootstrapped = pin!(bootstrap_member(member_config, engine, clock));
+            match select(bootstrapped, stopped).await {
+                Either::Left((bootstrapped, _)) => bootstrapped,
+                Either::Right(_) => Err(SchedulerStartError::JoinRefused {
+                    reason: "stopped before it had joined".into(),
+                }),
+            }
+        })?;
+        meeting.discovery.joined(bootstrapped.ident.cluster);
+        Ok(bootstrapped)
+    }
+
+    /// Starts the replica of the scheduler's region, and that of etcd's group.
+    pub(super) fn start_replicas(
+        &self,
+        bootstrapped: Bootstrapped,
+    ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
+        let Bootstrapped { ident, members } = bootstrapped;
+        let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
+        let quorum_reads = self.config.quorum_reads;
+        let options = Options { quorum_reads, ..single_region(MEMBER_TICK) };
+        let log = {
+            let path = self.config.data_dir.join(LOG_FOLDER);
+            let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
+            Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?
+        };
+        let opened =
+            open::open(ident.store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
+        let configured = match self.config.bootstrap_mode()? {
+            BootstrapMode::InitialCluster(other_members) => other_members,
+            BootstrapMode::NewCluster | BootstrapMode::Join(_) => BTreeMap::new(),
+        };
+        let ports = ReplicaPorts {
+            local: LocalStore { cluster: ident.cluster, store: ident.store },
+            addresses: Arc::new(MemberAddressResolver::new(engine.clone(), members, configured)),
+            engine,
+            clock,
+            transport: TransportOptions {
+                dialer: self.member_config.dialer.clone(),
+                address: Some(self.member_config.peer_address.clone()),
+                supervisor: self.stop.supervisor().clone(),
+                ..TransportOptions::new(random_seed())
+            },
+            placement: NoPlacement,
+        };
+        let (addresses, transport) = (ports.addresses.clone(), ports.transport.clone());
+        let replicas = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
+        let place = EtcdPlace {
+            ident,
+            name: self.config.name.clone(),
+            scheduler_address: self.member_config.client_address.clone(),
+            path: self.config.data_dir.join(ETCD_FOLDER),
+            scheduler: replicas.router.clone(),
+            addresses,
+            transport,
+            quorum_reads,
+        };
+        Ok((replicas, self.etcd.start(place)?))
+    }
+
+    /// Accepts Raft messages of the other members.
+    pub(super) fn join_group(
+        &self,
+        meeting: MemberMeeting,
+        replica: &RunningReplicas,
+        scheduler: LeaderProxy,
+    ) -> (RunningServer, watch::Sender<LeaderRoute>) {
+        let MemberMeeting { serving, route, discovery } = meeting;
+        let members = replica.network.service(replica.snapshots.clone(), self.stop.clone());
+        let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
+        let mut port_service = PortService::new(routes, HttpRouter::new());
+        if self.config.etcd.is_standalone() {
+            port_service = port_service.with_grpc_fallback(scheduler);
+        }
+        route.send_replace(LeaderRoute::Local(port_service));
+        (serving, route)
+    }
+
+    /// Serves clients: while this member leads, its own scheduler, otherwise that of the leader.
+    pub(super) fn serve_clients(
+        &self,
+        listener: Listener,
+    ) -> Result<(RunningServer, watch::Sender<LeaderRoute>, LeaderProxy), SchedulerStartError> {
+        let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
+        let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
+        let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
+        let page = StatusPage {
+            leader: proxy.clone(),
+            engine: self.engine.clone(),
+            name: self.config.name.clone(),
+            machine: self.monitor.machine.clone(),
+        };
+        let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
+        let users = self.users.as_ref().map(|users| users.table.clone());
+        let make = move || {
+            let service = scheduler.clone().into_port_service().with_http_routes(page.clone());
+            service.with_users(users.clone()).with_front(ClientFront::start(etcd.clone()))
+        };
+        let address = super::local_addr(&listener)?;
+        // Within the process there are few clients.
+        let threads = if listener.dialer().is_local() { 1 } else { cores() };
+        let serving = match self.config.etcd.is_standalone() {
+            true => serve("etcd-clients", listener, threads, make, self.stop.clone()),
+            false => FrontRuntimes::start("etcd-clients", threads, &make).and_then(|front| {
+                front.serve("scheduler", listener, threads, make, self.stop.clone())
+            }),
+        };
+        let serving = serving.map_err(io_error("serve", address))?;
+        self.monitor.add_port("client", &serving);
+        Ok((serving, route, proxy))
+    }
+
+    /// Makes the route of the clients, the probes and the metrics follow the leadership.
+    pub(super) fn member_port(
+        &self,
+        ident: StoreIdent,
+        route: watch::Sender<LeaderRoute>,
+        replica: &RunningReplicas,
+    ) -> MemberPort {
+        let (engine, dialer) = (self.engine.clone(), self.member_config.dialer.clone());
+        let port = MemberPort::new(
+            ident.store,
+            engine,
+            self.etcd.clone(),
+            self.users.clone(),
+            dialer,
+            self.config.reported_version.as_str().into(),
+            route,
+        );
+        replica.watch_storage(&self.monitor);
+        super::metrics::register(&self.etcd, replica.router.clone(), port.scheduler());
+        port
+    }
+
+    /// Starts to take part in elections. Returns a trigger that ends the background work, and the
+    /// signal that it has ended.
+    pub(super) fn start_background(
+        self,
+        background: &mut BackgroundRuntime,
+        ident: StoreIdent,
+        replica: &RunningReplicas,
+        port: MemberPort,
+        peer_route: watch::Sender<LeaderRoute>,
+    ) -> (ShutdownTrigger, Shutdown) {
+        let (background_end, end) = shutdown();
+        let (alive, ended) = shutdown();
+        let delay_ms = self.config.upgrade_delay_ms.unwrap_or(UPGRADE_DELAY_MS);
+        let task = MemberTask {
+            upgrade: UpgradeTask {
+                ident,
+                engine: self.engine,
+                dialer: self.member_config.dialer.clone(),
+                machine: self.monitor.machine.clone(),
+                delay: Duration::from_millis(delay_ms.into()),
+            },
+            leader_loop: LeaderLoop::new(replica.router.clone(), self.clock),
+            ident,
+            member_config: self.member_config,
+            file_settings: FileSettings {
+                store_down_ms: self.config.store_down_ms,
+                labels: self.config.location_labels.clone(),
+            },
+            port,
+            peer_route,
+            etcd: self.etcd,
+        };
+        let work = task.run(self.stop, end, alive);
+        background.spawn(self.monitor.supervisor().task("the background work of the member", work));
+        (background_end, ended)
+    }
+}
+
+fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerStartError> {
+    let path = config.data_dir.join(ENGINE_FOLDER);
+    create_engine_folder(&config.data_dir).map_err(io_error("create", path.display()))?;
+    let options = tree::Options {
+        cache_bytes: SCHEDULER_CACHE_BYTES,
+        memtable_bytes: SCHEDULER_MEMTABLE_BYTES,
+        threads: 1,
+        ..tree::Options::default()
+    };
+    Ok(Arc::new(TreeEngine::open(path, options)?))
+}

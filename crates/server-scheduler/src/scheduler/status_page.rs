@@ -1,0 +1,117 @@
+//! Routes of the status page. Every member serves them itself, with the leader's document or, if it
+//! reaches no leader, with one that says so.
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use kiva_base::Clock;
+use kiva_engine::Engine;
+use kiva_raftstore::meta::load_ident;
+use kiva_scheduler::{Member, state};
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::monitor::MachineMonitor;
+use kiva_status::page::{self, JSON_PATH, POLICY, SCRIPT, SCRIPT_PATH, STYLE, STYLE_PATH};
+use kiva_status::{MachineFacts, MemberState, MemberSummary, StatusDocument, without_leader};
+use serde_json::json;
+use tokio::time::timeout;
+use tower::ServiceExt;
+
+use crate::leader_proxy::LeaderProxy;
+use crate::limits::{STATUS_SIZE_MAX, STATUS_TIMEOUT};
+
+/// Sources of the page on one member.
+#[derive(Clone)]
+pub(super) struct StatusPage {
+    pub(super) leader: LeaderProxy,
+    /// Engine with the member's identity, and the applied list of members.
+    pub(super) engine: Arc<dyn Engine>,
+    /// Name of the member.
+    pub(super) name: String,
+    pub(super) machine: Arc<MachineMonitor>,
+}
+
+impl StatusPage {
+    pub(super) fn routes(self) -> Router {
+        Router::new()
+            .route("/", get(html))
+            .route("/dashboard", get(async || Redirect::temporary("/")))
+            .route(STYLE_PATH, get(async || file("text/css; charset=utf-8", STYLE)))
+            .route(SCRIPT_PATH, get(async || file("text/javascript; charset=utf-8", SCRIPT)))
+            .route(JSON_PATH, get(json))
+            .with_state(self)
+    }
+
+    /// Returns the document as JSON, or the response of a leader that refuses.
+    ///
+    /// The caller's own request goes on to the leader, with its identity, and with the mark that
+    /// keeps it from being forwarded twice.
+    async fn document(self, request: Request) -> Result<axum::body::Bytes, Response> {
+        let mut request = request.map(|_| Body::empty());
+        (*request.method_mut(), *request.uri_mut()) = (Method::GET, Uri::from_static(JSON_PATH));
+        let asking = async {
+            let Ok(response) = self.leader.clone().oneshot(request).await;
+            match response.status() {
+                StatusCode::OK => Ok(to_bytes(response.into_body(), STATUS_SIZE_MAX).await.ok()),
+                StatusCode::SERVICE_UNAVAILABLE => Ok(None),
+                StatusCode::NOT_FOUND => {
+                    Err(bad_gateway("the scheduler's leader is an older version"))
+                }
+                _ => Err(response),
+            }
+        };
+        match timeout(STATUS_TIMEOUT, asking).await.unwrap_or(Ok(None))? {
+            Some(document) => Ok(document),
+            None => Ok(serde_json::to_vec(&self.own_document()).unwrap_or_default().into()),
+        }
+    }
+
+    fn own_document(&self) -> StatusDocument {
+        let summary = |member: &Member| MemberSummary {
+            name: member.name.clone(),
+            address: member.client_address.clone(),
+            state: MemberState::Unknown,
+        };
+        let snapshot = self.engine.snapshot();
+        let cluster = load_ident(&*snapshot).ok().flatten().map(|ident| ident.cluster.get());
+        let members = state::load_members(&*snapshot);
+        let members = members.iter().flat_map(|members| members.present()).map(summary).collect();
+        let own = MachineFacts {
+            node: MachineFacts::member_node(&self.name),
+            hung_disk: self.machine.hung_disk().map(|disk| disk.to_string()),
+            ..MachineFacts::default()
+        };
+        without_leader(cluster, SystemClock.wall_ms(), members, &own)
+    }
+}
+
+async fn html(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
+    let status = serde_json::from_slice(&page.document(request).await?)
+        .map_err(|error| bad_gateway(&format!("the leader's status is unreadable: {error}")))?;
+    Ok(file("text/html; charset=utf-8", page::render(&status)))
+}
+
+async fn json(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
+    Ok(file("application/json", page.document(request).await?))
+}
+
+fn file(content_type: &'static str, content: impl Into<Body>) -> Response {
+    let headers = [
+        (CONTENT_TYPE, content_type),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, content.into()).into_response()
+}
+
+fn bad_gateway(error: &str) -> Response {
+    (StatusCode::BAD_GATEWAY, Json(json!({ "error": error }))).into_response()
+}

@@ -1,0 +1,9 @@
+//! gRPC services: decode a request, call the crate that executes it, encode the response.
+
+mod activity;
+pub mod cluster;
+pub(crate) mod discovery;
+pub mod keyspace;
+pub mod scheduler;
+pub(crate) mod tinykv;
+mod upgrade;

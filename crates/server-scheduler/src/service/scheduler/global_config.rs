@@ -1,0 +1,148 @@
+//! Shared settings of databases such as TiDB, stored as pairs under a path of their own
+//! ([`meta_storage`](super::meta_storage)).
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use kiva_etcd::keys::prefix;
+use kiva_etcd::pb::{self as etcd, Caller};
+use kiva_proto::pdpb::*;
+use kiva_server_etcd::service::status;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::SchedulerService;
+use super::meta_storage::{or_refusal, revision};
+use crate::limits::RESTORE_STATE_WAIT;
+
+/// Default path.
+const PATH: &str = "/global/config/";
+
+/// Setting in which `kiva ctl restore` keeps its progress until it has finished.
+const RESTORE_STATE: &[u8] = b"/kiva/restore/state";
+
+impl SchedulerService {
+    /// Returns true if a restore is unfinished; false also if etcd's group does not tell in time.
+    pub(crate) async fn is_restoring(&self) -> bool {
+        let count = async {
+            let request = etcd::RangeRequest { key: RESTORE_STATE.into(), ..Default::default() };
+            let member = self.pairs().await.ok()?;
+            Some(member.range(&Caller::default(), request).await.ok()?.kvs.len())
+        };
+        timeout(RESTORE_STATE_WAIT, count).await.is_ok_and(|count| count > Some(0))
+    }
+}
+
+fn path_or_default(path: String) -> String {
+    if path.is_empty() { PATH.to_owned() } else { path }
+}
+
+fn key(path: &str, name: &str) -> Bytes {
+    format!("{}/{}", path.trim_end_matches('/'), name.trim_start_matches('/')).into()
+}
+
+fn item(name: String, value: Bytes) -> GlobalConfigItem {
+    GlobalConfigItem {
+        name,
+        // Older clients read this field.
+        value: String::from_utf8(value.to_vec()).unwrap_or_default(),
+        payload: value,
+        kind: EventType::Put as i32,
+        error: None,
+    }
+}
+
+fn text(key: &Bytes) -> String {
+    String::from_utf8_lossy(key).into_owned()
+}
+
+/// Writes and deletes settings in the given order.
+pub(super) async fn store(
+    service: &SchedulerService,
+    request: StoreGlobalConfigRequest,
+) -> Result<StoreGlobalConfigResponse, Status> {
+    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
+    for change in request.changes {
+        let key = key(&path, &change.name);
+        let done = match change.kind() {
+            EventType::Put => {
+                let old = Bytes::from(change.value);
+                let value = if old.is_empty() { change.payload } else { old };
+                let put = etcd::PutRequest { key, value, ..Default::default() };
+                member.put(&Caller::default(), put).await.map(drop)
+            }
+            EventType::Delete => {
+                let delete = etcd::DeleteRangeRequest { key, ..Default::default() };
+                member.delete_range(&Caller::default(), delete).await.map(drop)
+            }
+        };
+        if let Err(refusal) = or_refusal(done)? {
+            let error =
+                Error { r#type: ErrorType::InvalidValue as i32, message: refusal.to_string() };
+            return Ok(StoreGlobalConfigResponse { error: Some(error) });
+        }
+    }
+    Ok(StoreGlobalConfigResponse { error: None })
+}
+
+/// Loads the named settings, or all of a path.
+pub(super) async fn load(
+    service: &SchedulerService,
+    request: LoadGlobalConfigRequest,
+) -> Result<LoadGlobalConfigResponse, Status> {
+    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
+    let found = member.range(&Caller::default(), prefix(path.clone())).await.map_err(status)?;
+    let (pairs, revision) = (found.kvs, revision(found.header));
+    if request.names.is_empty() {
+        let items = pairs.into_iter().map(|pair| item(text(&pair.key), pair.value)).collect();
+        return Ok(LoadGlobalConfigResponse { items, revision });
+    }
+    let find = |name: String| {
+        let key = key(&path, &name);
+        match pairs.binary_search_by(|pair| pair.key.cmp(&key)) {
+            Ok(found) => item(name, pairs[found].value.clone()),
+            Err(_) => {
+                let message = format!("there is no setting `{name}`");
+                let error = Error { r#type: ErrorType::GlobalConfigNotFound as i32, message };
+                GlobalConfigItem { name, error: Some(error), ..Default::default() }
+            }
+        }
+    };
+    Ok(LoadGlobalConfigResponse { items: request.names.into_iter().map(find).collect(), revision })
+}
+
+/// Streams changes of the settings under a path.
+pub(super) async fn watch(
+    service: &SchedulerService,
+    request: WatchGlobalConfigRequest,
+) -> Result<BoxStream<WatchGlobalConfigResponse>, Status> {
+    let etcd::RangeRequest { key, range_end, .. } = prefix(path_or_default(request.config_path));
+    let start_revision = request.revision.max(0);
+    let watch = etcd::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let header = service.header();
+    Ok(Box::pin(service.watch_pairs(watch).await?.map(move |response| {
+        let response = response?;
+        match (response.canceled, response.compact_revision) {
+            (false, _) => Ok(WatchGlobalConfigResponse {
+                header: header.clone(),
+                revision: revision(response.header),
+                changes: response.events.into_iter().map(event).collect(),
+            }),
+            (true, 0) => Err(Status::failed_precondition(response.cancel_reason)),
+            (true, first) => Err(Status::out_of_range(format!(
+                "changes before revision {first} have been compacted"
+            ))),
+        }
+    })))
+}
+
+fn event(event: etcd::Event) -> GlobalConfigItem {
+    let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
+    let name = text(&pair.key);
+    match kind {
+        etcd::EventType::Put => item(name, pair.value),
+        etcd::EventType::Delete => {
+            GlobalConfigItem { name, kind: EventType::Delete as i32, ..Default::default() }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Division of a store's memory budget.
+
+use kiva_server_rpc::config::{ServerConfigError, invalid};
+use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
+
+use crate::limits::{STORE_CACHE_BYTES_MIN, STORE_MEMTABLE_BYTES_MIN, STORE_WORKING_BYTES};
+
+/// Memory limits of a store's parts, in bytes. The remainder is for regions and connections, which
+/// take some kilobytes each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryBudget {
+    /// Block cache: half of the budget, or the remainder beside [`STORE_WORKING_BYTES`] if the
+    /// budget is small.
+    pub cache: u64,
+    /// Size of a memtable. Four of them may exist before a write stall, together a sixteenth.
+    pub memtable: u64,
+    /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again.
+    pub writes: u64,
+    /// Write requests in execution: a sixteenth. Requests that are still arriving, and streams that
+    /// wait for memory, may take as much again each.
+    pub requests: u64,
+    /// Results of long reads until the client has read them: a sixteenth. Point reads have half as
+    /// much for themselves, and a single response may take twice as much.
+    pub long_reads: u64,
+    /// Keys of recent commits, while change feeds run: a sixty-fourth.
+    pub recent_commits: u64,
+}
+
+impl MemoryBudget {
+    /// Divides a budget; explicitly configured parts keep their sizes.
+    pub(super) fn split(
+        budget: u64,
+        cache: Option<u64>,
+        memtable: Option<u64>,
+    ) -> Result<Self, ServerConfigError> {
+        if budget < STORE_MEMORY_BYTES_MIN {
+            let reason = format!("is {budget}, expected at least {STORE_MEMORY_BYTES_MIN}");
+            return Err(invalid("store.memory-bytes", reason));
+        }
+        let sizes = [
+            ("store.cache-bytes", cache, STORE_CACHE_BYTES_MIN, budget / 4 * 3),
+            ("store.memtable-bytes", memtable, STORE_MEMTABLE_BYTES_MIN, budget / 16),
+        ];
+        for (field, bytes, least, most) in sizes {
+            if bytes.is_some_and(|bytes| !(least..=most).contains(&bytes)) {
+                let bytes = bytes.unwrap_or_default();
+                let reason =
+                    format!("is {bytes}, expected {least} to {most} with a memory of {budget}");
+                return Err(invalid(field, reason));
+            }
+        }
+        Ok(Self {
+            cache: cache.unwrap_or((budget / 2).min(budget - STORE_WORKING_BYTES)),
+            memtable: memtable.unwrap_or((budget / 64).max(STORE_MEMTABLE_BYTES_MIN)),
+            writes: budget / 16,
+            requests: budget / 16,
+            long_reads: budget / 16,
+            recent_commits: budget / 64,
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! Limits and timeouts, each with the reason for its value.
+
+use std::time::Duration;
+
+use kiva_scheduler::limits::STORE_DOWN_MS_MIN;
+use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
+
+/// Largest value accepted from clients with a fixed response limit of 4 MiB. The remainder is for
+/// the key and the other fields of a response.
+pub const FIXED_CLIENT_VALUE_MAX: usize = 4 * 1024 * 1024 - 32 * 1024;
+
+/// Interval at which a batch stream checks again for free memory before it reads its next message:
+/// about the duration of a write of some megabytes.
+pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Longest wait for free memory before the commands of a batch stream are refused. A stream that
+/// holds memory may itself wait for the rest of its message, for which the connection has no window
+/// left.
+pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Largest number of commands in a frame. Clients send 128 by default, and a decoded command takes
+/// half a kilobyte, however small it was on the wire.
+pub const COMMANDS_MAX: usize = 16 * 1024;
+
+/// Commands of one batch stream in progress, or answered and not yet read by the client. Beyond
+/// that the stream is not read, and the client waits.
+pub const BATCH_RUNNING_MAX: usize = 4 * 1024;
+
+/// Size in bytes after which a frame of responses is sent on a batch stream, well below the limit
+/// of clients.
+pub const BATCH_FRAME_SIZE: usize = 1024 * 1024;
+
+/// Largest resource group tag of a lock wait in bytes: ten times what TiDB sends. The scheduler
+/// receives the tags of all waits, several times a second.
+pub const RESOURCE_TAG_SIZE_MAX: usize = 1024;
+
+/// Interval of health feedback on a batch stream that carries responses.
+pub const HEALTH_FEEDBACK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Queue of long reads: as many as are admitted. Internal reads, and reads of commands that finish
+/// transactions, come on top; when the queue is full the caller reads on its own thread.
+pub const READ_QUEUE_MAX: usize = kiva_kv::limits::LONG_READS_MAX;
+
+/// Default threshold of the slow-query log in milliseconds: clients wait for some seconds, and a
+/// healthy store needs some milliseconds.
+pub const SLOW_QUERY_MS: u64 = 1_000;
+
+/// Interval at which a store reports its lock waits to the scheduler. Most waits are shorter.
+pub const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Reported lock waits, those of the oldest transactions first: 200 KB. Deadlocks are detected by
+/// their youngest transaction, so with more waits some last until the lock timeout.
+pub const LOCK_WAITS_REPORTED_MAX: usize = 4_000;
+
+/// Wait for an answer of the scheduler after which a store asks the other members for the leader.
+pub const SCHEDULER_SLOW_CALL: Duration = Duration::from_millis(300);
+
+/// Timeout for a fresh timestamp, with which a store checks that a read timestamp is not in the
+/// future. Reads go on without a scheduler.
+pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time without an answer of a scheduler after which a store is not ready: three heartbeats.
+pub const SCHEDULER_SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
+pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a store with TLS asks for changes of users and roles.
+pub const STORE_POLICY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Largest JSON of users and roles in bytes. Escapes and Base64 make it larger than the policy.
+pub const POLICY_JSON_SIZE_MAX: usize = 4 * kiva_auth::limits::POLICY_SIZE_MAX;
+
+/// Time to the first activity report of a store, so that a new cluster soon has a complete page.
+pub const FIRST_ACTIVITY_DELAY: Duration = Duration::from_secs(1);
+
+/// Interval at which a store fetches the GC safe point.
+pub const SAFE_POINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Interval of searches for orphaned locks; a command that meets one starts a search at once.
+pub const ORPHANS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Concurrent resolutions of orphaned locks, by transaction. Each takes some calls, and longer only
+/// if a region has no leader.
+pub const ORPHANS_IN_FLIGHT_MAX: usize = 16;
+
+/// Timeout of a resolution; later searches find the locks again.
+pub const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval of checks whether the store has become slow or fast since its last heartbeat.
+pub const SLOWNESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest wait of a starting store for the election of its single-peer regions. An election takes
+/// one write; after a restart the peer first waits for its old lease to expire, a second at most.
+pub const ELECTION_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Interval of checks during that wait.
+pub const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Queued requests of store loops to the scheduler; further ones are dropped and repeated. Also the
+/// capacity of the heartbeat stream.
+pub const REPORTS_QUEUED_MAX: usize = 16 * 1024;
+
+/// Memory of a store beside its block cache in bytes, however small its budget is, while many
+/// clients write values of a megabyte: some of them are in every running compaction, in memtables
+/// being flushed, in the buffer of the log and in sockets.
+pub const STORE_WORKING_BYTES: u64 = 96 * 1024 * 1024;
+
+/// Smallest block cache in bytes: a few blocks per core.
+pub const STORE_CACHE_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Smallest memtable in bytes: smaller ones make more tables than compaction can handle.
+pub const STORE_MEMTABLE_BYTES_MIN: u64 = 1024 * 1024;
+
+/// Largest artificial sync delay in microseconds. From half a second on the disk counts as slow.
+pub const SYNC_DELAY_US_MAX: u64 = 1_000_000;
+
+/// Largest number of threads per pool. More threads than cores bring nothing.
+pub const THREADS_MAX: usize = 1024;
+
+const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());
+const _: () = assert!(STORE_WORKING_BYTES + STORE_CACHE_BYTES_MIN <= STORE_MEMORY_BYTES_MIN);

@@ -1,0 +1,103 @@
+//! Reports of a store's commands, disk and certificate, for the status of the cluster.
+
+use std::time::Duration;
+
+use kiva_base::{Moment, StoreId};
+use kiva_kv::{CommandStage, CommandTotals, Executor, RefusalReason, SlowQuery};
+use kiva_metrics::HistogramSnapshot;
+use kiva_net::{Dialer, TlsMode};
+use kiva_proto::kivapb::{ReportActivityRequest, SlowQueryReport, StageTime};
+use kiva_raftlog::Log;
+use kiva_server_rpc::clock::cpu_time;
+use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
+use kiva_server_rpc::runtime::{Shutdown, cores};
+use tokio::time::{sleep, timeout};
+
+use super::SchedulerConnection;
+use crate::limits::{FIRST_ACTIVITY_DELAY, STORE_HEARTBEAT_INTERVAL};
+
+/// Task that reports the activity of a store.
+pub(crate) struct ActivityTask {
+    pub(crate) scheduler: SchedulerConnection,
+    pub(crate) store: StoreId,
+    pub(crate) executor: Executor,
+    pub(crate) log: Log,
+    /// Source of the state of TLS.
+    pub(crate) dialer: Dialer,
+}
+
+/// Totals since the start of the store.
+struct ActivityTotals {
+    at: Moment,
+    commands: CommandTotals,
+    syncs: HistogramSnapshot,
+    cpu: Duration,
+}
+
+impl ActivityTask {
+    /// Reports at intervals until `shutdown`. A report that is lost leaves a gap in the curves.
+    pub(crate) async fn run(mut self, mut shutdown: Shutdown) {
+        let reporting = async {
+            let mut before = self.totals();
+            sleep(FIRST_ACTIVITY_DELAY).await;
+            loop {
+                let now = self.totals();
+                let report = self.report(&before, &now);
+                let sent = self.scheduler.cluster_service.report_activity(report);
+                if let Ok(Err(status)) = timeout(SCHEDULER_TIMEOUT, sent).await {
+                    tracing::debug!(%status, "failed to report the activity");
+                }
+                before = now;
+                sleep(STORE_HEARTBEAT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = reporting => {}
+            () = shutdown.requested() => {}
+        }
+    }
+
+    fn totals(&self) -> ActivityTotals {
+        ActivityTotals {
+            at: self.executor.clock().now(),
+            commands: self.executor.totals(),
+            syncs: self.executor.router().timings().log_sync.snapshot(),
+            cpu: cpu_time(),
+        }
+    }
+
+    fn report(&self, before: &ActivityTotals, now: &ActivityTotals) -> ReportActivityRequest {
+        let interval = now.at.since(before.at);
+        let (commands, syncs) =
+            (now.commands.since(&before.commands), now.syncs.since(&before.syncs));
+        let all = commands.all();
+        let stage = |it: CommandStage| StageTime { stage: it.name().into(), us: all.stage(it).sum };
+        let slow = |it: SlowQuery| SlowQueryReport {
+            command: it.kind.name().into(),
+            region_id: it.region,
+            took_us: it.took_us,
+            stage: it.longest_stage.name().into(),
+        };
+        let cpu = now.cpu.saturating_sub(before.cpu).div_duration_f64(interval) / cores() as f64;
+        let tls = self.dialer.tls_status();
+        let expiry_s = tls.iter().flat_map(|tls| &tls.certificates).map(|it| it.not_after_s).min();
+        ReportActivityRequest {
+            header: self.scheduler.header(),
+            store_id: self.store.get(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX),
+            commands: all.took.count(),
+            p99_us: all.took.quantile(0.99),
+            stages: CommandStage::ALL.map(stage).into(),
+            refused: commands.refused(RefusalReason::ServerIsBusy),
+            sync_us: syncs.sum / syncs.count().max(1),
+            cpu_percent: (cpu * 100.0) as u64,
+            is_disk_full: self.log.is_disk_space_low(),
+            divergent_replicas: self.executor.router().consistency_results().divergent(),
+            slow_queries: self.executor.take_slowest().into_iter().map(slow).collect(),
+            accepts_plain: tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Accept),
+            certificate_expiry_s: expiry_s.map_or(0, |it| it.max(1).cast_unsigned()),
+            certificate_error: tls.and_then(|tls| tls.reload_error).unwrap_or_default(),
+        }
+    }
+}

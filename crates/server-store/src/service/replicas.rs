@@ -1,0 +1,81 @@
+//! `kivapb.Replicas`: digests of replicas, with which administrators compare them.
+
+use std::sync::Arc;
+
+use kiva_api::placement::{ColumnFamilyDigest, ReplicaDigest};
+use kiva_base::{RaftTerm, RegionId};
+use kiva_kv::{ApiVersion, digest_filter};
+use kiva_proto::kivapb::replicas_server::{Replicas, ReplicasServer};
+use kiva_proto::kivapb::{DigestRequest, DigestResponse};
+use kiva_raftstore::digest::{self, Digest, DigestFilter};
+use kiva_raftstore::router::Router;
+use kiva_server_rpc::runtime::blocking;
+use kiva_server_transport::network::LocalStore;
+use tokio::sync::Semaphore;
+use tonic::{Request, Response, Status};
+
+/// Service of one store. Clones share the semaphore.
+#[derive(Clone)]
+pub struct ReplicasService {
+    local: LocalStore,
+    api: ApiVersion,
+    router: Router,
+    /// Permits one digest at a time, because each reads a whole region from the disk.
+    permit: Arc<Semaphore>,
+}
+
+impl ReplicasService {
+    /// Creates the service of the store behind `router`.
+    pub fn new(local: LocalStore, api: ApiVersion, router: Router) -> Self {
+        Self { local, api, router, permit: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Service for the routes of a port.
+    pub fn into_server(self) -> ReplicasServer<Self> {
+        ReplicasServer::new(self)
+    }
+}
+
+#[tonic::async_trait]
+impl Replicas for ReplicasService {
+    async fn digest(
+        &self,
+        request: Request<DigestRequest>,
+    ) -> Result<Response<DigestResponse>, Status> {
+        let DigestRequest { store_id, region_id, readable_at_ms } = request.into_inner();
+        if store_id != self.local.store.get() {
+            return Err(Status::failed_precondition(format!(
+                "store {store_id} is called, this is store {}",
+                self.local.store
+            )));
+        }
+        let region = RegionId::new(region_id)
+            .ok_or_else(|| Status::invalid_argument("`region_id` is zero"))?;
+        let mut filter = digest_filter(self.api)(readable_at_ms);
+        // Taken before the wait: snapshots from the same moment on all stores usually agree.
+        let view = self.router.engine().snapshot();
+        let permit = Arc::clone(&self.permit).acquire_owned().await;
+        let permit = permit.map_err(|_| Status::unavailable("the store is shutting down"))?;
+        let read = move || {
+            let _turn = permit;
+            let filter = filter.as_mut().map(|filter| &mut **filter as &mut dyn DigestFilter);
+            digest::compute_digest(&*view, region, filter, &mut |_| true)
+        };
+        let found = blocking(read).await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(DigestResponse { replica: found.map(|found| describe(found).encode()) }))
+    }
+}
+
+fn describe(found: Digest) -> ReplicaDigest {
+    let families = found.families.iter().map(|family| ColumnFamilyDigest {
+        family: family.cf.name().to_owned(),
+        pairs: family.pairs,
+        bytes: family.bytes,
+        hash: family.hash,
+    });
+    ReplicaDigest {
+        region: found.record.region,
+        applied: (RaftTerm(found.applied.term.0), found.applied.index.0),
+        families: families.collect(),
+    }
+}

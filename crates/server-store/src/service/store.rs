@@ -1,0 +1,231 @@
+//! `tikvpb.Tikv`: the service of a store for its clients.
+//!
+//! A method decodes a request, calls the executor and encodes the response; no decisions are made
+//! here. One function per method converts message to message, for the unary call as well as for the
+//! same command in a [`batch`] frame.
+//!
+//! Most requests are decoded before the future is created. A future reserves space for its
+//! arguments and for everything it awaits, side by side, and hundreds are in flight: with the
+//! requests inside they would take four times the memory and fall out of the CPU caches.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `context` | target region and flags of a request |
+//! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `region`, `debug` | the methods |
+//! | `import` | service for bulk imports |
+//! | `changes` | service for change feeds |
+//! | `raw_snapshot` | service for snapshots of the raw keys of all stores |
+//! | `batch`, `frames` | streams with many commands, and their decoding |
+//! | `permissions` | permissions that each request needs |
+//! | `errors` | conversion of errors to protobuf |
+//! | `value_limit` | refusal of values that the client could not read back |
+
+mod batch;
+mod changes;
+mod context;
+mod coprocessor;
+mod debug;
+mod errors;
+mod flashback;
+mod frames;
+mod import;
+mod large_txn;
+mod permissions;
+mod raw;
+mod raw_snapshot;
+mod region;
+mod txn;
+mod value_limit;
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::http;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use kiva_base::ClusterId;
+use kiva_kv::command::WriteCommand;
+use kiva_kv::{CommandContext, Error, Executor};
+use kiva_proto::coprocessor::{Request as CoprocessorRequest, Response as CoprocessorResponse};
+use kiva_proto::kvrpcpb::*;
+use kiva_proto::tikvpb::tikv_server::{Tikv, TikvServer};
+use kiva_server_rpc::grpc::BATCH_COMMANDS;
+use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
+use kiva_server_rpc::runtime::Shutdown;
+use kiva_server_rpc::wake_batch::WakeBatch;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tonic::{Request, Response, Status};
+use tower::Service;
+
+use crate::service::health::StoreHealthReporter;
+use errors::to_response;
+
+/// Service of one store. Clones share it.
+#[derive(Clone)]
+pub struct StoreService {
+    methods: Arc<Methods>,
+}
+
+/// Methods from request to response message.
+struct Methods {
+    cluster: ClusterId,
+    executor: Executor,
+    health: StoreHealthReporter,
+    wakeups: WakeBatch,
+    shutdown: Shutdown,
+}
+
+/// Future of a request in execution.
+trait MethodFuture<R>: Future<Output = Result<R, Error>> + Send + 'static {}
+
+impl<R, F: Future<Output = Result<R, Error>> + Send + 'static> MethodFuture<R> for F {}
+
+impl StoreService {
+    /// Creates the service of the store behind `executor`, for the runtime of `wakeups`. Streams
+    /// end when `shutdown` is requested.
+    pub(crate) fn new(
+        cluster: ClusterId,
+        executor: Executor,
+        health: StoreHealthReporter,
+        wakeups: WakeBatch,
+        shutdown: Shutdown,
+    ) -> Self {
+        Self { methods: Arc::new(Methods { cluster, executor, health, wakeups, shutdown }) }
+    }
+
+    /// Service for the routes of a port, with limits on message sizes.
+    pub(crate) fn into_server(self) -> StoreServer {
+        let methods = self.methods.clone();
+        let calls = TikvServer::new(self)
+            .max_decoding_message_size(REQUEST_SIZE_MAX)
+            .max_encoding_message_size(RESPONSE_SIZE_MAX);
+        StoreServer { calls, methods }
+    }
+}
+
+/// gRPC service with a custom implementation of batch streams.
+#[derive(Clone)]
+pub(crate) struct StoreServer {
+    calls: TikvServer<StoreService>,
+    methods: Arc<Methods>,
+}
+
+impl NamedService for StoreServer {
+    const NAME: &'static str = TikvServer::<StoreService>::NAME;
+}
+
+impl Service<http::Request<Body>> for StoreServer {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Service::<http::Request<Body>>::poll_ready(&mut self.calls, context)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if request.uri().path() == BATCH_COMMANDS {
+            let served = batch::serve(self.methods.clone(), request);
+            return Box::pin(ready(Ok(served)));
+        }
+        self.calls.call(request)
+    }
+}
+
+impl Methods {
+    /// Executes a write command. Waits for the store loop with batched wakeups, because it
+    /// completes many commands at once.
+    async fn write<C: WriteCommand>(
+        &self,
+        target: &CommandContext,
+        command: C,
+    ) -> Result<C::Reply, Error> {
+        let written = pin!(self.executor.write(target, command));
+        self.wakeups.wait_for(written).await
+    }
+}
+
+macro_rules! unary {
+    ($($method:ident($request:ty) -> $response:ty;)*) => {
+        /// Methods not listed here return `UNIMPLEMENTED` and keep the connection open.
+        #[tonic::async_trait]
+        impl Tikv for StoreService {
+            $(fn $method<'a, 'b>(
+                &'a self,
+                request: Request<$request>,
+            ) -> BoxFuture<'b, Result<Response<$response>, Status>>
+            where
+                'a: 'b,
+                Self: 'b,
+            {
+                if let Err(status) = self.methods.check_cluster(&request.get_ref().context) {
+                    return Box::pin(ready(Err(status)));
+                }
+                let caller = request.extensions().get();
+                if let Err(reason) = permissions::check(caller, request.get_ref()) {
+                    return Box::pin(ready(Ok(Response::new(errors::refusal(reason)))));
+                }
+                if let Err(refusal) = value_limit::check(request.metadata(), request.get_ref()) {
+                    return Box::pin(ready(to_response(Err(refusal.into())).map(Response::new)));
+                }
+                let answered = self.methods.clone().$method(request.into_inner());
+                Box::pin(answered.map(|result| to_response(result).map(Response::new)))
+            })*
+
+            async fn get_store_safe_ts(
+                &self,
+                request: Request<StoreSafeTsRequest>,
+            ) -> Result<Response<StoreSafeTsResponse>, Status> {
+                self.methods.store_safe_ts(request.into_inner()).map(Response::new)
+            }
+        }
+    };
+}
+
+unary! {
+    raw_get(RawGetRequest) -> RawGetResponse;
+    raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse;
+    raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse;
+    raw_put(RawPutRequest) -> RawPutResponse;
+    raw_batch_put(RawBatchPutRequest) -> RawBatchPutResponse;
+    raw_delete(RawDeleteRequest) -> RawDeleteResponse;
+    raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse;
+    raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse;
+    raw_scan(RawScanRequest) -> RawScanResponse;
+    raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse;
+    raw_compare_and_swap(RawCasRequest) -> RawCasResponse;
+    raw_checksum(RawChecksumRequest) -> RawChecksumResponse;
+    coprocessor(CoprocessorRequest) -> CoprocessorResponse;
+    raw_coprocessor(RawCoprocessorRequest) -> RawCoprocessorResponse;
+    kv_get(GetRequest) -> GetResponse;
+    kv_batch_get(BatchGetRequest) -> BatchGetResponse;
+    kv_scan(ScanRequest) -> ScanResponse;
+    kv_prewrite(PrewriteRequest) -> PrewriteResponse;
+    kv_commit(CommitRequest) -> CommitResponse;
+    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse;
+    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
+    kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse;
+    kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
+    kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
+    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
+    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
+    kv_prepare_flashback_to_version(PrepareFlashbackToVersionRequest)
+        -> PrepareFlashbackToVersionResponse;
+    kv_flashback_to_version(FlashbackToVersionRequest) -> FlashbackToVersionResponse;
+    kv_cleanup(CleanupRequest) -> CleanupResponse;
+    kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
+    kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse;
+    kv_flush(FlushRequest) -> FlushResponse;
+    kv_buffer_batch_get(BufferBatchGetRequest) -> BufferBatchGetResponse;
+    broadcast_txn_status(BroadcastTxnStatusRequest) -> BroadcastTxnStatusResponse;
+    mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
+    mvcc_get_by_start_ts(MvccGetByStartTsRequest) -> MvccGetByStartTsResponse;
+    get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
+    get_health_feedback(GetHealthFeedbackRequest) -> GetHealthFeedbackResponse;
+    split_region(SplitRegionRequest) -> SplitRegionResponse;
+    unsafe_destroy_range(UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse;
+}

@@ -1,0 +1,209 @@
+//! One store, assembled: directory, engine, executor, services, heartbeats to the scheduler.
+//!
+//! The status server answers probes from the first moment to the last. Start-up order:
+//!
+//! 1. connect to a scheduler; learn the cluster's id and API version
+//! 2. open the engine, whose compaction filter depends on the API version
+//! 3. load the store's id, or allocate one; bootstrap the first region in an empty cluster
+//! 4. open the log and start the replicas
+//! 5. serve, then send heartbeats
+
+mod config_json;
+mod health;
+mod metrics;
+mod runtime;
+mod start;
+mod status;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use kiva_base::{ClusterId, StoreId};
+use kiva_engine::EngineError;
+use kiva_kv::ApiVersion;
+use kiva_net::Listener;
+use kiva_raftlog::{LogOpenError, LogWriteError};
+use kiva_raftstore::meta::MetaError;
+use kiva_raftstore::open;
+use kiva_server_rpc::config::ServerConfigError;
+use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::runtime::{BackgroundRuntime, RunningServer, ServerFailure, Shutdown};
+use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_transport::replicas::RunningReplicas;
+
+use crate::config::StoreConfig;
+use crate::scheduler_client::SchedulerClientError;
+use start::StoreStart;
+use status::StatusServer;
+
+/// Errors that prevent a store from starting or from a clean stop.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreStartError {
+    /// Invalid settings.
+    #[error(transparent)]
+    Config(#[from] ServerConfigError),
+    /// Failure of a file, a thread or a socket.
+    #[error(transparent)]
+    Io(#[from] StartIoError),
+    /// Failure to open the engine.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// Unreadable metadata of the store.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// Failure to open the Raft log.
+    #[error(transparent)]
+    Log(#[from] LogOpenError),
+    /// Failure to write the Raft log.
+    #[error(transparent)]
+    LogWrite(#[from] LogWriteError),
+    /// Failure to load the replicas.
+    #[error(transparent)]
+    Replicas(#[from] open::OpenStoreError),
+    /// No scheduler answers, or it refuses the store.
+    #[error(transparent)]
+    Scheduler(#[from] SchedulerClientError),
+    /// Failure of the running store.
+    #[error(transparent)]
+    Failed(#[from] ServerFailure),
+    /// The directory belongs to another cluster.
+    #[error(
+        "{path} belongs to cluster {found}, the scheduler's is {wanted}: give the store its own \
+         --data-dir, or the --schedulers of its cluster", path = path.display()
+    )]
+    ClusterMismatch {
+        /// Data directory.
+        path: PathBuf,
+        /// Cluster in the directory.
+        found: ClusterId,
+        /// Cluster of the scheduler.
+        wanted: ClusterId,
+    },
+    /// The directory belongs to a member of the scheduler, whose id a store may have as well.
+    #[error(
+        "{path} belongs to a member of the scheduler: give the store its own --data-dir",
+        path = path.display()
+    )]
+    MemberDirectory {
+        /// Data directory.
+        path: PathBuf,
+    },
+    /// The directory was written with another API version.
+    #[error(
+        "{path} was written with API version {found}, the cluster's is {wanted}",
+        path = path.display()
+    )]
+    ApiVersionMismatch {
+        /// Data directory.
+        path: PathBuf,
+        /// API version in the directory.
+        found: ApiVersion,
+        /// API version of the cluster.
+        wanted: ApiVersion,
+    },
+}
+
+/// Handle of a running store.
+#[must_use = "a store runs until it is joined"]
+pub struct RunningStore {
+    id: StoreId,
+    api: ApiVersion,
+    serving: RunningServer,
+    status: Option<StatusServer>,
+    monitor: Monitor,
+    background: BackgroundRuntime,
+    replicas: RunningReplicas,
+}
+
+/// Starts a store on addresses that are already bound. Returns once it serves and the scheduler has
+/// registered it. Without `status_listener` it has no status server. The store stops when
+/// `shutdown` is requested; then call [`RunningStore::join`].
+pub fn run(
+    config: &StoreConfig,
+    listener: impl Into<Listener>,
+    status_listener: Option<Listener>,
+    shutdown: Shutdown,
+) -> Result<RunningStore, StoreStartError> {
+    let listener = listener.into();
+    let start = StoreStart::new(config, listener.dialer(), shutdown)?;
+    let address = local_addr(&listener)?;
+    let monitor = start.monitor.clone();
+    let status = status_listener
+        .map(|it| StatusServer::start(it, &monitor, start.users.clone()))
+        .transpose()?;
+    let status_address = status.as_ref().map(StatusServer::address);
+    let mut background =
+        BackgroundRuntime::start("heartbeat").map_err(io_error("start", "the heartbeat thread"))?;
+    monitor.set_starting("the store waits for a scheduler");
+    let cluster = start.find_cluster(&background)?;
+    monitor.set_starting("the store opens its data");
+    let directory = start.open_directory(&cluster)?;
+    let store = start.register(&background, cluster, &directory, address, status_address)?;
+    let replicas = start.start_replicas(&background, directory, &store)?;
+    let ident = store.ident;
+    start.load_users(&background, &store);
+    let serving = start.serve_clients(listener, ident, &replicas)?;
+    monitor.add_port("client", &serving);
+    start.check_address(&background, address);
+    if let Some(status) = &status {
+        status.add_routes(start.status_routes(ident, &replicas));
+    }
+    start.start_monitoring(&background, &store, &replicas);
+    let replicas = start.start_background(&mut background, store, replicas);
+    monitor.set_started();
+    let (id, api) = (ident.store, ident.api);
+    Ok(RunningStore { id, api, serving, status, monitor, background, replicas })
+}
+
+impl RunningStore {
+    /// Id of the store.
+    pub fn id(&self) -> StoreId {
+        self.id
+    }
+
+    /// Address for clients.
+    pub fn address(&self) -> SocketAddr {
+        self.serving.address()
+    }
+
+    /// Address of the status server, if there is one.
+    pub fn status_address(&self) -> Option<SocketAddr> {
+        self.status.as_ref().map(StatusServer::address)
+    }
+
+    /// Probes and metrics of the store.
+    pub fn monitor(&self) -> &Monitor {
+        &self.monitor
+    }
+
+    /// API version of the cluster.
+    pub fn api_version(&self) -> ApiVersion {
+        self.api
+    }
+
+    /// Ready when the disk has failed or a task has panicked: the store has to be stopped.
+    pub fn failed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut failure = self.replicas.failure.clone();
+        let panicked = self.monitor.supervisor().failed();
+        async move {
+            tokio::select! {
+                () = failure.requested() => {}
+                () = panicked => {}
+            }
+        }
+    }
+
+    /// Waits until the store has stopped after a requested shutdown: requests answered, proposals
+    /// durable, memtables flushed. Returns the failure of the store, if it had one.
+    pub fn join(self) -> Result<(), StoreStartError> {
+        self.serving.join();
+        self.background.join();
+        self.replicas.stop(self.monitor.supervisor());
+        self.status.into_iter().for_each(StatusServer::join);
+        Ok(self.monitor.supervisor().check()?)
+    }
+}
+
+fn local_addr(listener: &Listener) -> Result<SocketAddr, StoreStartError> {
+    Ok(listener.address().map_err(io_error("read the address of", "a socket"))?)
+}

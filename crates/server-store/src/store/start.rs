@@ -1,0 +1,569 @@
+//! Steps of a store's start, in their order.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router as HttpRouter;
+use axum::routing::get;
+use futures_util::future::{OptionFuture, join};
+use kiva_base::{Clock, ClusterId, ClusterVersion};
+use kiva_engine::Engine;
+use kiva_engine::tree::TreeEngine;
+use kiva_kv::import::Importer;
+use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
+use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
+use kiva_net::{Dialer, Listener};
+use kiva_raftlog::disk::{FileDisk, FileDiskOptions};
+use kiva_raftlog::{Log, LogBatch};
+use kiva_raftstore::meta::{
+    StoreIdent, load_cluster_version, load_ident, load_region, raise_cluster_version,
+};
+use kiva_raftstore::observer::RegionObserver;
+use kiva_raftstore::open;
+use kiva_raftstore::options::Options;
+use kiva_raftstore::read_delegate::PeerInfo;
+use kiva_raftstore::router::Router;
+use kiva_scheduler::replica;
+use kiva_server_rpc::access::UserTable;
+use kiva_server_rpc::clock::{ConfirmedClock, SystemClock};
+use kiva_server_rpc::config::advertised_address;
+use kiva_server_rpc::connection_memory::StoreAdmission;
+use kiva_server_rpc::http;
+use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::reachability::{AdvertisedAddress, warn_if_unreachable};
+use kiva_server_rpc::runtime::{
+    BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
+};
+use kiva_server_rpc::start_error::io_error;
+use kiva_server_rpc::wake_batch::WakeBatch;
+use kiva_server_transport::network::{LocalStore, TransportOptions};
+use kiva_server_transport::private_dir::create_engine_folder;
+use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
+use tonic::service::Routes;
+
+use super::metrics::StoreMetrics;
+use super::runtime::ReadPool;
+use super::{StoreStartError, health, status};
+use crate::config::{MemoryBudget, StoreConfig};
+use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
+use crate::scheduler_client::{
+    self, ActivityTask, HeartbeatTask, LogVerdict, PolicyPoller, ReportReceiver, ReportSender,
+    SchedulerConnection, StoreRegistration, VersionTask, retry_during_election,
+};
+use crate::service::health::StoreHealthReporter;
+use crate::service::recovery::RecoveryService;
+use crate::service::replicas::ReplicasService;
+use crate::service::store::StoreService;
+use crate::service::tinykv;
+
+/// Value of the header `Server` on the port for clients.
+const SERVER_NAME: &str = "kiva-store";
+
+/// Settings and handles that all steps share.
+pub(super) struct StoreStart<'a> {
+    config: &'a StoreConfig,
+    /// Opener of connections to schedulers and other stores.
+    dialer: Dialer,
+    memory: MemoryBudget,
+    /// Client addresses of the schedulers.
+    schedulers: Vec<String>,
+    clock: Arc<dyn Clock>,
+    shutdown: Shutdown,
+    pub(super) monitor: Monitor,
+    /// `None` without TLS.
+    pub(super) users: Option<UserTable>,
+}
+
+/// Cluster of the schedulers, with the connection to them.
+pub(super) struct FoundCluster {
+    id: ClusterId,
+    api: ApiVersion,
+    tick: Duration,
+    scheduler: SchedulerConnection,
+}
+
+/// Opened data directory.
+pub(super) struct StoreDirectory {
+    engine: Arc<TreeEngine>,
+    gc_filter: Arc<GcCompactionFilter>,
+    /// Identity from an earlier start.
+    saved_ident: Option<StoreIdent>,
+}
+
+/// Store as the scheduler knows it.
+pub(super) struct RegisteredStore {
+    pub(super) ident: StoreIdent,
+    info: StoreRegistration,
+    /// Raft tick of the cluster.
+    tick: Duration,
+    scheduler: SchedulerConnection,
+}
+
+/// Replicas with the executor of their commands.
+pub(super) struct StoreReplicas {
+    pub(super) running: RunningReplicas,
+    executor: Executor,
+    importer: Importer,
+    /// Reports of the loops to the scheduler.
+    reports: ReportReceiver,
+    /// Raft tick of the loops.
+    tick: Duration,
+}
+
+impl<'a> StoreStart<'a> {
+    /// Checks the settings.
+    pub(super) fn new(
+        config: &'a StoreConfig,
+        dialer: Dialer,
+        shutdown: Shutdown,
+    ) -> Result<Self, StoreStartError> {
+        config.validate()?;
+        let (memory, schedulers) = (config.memory()?, config.scheduler_addresses()?);
+        let (clock, monitor) = (Arc::new(SystemClock), Monitor::new(shutdown.clone()));
+        let users = matches!(dialer, Dialer::Tls(_)).then(UserTable::default);
+        Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor, users })
+    }
+
+    /// Waits for a scheduler, and learns the cluster's id and settings from it.
+    pub(super) fn find_cluster(
+        &self,
+        background: &BackgroundRuntime,
+    ) -> Result<FoundCluster, StoreStartError> {
+        let connecting = scheduler_client::connect(
+            self.dialer.clone(),
+            self.schedulers.clone(),
+            self.clock.clone(),
+            self.shutdown.clone(),
+        );
+        let (id, settings, scheduler) = background.block_on(connecting)?;
+        let tick = Duration::from_millis(settings.tick_ms.into());
+        Ok(FoundCluster { id, api: settings.api_version, tick, scheduler })
+    }
+
+    /// Opens the engine, and refuses the directory of another cluster.
+    pub(super) fn open_directory(
+        &self,
+        cluster: &FoundCluster,
+    ) -> Result<StoreDirectory, StoreStartError> {
+        let clock = Arc::new(ConfirmedClock(self.monitor.machine.clock.clone()));
+        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, clock));
+        let path = self.config.data_dir.join(ENGINE_FOLDER);
+        create_engine_folder(&self.config.data_dir).map_err(io_error("create", path.display()))?;
+        let options = kiva_engine::tree::Options {
+            cache_bytes: self.memory.cache,
+            memtable_bytes: self.memory.memtable,
+            compaction_filter: Some(gc_filter.clone()),
+            ..Default::default()
+        };
+        let engine = Arc::new(TreeEngine::open(path, options)?);
+        // Refuses the directory of a later version before its records are read.
+        load_cluster_version(&*engine.snapshot())?;
+        let first = load_region(&*engine.snapshot(), replica::REGION)?;
+        if first.is_some_and(|record| replica::is_member_region(&record.region)) {
+            return Err(StoreStartError::MemberDirectory { path: self.config.data_dir.clone() });
+        }
+        let saved_ident = load_ident(&*engine.snapshot())?;
+        if let Some(ident) = saved_ident {
+            self.check_ident(ident, cluster)?;
+        }
+        Ok(StoreDirectory { engine, gc_filter, saved_ident })
+    }
+
+    fn check_ident(
+        &self,
+        ident: StoreIdent,
+        cluster: &FoundCluster,
+    ) -> Result<(), StoreStartError> {
+        let path = self.config.data_dir.clone();
+        let (found, wanted) = (ident.cluster, cluster.id);
+        if found != wanted {
+            return Err(StoreStartError::ClusterMismatch { path, found, wanted });
+        }
+        let (found, wanted) = (ident.api, cluster.api);
+        if found != wanted {
+            return Err(StoreStartError::ApiVersionMismatch { path, found, wanted });
+        }
+        Ok(())
+    }
+
+    /// Registers the store at its addresses, and bootstraps an empty cluster.
+    pub(super) fn register(
+        &self,
+        background: &BackgroundRuntime,
+        cluster: FoundCluster,
+        directory: &StoreDirectory,
+        address: SocketAddr,
+        status_address: Option<SocketAddr>,
+    ) -> Result<RegisteredStore, StoreStartError> {
+        let address = self.advertised(address);
+        let status_address = status_address.map(|it| self.config.advertised_status(it, &address));
+        let info = StoreRegistration {
+            address,
+            status_address: status_address.unwrap_or_default(),
+            labels: self.config.labels.clone(),
+            started_s: self.clock.wall_ms() / 1_000,
+            data_dir: self.config.data_dir.clone(),
+        };
+        let (scheduler, api, store) = (cluster.scheduler, cluster.api, info.clone());
+        let engine: Arc<dyn Engine> = directory.engine.clone();
+        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        // The leader of a new scheduler may change while its members join. Each step of the
+        // registration survives a crash, and so also a repetition.
+        let registering = async move {
+            let attempt = || async {
+                let (scheduler, known) = (scheduler.clone(), load_ident(&*engine.snapshot())?);
+                scheduler_client::register_store(
+                    scheduler,
+                    store.clone(),
+                    known,
+                    api,
+                    engine.clone(),
+                )
+                .await
+            };
+            retry_during_election(&*clock, || shutdown.is_requested(), attempt).await
+        };
+        let (ident, scheduler) = background.block_on(registering)?;
+        Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
+    }
+
+    fn advertised(&self, bound: SocketAddr) -> String {
+        advertised_address(self.config.advertise_addr.as_deref(), &self.config.addr, bound)
+    }
+
+    /// Starts to check that the advertised address leads to the port for clients.
+    pub(super) fn check_address(&self, background: &BackgroundRuntime, bound: SocketAddr) {
+        let address = AdvertisedAddress {
+            advertised: self.advertised(bound),
+            bound,
+            flag: "--advertise-addr",
+            server: Some(SERVER_NAME),
+        };
+        let check = address.warn_until_answered(self.dialer.clone());
+        background.block_on(async { spawn(check) });
+    }
+
+    /// Opens the log and the replicas, and starts their loops.
+    pub(super) fn start_replicas(
+        &self,
+        background: &BackgroundRuntime,
+        directory: StoreDirectory,
+        store: &RegisteredStore,
+    ) -> Result<StoreReplicas, StoreStartError> {
+        let StoreDirectory { engine, gc_filter, saved_ident } = directory;
+        let (engine, clock): (Arc<dyn Engine>, _) = (engine, self.clock.clone());
+        let StoreIdent { cluster, store: id, api } = store.ident;
+        let log = self.open_log()?;
+        let verdict = self.report_log(background, store, &log, saved_ident)?;
+        let version = verdict.cluster_version.unwrap_or(ClusterVersion::OLDEST);
+        let version = raise_cluster_version(&*engine, version)?;
+        let loops = kiva_raftstore::runtime::loops(self.config.cores());
+        let options = Options {
+            region_bounds: self.config.region_bounds(),
+            quorum_reads: self.config.quorum_reads,
+            region_load_max: self.config.region_max_load,
+            boundary: kiva_kv::split::boundary,
+            expiry_filter: kiva_kv::digest_filter(api),
+            proposal_bytes_max: as_usize(self.memory.writes),
+            ..Options::new(random_seed()).with_tick(store.tick)
+        };
+        let mut opened =
+            open::open(id, &options, &engine, log, clock.clone(), loops, &verdict.lost_peers)?;
+        gc_filter.set_gc_watermark(opened.router.gc_watermark());
+        let executor = self.executor(api, version, opened.router.clone())?;
+        executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
+        let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
+        opened.set_observer(&observer);
+        let (placement, reports) = ReportSender::new();
+        let ports = ReplicaPorts {
+            local: LocalStore { cluster, store: id },
+            engine,
+            clock,
+            addresses: Arc::new(store.scheduler.addresses()),
+            transport: TransportOptions {
+                dialer: self.dialer.clone(),
+                address: Some(store.info.address.clone()),
+                supervisor: self.shutdown.supervisor().clone(),
+                ..TransportOptions::new(random_seed())
+            },
+            placement,
+        };
+        let running = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
+        let importer =
+            Importer::new(executor.clone(), self.config.data_dir.clone(), UPLOAD_BYTES_MAX);
+        Ok(StoreReplicas { running, executor, importer, reports, tick: options.tick })
+    }
+
+    fn open_log(&self) -> Result<kiva_raftlog::OpenedLog, StoreStartError> {
+        let path = self.config.data_dir.join(LOG_FOLDER);
+        let sync_delay = Duration::from_micros(self.config.sync_delay_us);
+        let disk = FileDisk::open_with(&path, FileDiskOptions { sync_delay })
+            .map_err(io_error("open", path.display()))?;
+        Ok(Log::open(Arc::new(disk), kiva_raftlog::Options::default())?)
+    }
+
+    /// Asks the scheduler whether this is the log that the store has used last, and saves the id
+    /// that another log gets.
+    fn report_log(
+        &self,
+        background: &BackgroundRuntime,
+        store: &RegisteredStore,
+        opened: &kiva_raftlog::OpenedLog,
+        saved_ident: Option<StoreIdent>,
+    ) -> Result<LogVerdict, StoreStartError> {
+        let saved_id = opened.ident.as_deref().and_then(|bytes| bytes.try_into().ok());
+        let saved_id = saved_id.map_or(0, u64::from_be_bytes);
+        let found_id = saved_ident.map(|_| saved_id);
+        let (scheduler, id, position) =
+            (store.scheduler.clone(), store.ident.store, opened.position);
+        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        let verdict = background.block_on(async move {
+            let report = || async { scheduler.clone().report_log(id, position, found_id).await };
+            retry_during_election(&*clock, || shutdown.is_requested(), report).await
+        })?;
+        if verdict.log_id != saved_id && verdict.log_id != 0 {
+            let mut batch = LogBatch::new();
+            batch.save_ident(&verdict.log_id.to_be_bytes());
+            let written = opened.log.write(&batch)?;
+            opened.log.sync(&written)?;
+        }
+        Ok(verdict)
+    }
+
+    fn executor(
+        &self,
+        api: ApiVersion,
+        cluster_version: ClusterVersion,
+        router: Router,
+    ) -> Result<Executor, StoreStartError> {
+        let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
+            .map_err(io_error("start", "the read threads"))?;
+        let options = kiva_kv::Options {
+            slow_query_threshold: self.config.slow_query_threshold(),
+            write_memory_max: as_usize(self.memory.requests),
+            read_memory_max: as_usize(self.memory.long_reads),
+            response_size_max: as_usize(2 * self.memory.long_reads).min(RESPONSE_SIZE_MAX),
+            recent_commits_size_max: as_usize(self.memory.recent_commits),
+            replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
+            replicates_sql_locks: self.config.replicate_sql_locks,
+            cluster_version,
+            ..kiva_kv::Options::new(random_seed())
+        };
+        let clock = self.monitor.machine.clock.clone();
+        Ok(Executor::new(api, router, clock, Arc::new(pool), options))
+    }
+
+    /// Fetches the users and roles, so that the first clients need not try again.
+    pub(super) fn load_users(&self, background: &BackgroundRuntime, store: &RegisteredStore) {
+        if let Some(poller) = self.policy_poller(store) {
+            background.block_on(async move { poller.poll().await });
+        }
+    }
+
+    fn policy_poller(&self, store: &RegisteredStore) -> Option<PolicyPoller> {
+        let (scheduler, store) = (store.scheduler.clone(), store.ident.store);
+        self.users.clone().map(|users| PolicyPoller { scheduler, store, users })
+    }
+
+    /// Serves clients and other stores.
+    pub(super) fn serve_clients(
+        &self,
+        listener: Listener,
+        ident: StoreIdent,
+        replicas: &StoreReplicas,
+    ) -> Result<RunningServer, StoreStartError> {
+        let StoreReplicas { running, executor, importer, .. } = replicas;
+        let StoreIdent { cluster, store, api } = ident;
+        let health = {
+            let (router, log) = (running.router.clone(), running.log.clone());
+            let is_slow =
+                move |now| log.slow_store().is_slow(now) || router.apply_delay().is_slow(now);
+            StoreHealthReporter::new(store, self.clock.clone(), is_slow)
+        };
+        let (executor, stop) = (executor.clone(), self.shutdown.clone());
+        let peers = running.network.service(running.snapshots.clone(), stop.clone());
+        let local = LocalStore { cluster, store };
+        let replicas = ReplicasService::new(local, api, running.router.clone());
+        let recovery = RecoveryService { local, router: running.router.clone() };
+        let importer = importer.clone();
+        let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
+        let make = move || {
+            let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
+            let iterations = poll_fn(move |context| inline_runner.poll(context));
+            spawn(stop.supervisor().task("the delivery of answers", wakeups.driver()));
+            spawn(stop.supervisor().task("a store loop", iterations));
+            let (executor, stop) = (executor.clone(), stop.clone());
+            let service =
+                StoreService::new(cluster, executor.clone(), health.clone(), wakeups, stop);
+            let (reporter, health_service) = tonic_health::server::health_reporter();
+            drop(reporter);
+            let import = service.import_server(importer.clone());
+            let changes = service.changes_server();
+            let raw_snapshots = service.raw_snapshots_server();
+            let tinykv = tinykv::store_server(service.clone());
+            let grpc = Routes::new(service.into_server())
+                .add_service(import)
+                .add_service(changes)
+                .add_service(raw_snapshots)
+                .add_service(tinykv)
+                .add_service(peers.clone().into_server())
+                .add_service(replicas.clone().into_server())
+                .add_service(recovery.clone().into_server())
+                .add_service(health_service);
+            PortService::new(grpc, http::with_server_header(SERVER_NAME, HttpRouter::new()))
+                .with_memory_accounting(StoreAdmission {
+                    limits: executor.admission().clone(),
+                    count_refusal: Arc::new(move |busy| executor.count_refusal(busy)),
+                })
+                .with_users(users.clone())
+        };
+        let address = super::local_addr(&listener)?;
+        let threads = self.config.grpc_threads();
+        Ok(serve("store", listener, threads, make, self.shutdown.clone())
+            .map_err(io_error("serve", address))?)
+    }
+
+    /// Returns the status pages of the started store.
+    pub(super) fn status_routes(&self, ident: StoreIdent, replicas: &StoreReplicas) -> HttpRouter {
+        let (executor, log) = (replicas.executor.clone(), replicas.running.log.clone());
+        let config = super::config_json::config(self.config, ident.api, self.memory.cache);
+        let config = get(move || async move { axum::Json(config) });
+        status::routes(ident, replicas.tick, executor, log).route("/config", config)
+    }
+
+    /// Adds the checks and metrics of the started store.
+    pub(super) fn start_monitoring(
+        &self,
+        background: &BackgroundRuntime,
+        store: &RegisteredStore,
+        replicas: &StoreReplicas,
+    ) {
+        let StoreReplicas { running, executor, .. } = replicas;
+        let (monitor, clock) = (&self.monitor, &self.clock);
+        running.watch_storage(monitor);
+        health::watch_scheduler(monitor, &store.scheduler, clock.clone());
+        let replay =
+            health::watch_log_replay(monitor.clone(), running.router.clone(), clock.clone());
+        let replay = monitor.supervisor().task("the check of the log's replay", replay);
+        background.block_on(async { spawn(replay) });
+        let metrics = StoreMetrics {
+            executor: executor.clone(),
+            log: running.log.clone(),
+            scheduler_calls: store.scheduler.metrics().clone(),
+            link_failures: running.network.link_failures(),
+            data_dir: self.config.data_dir.clone(),
+            memory_bytes: self.config.memory_bytes(),
+        };
+        monitor.add_metrics(move |out| metrics.write(out));
+    }
+
+    /// Starts the work that goes on until the shutdown: heartbeats, garbage collection, and the
+    /// resolution of deadlocks and orphaned locks. Returns when the store leads the regions that it
+    /// can lead alone.
+    pub(super) fn start_background(
+        &self,
+        background: &mut BackgroundRuntime,
+        store: RegisteredStore,
+        replicas: StoreReplicas,
+    ) -> RunningReplicas {
+        let users = self.policy_poller(&store).map(|poller| poller.run(self.shutdown.clone()));
+        let RegisteredStore { ident, info, scheduler, .. } = store;
+        let StoreReplicas { running, executor, importer, reports, .. } = replicas;
+        let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
+        let (schedulers, shutdown) = (self.schedulers.clone(), &self.shutdown);
+        let reachability_check = {
+            let (dialer, advertised) = (self.dialer.clone(), info.address.clone());
+            let others = schedulers.clone();
+            async move { warn_if_unreachable(&dialer, &advertised, &others).await }
+        };
+        let gc = scheduler_client::run_gc(scheduler.clone(), executor.clone(), shutdown.clone());
+        let gc = join(gc, remove_abandoned_uploads(importer, self.clock.clone(), shutdown.clone()));
+        let orphans = scheduler_client::resolve_orphan_locks(
+            scheduler.clone(),
+            self.dialer.clone(),
+            schedulers,
+            executor.clone(),
+            shutdown.clone(),
+        );
+        let deadlocks = scheduler_client::break_deadlocks(
+            scheduler.clone(),
+            ident.store,
+            executor.clone(),
+            shutdown.clone(),
+        );
+        let activity = ActivityTask {
+            scheduler: scheduler.clone(),
+            store: ident.store,
+            executor: executor.clone(),
+            log: running.log.clone(),
+            dialer: self.dialer.clone(),
+        };
+        let versions = VersionTask {
+            scheduler: scheduler.clone(),
+            store: ident.store,
+            executor: executor.clone(),
+            is_draining: Arc::default(),
+            machine: self.monitor.machine.clone(),
+            leaderless: BTreeSet::new(),
+        };
+        versions.register(&self.monitor);
+        let heartbeats = HeartbeatTask {
+            scheduler,
+            ident,
+            store_info: info,
+            router: running.router.clone(),
+            log: running.log.clone(),
+            snapshots: running.snapshots.clone(),
+            clock: self.clock.clone(),
+            reports,
+            executor,
+            logged_failure: None,
+        };
+        let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
+        let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));
+        background.spawn(shutdown.supervisor().task("the background work of the store", async {
+            let users = OptionFuture::from(users);
+            tokio::join!(
+                reports,
+                activity,
+                versions,
+                users,
+                deadlocks,
+                gc,
+                orphans,
+                reachability_check
+            );
+        }));
+        background.block_on(leaders);
+        running
+    }
+}
+
+/// Waits until this store leads every region of which it has the only peer, for
+/// [`ELECTION_WAIT_MAX`] at most. A cluster of one store then serves all keys as soon as the store
+/// reports itself ready.
+async fn wait_for_leaders(router: Router, clock: Arc<dyn Clock>) {
+    let give_up = clock.now() + ELECTION_WAIT_MAX;
+    let is_open = |info: &Arc<PeerInfo>| info.region.peers.len() == 1 && !info.is_serving;
+    while router.regions().iter().any(is_open) && clock.now() < give_up {
+        clock.sleep(ELECTION_POLL_INTERVAL).await;
+    }
+}
+
+/// Looks for abandoned uploads until the shutdown.
+async fn remove_abandoned_uploads(importer: Importer, clock: Arc<dyn Clock>, mut stop: Shutdown) {
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.requested() => return,
+            () = clock.sleep(UPLOAD_IDLE_MAX / 5) => importer.remove_abandoned().await,
+        }
+    }
+}
+
+fn as_usize(of_memory: u64) -> usize {
+    usize::try_from(of_memory).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,39 @@
+//! Limits and timeouts, each with the reason for its value.
+
+use std::time::Duration;
+
+use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
+
+/// Send queue per store in bytes; messages beyond it are dropped. A quarter of a second of a
+/// gigabit link: Raft repeats messages that wait longer anyway.
+pub const PEER_QUEUE_MAX: usize = 32 * 1024 * 1024;
+
+/// Target size of a frame between stores in bytes. Half of a stream's window, so that the next
+/// frame is encoded while this one is sent; larger frames save nothing.
+pub const FRAME_BYTES: usize = 1024 * 1024;
+
+/// Largest frame between stores in bytes. Fits an entry of 8 MiB with its headers.
+pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
+
+/// Timeout for each step of a connection to another store: address lookup, connect, stream. With
+/// the longest backoff this bounds the delay until a returning store hears from this one, which
+/// must stay below the cost of a lost leader.
+pub const LINK_TIMEOUT: Duration = kiva_net::ConnectionDeadlines::PEER.connect;
+
+/// First backoff after a store has become unreachable.
+pub const LINK_BACKOFF_MIN: Duration = Duration::from_millis(50);
+
+/// Longest backoff. A failed attempt costs some packets.
+pub const LINK_BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// Longest wait for a busy receiver of a snapshot. After it the leader is told of the failure and
+/// takes a newer snapshot: the old one pins data that the engine could delete.
+pub const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Default rate limit of outgoing snapshots in bytes per second, over all of them: most of a
+/// gigabit link.
+pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 100 * 1024 * 1024;
+
+const _: () = assert!(FRAME_BYTES <= FRAME_BYTES_MAX && FRAME_BYTES_MAX <= PEER_QUEUE_MAX);
+// Leaves room for the protobuf encoding.
+const _: () = assert!(FRAME_BYTES_MAX + 1024 <= REQUEST_SIZE_MAX);

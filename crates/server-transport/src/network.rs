@@ -1,0 +1,269 @@
+//! Transport between stores over gRPC: Raft messages in frames, snapshots on connections of their
+//! own.
+//!
+//! ```text
+//!   store loop ─ send* ─ flush ─▶ queue per store ─▶ link ═══ frames ═══▶ service ─▶ inbox
+//!        └────── send_snapshot ─▶ slots, rate     ─▶ call ═══ chunks ═══▶ folder  ─▶ inbox
+//! ```
+//!
+//! A store loop never waits here: a flush moves its envelopes to the queue of each store, and a
+//! separate thread sends them. One [link] per store keeps one stream to it open. Envelopes that
+//! arrive while a frame is being sent travel in the next one, so frames grow with the load and no
+//! timer delays them. A slow store fills only its own queue.
+//!
+//! Delivery is not guaranteed. A full queue drops new envelopes, a broken link drops the ones it
+//! has, and both are reported, so that leaders probe instead of replicating further. A store that
+//! was unreachable is tried again after at most
+//! [`LINK_BACKOFF_MAX`](crate::limits::LINK_BACKOFF_MAX), and at once when it calls this store.
+//!
+//! A snapshot travels on a connection of its own, so that heartbeats never wait behind it. The
+//! number of concurrent snapshots is limited at both ends, and so is the sending rate; further ones
+//! wait. Both ends hold a few chunks in memory, whatever the size of the snapshot, and the leader
+//! gets a report of every outcome.
+//!
+//! Every stream begins with a greeting: a store refuses streams from another cluster, and streams
+//! meant for another store, as they occur when an address is reused.
+
+mod addresses;
+mod backoff;
+mod link;
+mod queue;
+mod runtime;
+mod service;
+mod snapshot;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::num::NonZeroU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_metrics::LabelledCounters;
+use kiva_net::Dialer;
+use kiva_proto::kivapb::Greeting;
+use kiva_raftstore::limits::{SNAPSHOT_TIMEOUT, SNAPSHOTS_RECEIVING_MAX, SNAPSHOTS_SENDING_MAX};
+use kiva_raftstore::mailbox::Inbox;
+use kiva_raftstore::snapshot::{RateLimiter, SnapshotDir};
+use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot, Transport};
+use kiva_raftstore::wire::size_estimate;
+use kiva_server_rpc::runtime::{Shutdown, Supervisor};
+use tokio::sync::Semaphore;
+
+use crate::limits::{PEER_QUEUE_MAX, SNAPSHOT_BYTES_PER_SECOND};
+use link::StoreLink;
+use runtime::{TaskSpawner, TransportRuntime};
+
+pub use addresses::{AddressResolver, StoreAddressError};
+pub use service::PeersService;
+
+pub use link::connect;
+
+/// Header that names the Raft group of a call.
+pub const GROUP_HEADER: &str = "kiva-group";
+
+/// Identity of this store on the network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LocalStore {
+    /// Cluster of the store.
+    pub cluster: ClusterId,
+    /// Id of the store.
+    pub store: StoreId,
+}
+
+/// Settings of the transport between stores.
+#[derive(Clone, Debug)]
+pub struct TransportOptions {
+    /// Opener of connections to other stores. Default: over TCP.
+    pub dialer: Dialer,
+    /// Address of this store, sent with each greeting, so that the other store can answer without
+    /// asking the scheduler.
+    pub address: Option<String>,
+    /// Value of [`GROUP_HEADER`], for a second Raft group behind the same port. Default: none.
+    pub group: Option<&'static str>,
+    /// Capacity of the queue per store, in bytes; envelopes beyond it are dropped. Default 32 MiB.
+    pub queue_bytes_max: usize,
+    /// Rate limit for all outgoing snapshots together. Default 100 MiB per second.
+    pub snapshot_bytes_per_second: Option<NonZeroU64>,
+    /// Concurrent outgoing snapshots. Default 4.
+    pub snapshots_sending_max: usize,
+    /// Concurrent incoming snapshots. Default 8.
+    pub snapshots_receiving_max: usize,
+    /// Time without progress after which either end gives up a snapshot. Default 30 s.
+    pub snapshot_stall_max: Duration,
+    /// Seed of the jitter between connection attempts.
+    pub seed: u64,
+    /// Supervisor of the links.
+    pub supervisor: Supervisor,
+}
+
+impl TransportOptions {
+    /// Default settings with a seed.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            dialer: Dialer::Tcp,
+            address: None,
+            group: None,
+            queue_bytes_max: PEER_QUEUE_MAX,
+            snapshot_bytes_per_second: NonZeroU64::new(SNAPSHOT_BYTES_PER_SECOND),
+            snapshots_sending_max: SNAPSHOTS_SENDING_MAX,
+            snapshots_receiving_max: SNAPSHOTS_RECEIVING_MAX,
+            snapshot_stall_max: SNAPSHOT_TIMEOUT,
+            seed,
+            supervisor: Supervisor::default(),
+        }
+    }
+}
+
+/// Transport of one store. Dropping it ends all links; unsent messages are lost.
+#[must_use = "dropping it closes all links"]
+pub struct Network {
+    shared: Arc<Shared>,
+    /// Thread that runs all sending tasks.
+    _tasks: TransportRuntime,
+}
+
+/// State shared by links, snapshot tasks and the service.
+struct Shared {
+    local: LocalStore,
+    addresses: Arc<dyn AddressResolver>,
+    inbox: Inbox,
+    clock: Arc<dyn Clock>,
+    options: TransportOptions,
+    spawner: TaskSpawner,
+    /// One link per store that was ever sent a message. Locked only for a lookup or an insertion.
+    links: Mutex<BTreeMap<StoreId, Arc<StoreLink>>>,
+    link_failures: Arc<LabelledCounters<StoreId>>,
+    /// Slots of outgoing snapshots, granted in order.
+    send_slots: Semaphore,
+    /// Slots of incoming snapshots. After a short wait the sender is asked to retry.
+    receive_slots: Semaphore,
+    /// Rate limiter of all outgoing snapshots.
+    throttle: Mutex<RateLimiter>,
+}
+
+impl Network {
+    /// Starts the sending thread. Incoming messages and reports of lost ones go to `inbox`.
+    pub fn start(
+        local: LocalStore,
+        addresses: Arc<dyn AddressResolver>,
+        inbox: Inbox,
+        clock: Arc<dyn Clock>,
+        options: TransportOptions,
+    ) -> io::Result<Self> {
+        let tasks = TransportRuntime::start()?;
+        let shared = Shared {
+            local,
+            addresses,
+            inbox,
+            clock,
+            spawner: tasks.spawner(options.supervisor.clone()),
+            links: Mutex::default(),
+            link_failures: Arc::default(),
+            send_slots: Semaphore::new(options.snapshots_sending_max),
+            receive_slots: Semaphore::new(options.snapshots_receiving_max),
+            throttle: Mutex::new(RateLimiter::new(options.snapshot_bytes_per_second)),
+            options,
+        };
+        Ok(Self { shared: Arc::new(shared), _tasks: tasks })
+    }
+
+    /// Sending end for one store loop.
+    pub fn transport(&self) -> GrpcTransport {
+        GrpcTransport { shared: Arc::clone(&self.shared), outgoing: BTreeMap::new() }
+    }
+
+    /// Numbers of broken connections and failed attempts, by the other store.
+    pub fn link_failures(&self) -> Arc<LabelledCounters<StoreId>> {
+        Arc::clone(&self.shared.link_failures)
+    }
+
+    /// gRPC service for the port that other stores call. Its streams end with `shutdown`.
+    pub fn service(&self, folder: SnapshotDir, shutdown: Shutdown) -> PeersService {
+        PeersService::new(Arc::clone(&self.shared), folder, shutdown)
+    }
+}
+
+impl Shared {
+    /// Request to the same group on another store.
+    fn request<T>(&self, messages: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(messages);
+        if let Some(group) = self.options.group {
+            request
+                .metadata_mut()
+                .insert(GROUP_HEADER, tonic::metadata::MetadataValue::from_static(group));
+        }
+        request
+    }
+
+    /// Link to a store, opened on first use.
+    fn link(self: &Arc<Self>, store: StoreId) -> Arc<StoreLink> {
+        let mut links = self.links();
+        let link = links.entry(store).or_insert_with(|| {
+            let link = Arc::new(StoreLink::new(store));
+            self.spawner.spawn(link::run(Arc::clone(&link), Arc::clone(self)));
+            link
+        });
+        Arc::clone(link)
+    }
+
+    /// Ends the backoff of a store that has just called from `address`.
+    fn mark_reachable(self: &Arc<Self>, store: StoreId, address: String) {
+        self.link(store).mark_reachable(address);
+    }
+
+    fn greeting(&self, to: StoreId) -> Greeting {
+        Greeting {
+            cluster_id: self.local.cluster.get(),
+            from_store: self.local.store.get(),
+            to_store: to.get(),
+            from_address: self.options.address.clone().unwrap_or_default(),
+        }
+    }
+
+    fn links(&self) -> MutexGuard<'_, BTreeMap<StoreId, Arc<StoreLink>>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sending end of one store loop.
+pub struct GrpcTransport {
+    shared: Arc<Shared>,
+    outgoing: BTreeMap<StoreId, PendingEnvelopes>,
+}
+
+/// Envelopes of one loop for one store, until the next flush.
+struct PendingEnvelopes {
+    link: Arc<StoreLink>,
+    /// Envelopes with their approximate sizes.
+    envelopes: Vec<(usize, Envelope)>,
+}
+
+impl Transport for GrpcTransport {
+    fn send(&mut self, to: StoreId, envelope: Envelope) {
+        let shared = &self.shared;
+        let outgoing = self
+            .outgoing
+            .entry(to)
+            .or_insert_with(|| PendingEnvelopes { link: shared.link(to), envelopes: Vec::new() });
+        outgoing.envelopes.push((size_estimate(&envelope), envelope));
+    }
+
+    fn flush(&mut self) {
+        for (store, outgoing) in &mut self.outgoing {
+            if outgoing.envelopes.is_empty() {
+                continue;
+            }
+            let bytes_max = self.shared.options.queue_bytes_max;
+            let dropped = outgoing.link.queue.push(outgoing.envelopes.drain(..), bytes_max);
+            if dropped > 0 {
+                tracing::debug!(store = store.get(), dropped, "send queue full: dropped messages");
+                self.shared.inbox.report(&Feedback::Unreachable(*store));
+            }
+        }
+    }
+
+    fn send_snapshot(&mut self, to: StoreId, snapshot: OutgoingSnapshot) {
+        snapshot::send(&self.shared, to, snapshot);
+    }
+}

@@ -1,0 +1,155 @@
+//! Replicas in operation: transport, received snapshots, and the threads of the loops.
+//!
+//! A store and a member of the scheduler differ in their regions and settings, not in how their
+//! replicas run.
+
+use std::future::ready;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kiva_base::{Clock, Moment, Peer};
+use kiva_engine::{Engine, Health, Size};
+use kiva_raftlog::Log;
+use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::meta::RegionRecord;
+use kiva_raftstore::open::OpenedStore;
+use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
+use kiva_raftstore::router::Router;
+use kiva_raftstore::runtime::{LoopParts, StoreThreads};
+use kiva_raftstore::snapshot::SnapshotDir;
+use kiva_raftstore::split::check::SizeBounds;
+use kiva_server_rpc::monitor::{Monitor, Probe};
+use kiva_server_rpc::runtime::{Shutdown, Supervisor, random_seed, shutdown};
+use kiva_server_rpc::start_error::{StartIoError, io_error};
+
+use crate::network::{AddressResolver, LocalStore, Network, TransportOptions};
+
+/// Folder of the engine inside the data directory.
+pub const ENGINE_FOLDER: &str = "data";
+/// Folder of the log.
+pub const LOG_FOLDER: &str = "log";
+/// Folder of etcd's group in the directory of a scheduler member.
+pub const ETCD_FOLDER: &str = "etcd";
+/// Folder of snapshots that are being received or wait to be installed.
+pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
+
+/// Running replicas of a store or a scheduler member.
+pub struct RunningReplicas {
+    /// Entry point for reads and proposals.
+    pub router: Router,
+    /// Raft log of all regions.
+    pub log: Log,
+    log_path: PathBuf,
+    /// Received snapshots.
+    pub snapshots: SnapshotDir,
+    /// Requested when the engine or the disk has failed.
+    pub failure: Shutdown,
+    /// Threads of the loops.
+    pub threads: StoreThreads,
+    /// Links to other stores.
+    pub network: Network,
+}
+
+/// Surroundings of the replicas of one process.
+pub struct ReplicaPorts<P> {
+    /// Cluster and store ids.
+    pub local: LocalStore,
+    /// Data of all regions.
+    pub engine: Arc<dyn Engine>,
+    /// Clock for ticks and leases.
+    pub clock: Arc<dyn Clock>,
+    /// Addresses of other stores.
+    pub addresses: Arc<dyn AddressResolver>,
+    /// Settings of the links to them.
+    pub transport: TransportOptions,
+    /// Placement port, cloned for each loop.
+    pub placement: P,
+}
+
+impl RunningReplicas {
+    /// Starts the replicas of the data directory at `path`.
+    pub fn start<P: Placement + Clone + 'static>(
+        opened: OpenedStore,
+        path: &Path,
+        ports: ReplicaPorts<P>,
+    ) -> Result<Self, StartIoError> {
+        let ReplicaPorts { local, engine, clock, addresses, transport, placement } = ports;
+        let OpenedStore { router, inbox, loops, log } = opened;
+        let network = Network::start(local, addresses, inbox, clock.clone(), transport)
+            .map_err(io_error("start", "the transport thread"))?;
+        let log_path = path.join(LOG_FOLDER);
+        let path = path.join(SNAPSHOT_FOLDER);
+        let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
+        let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
+            .map_err(io_error("look through", path.display()))?;
+        let loops = loops.into_iter().map(|parts| LoopParts {
+            store: parts.store,
+            apply: parts.apply,
+            mailbox: parts.mailbox,
+            transport: Box::new(network.transport()),
+            placement: Box::new(placement.clone()),
+        });
+        let (alive, failure) = shutdown();
+        let threads = StoreThreads::start(loops.collect(), engine, log.clone(), clock, alive)
+            .map_err(io_error("start", "the threads of the replicas"))?;
+        Ok(Self { router, log, log_path, snapshots, failure, threads, network })
+    }
+
+    /// Makes readiness depend on the disk of the log. A failure of it stops the server by itself.
+    pub fn watch_disk(&self, monitor: &Monitor) {
+        monitor.machine.add_log(&self.log_path, self.log.clone());
+    }
+
+    /// Like [`Self::watch_disk`], and makes liveness depend on the engine.
+    pub fn watch_storage(&self, monitor: &Monitor) {
+        self.watch_disk(monitor);
+        let engine = self.router.engine().clone();
+        monitor.add_check(Probe::Liveness, "storage", move || {
+            ready(match engine.health() {
+                Health::Poisoned => Err("the engine has failed".into()),
+                Health::Good | Health::Slowdown => Ok(()),
+            })
+        });
+    }
+
+    /// Stops the loops once their proposals are durable, and flushes the engine. Reports an
+    /// earlier failure of the threads to `supervisor`.
+    pub fn stop(self, supervisor: &Supervisor) {
+        if self.failure.is_requested() {
+            supervisor.fail("the storage");
+        }
+        drop(self.threads);
+        drop(self.network);
+    }
+}
+
+/// Ticks that are never reached, which disables hibernation.
+pub const NEVER_TICKS: u64 = 1 << 40;
+
+/// Returns the options of a single region, which never splits or hibernates.
+pub fn single_region(tick: Duration) -> Options {
+    let unlimited = Size { bytes: u64::MAX, keys: u64::MAX };
+    Options {
+        tick,
+        region_bounds: SizeBounds { max: unlimited, piece: unlimited },
+        region_load_max: u64::MAX,
+        hibernate_ticks: NEVER_TICKS,
+        ..Options::new(random_seed())
+    }
+}
+
+/// Placement port without a scheduler: the regions of its members have none.
+#[derive(Clone)]
+pub struct NoPlacement;
+
+impl Placement for NoPlacement {
+    fn report_region(&mut self, _: RegionReport) {}
+
+    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
+
+    fn request_split_ids(&mut self, _: SplitIdRequest) {}
+
+    fn request_timestamp(&mut self, _: Moment) {}
+}
