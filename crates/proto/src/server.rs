@@ -189,13 +189,13 @@ async fn read_message(
     limit: Option<usize>,
 ) -> Result<Request<Bytes>, Status> {
     frame::refuse_compressed(request.headers())?;
-    let (mut parts, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let mut messages = Streaming::new_request(SliceDecoder, body, None, limit);
     let message = messages.message().await?;
     let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
-    if let Some(trailers) = messages.trailers().await? {
-        parts.headers.extend(trailers.into_headers());
-    }
+    // NB: Trailers are dropped. As metadata they would replace headers that the server has set,
+    // such as the name of the caller.
+    messages.trailers().await?;
     Ok(Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, message))
 }
 

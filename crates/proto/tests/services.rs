@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use http_body_util::BodyExt;
 use kiva_proto::keyspacepb::keyspace_server::{Keyspace, KeyspaceServer};
 use kiva_proto::kvrpcpb::{RawGetRequest, RawGetResponse};
 use kiva_proto::pdpb::pd_server::{Pd, PdServer};
@@ -99,4 +100,29 @@ fn methods_are_known_by_their_paths() {
             assert!(kiva_proto::is_client_streaming(&path).is_some(), "{path}");
         }
     }
+}
+
+#[tokio::test]
+async fn trailers_do_not_replace_the_headers_of_a_request() {
+    struct NamesTheUser;
+
+    #[tonic::async_trait]
+    impl Tikv for NamesTheUser {
+        async fn raw_get(
+            &self,
+            request: Request<RawGetRequest>,
+        ) -> Result<Response<RawGetResponse>, Status> {
+            Err(Status::permission_denied(
+                request.metadata().get("user").unwrap().to_str().unwrap(),
+            ))
+        }
+    }
+
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("user", http::HeaderValue::from_static("root"));
+    let body = "\0\0\0\0\0".to_owned().with_trailers(async { Some(Ok(trailers)) });
+    let request = http::Request::post("/tikvpb.Tikv/RawGet").header("user", "ann");
+    let Ok(response) =
+        TikvServer::new(NamesTheUser).call(request.body(Body::new(body)).unwrap()).await;
+    assert_eq!(Status::from_header_map(response.headers()).unwrap().message(), "ann");
 }
