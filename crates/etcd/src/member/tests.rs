@@ -168,6 +168,7 @@ fn a_restricted_caller_cannot_reach_the_reserved_keys() {
         delete("/"),
         Op::LeaseRevoke(1),
         Op::LeaseKeepAlive(1),
+        Op::Compact(2),
     ] {
         assert_eq!(test.execute(&user, op.clone()).err(), Some(EtcdError::DENIED), "{op:?}");
     }

@@ -99,6 +99,8 @@ impl Sequencer<'_> {
             }
             Op::LeaseRevoke(lease) | Op::LeaseKeepAlive(lease) => on_lease(*lease, Type::Write),
             Op::LeaseTimeToLive(request) if request.keys => on_lease(request.id, Type::Read),
+            // It removes the history of the reserved keys too.
+            Op::Compact(_) if caller.is_restricted => Err(EtcdError::DENIED),
             _ if rights.is_root() => Ok(()),
             Op::LeaseLeases(_) => {
                 let ids = self.member.leases().ids();
