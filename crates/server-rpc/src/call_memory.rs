@@ -21,7 +21,7 @@ use crate::access;
 use crate::connection_memory::{ConnectionMemory, HeldMemory};
 use crate::grpc::gateway::gateway_target;
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
-use crate::limits::{ANONYMOUS_REQUEST_SIZE_MAX, LARGE_MESSAGE_SIZE_MIN};
+use crate::limits::{ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN};
 
 /// Account of one call. Handlers that decode requests themselves find it in the extensions.
 pub struct CallMemory {
@@ -34,6 +34,10 @@ pub struct CallMemory {
     method: OnceLock<Option<&'static MethodInfo>>,
     state: Mutex<CallState>,
 }
+
+/// Extension of a read's response: the bytes that its body holds until the client has read it.
+#[derive(Clone, Copy)]
+pub struct BufferedBytes(pub usize);
 
 #[derive(Default)]
 struct CallState {
@@ -128,7 +132,7 @@ impl CallMemory {
                 Ok(())
             }
             Err(busy) => {
-                let status = Status::resource_exhausted(format!("{busy}: try again"));
+                let status = exhausted(&busy);
                 state.busy = Some(busy);
                 Err(state.refusal.insert(status).clone())
             }
@@ -168,7 +172,17 @@ impl CallMemory {
     pub(crate) fn finish(&self, response: Response<Body>) -> Response<Body> {
         let mut state = self.state();
         state.held.take_if(|_| !self.is_client_streaming());
-        let Some(refusal) = state.refusal.take() else { return response };
+        let Some(refusal) = state.refusal.take() else {
+            if let Some(&BufferedBytes(size @ COUNTED_BUFFER_SIZE_MIN..)) =
+                response.extensions().get()
+            {
+                match self.connection.reserve_buffer(size) {
+                    Ok(held) => state.held = Some(held),
+                    Err(busy) => return exhausted(&busy).into_http(),
+                }
+            }
+            return response;
+        };
         if !self.is_grpc {
             return http_refusal(&refusal);
         }
@@ -179,6 +193,11 @@ impl CallMemory {
     fn state(&self) -> MutexGuard<'_, CallState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the status of a call for which there is no memory.
+pub fn exhausted(busy: &RegionError) -> Status {
+    Status::resource_exhausted(format!("{busy}: try again"))
 }
 
 /// Returns a refusal with the fields that clients of the scheduler and of etcd's gateway read.

@@ -24,8 +24,8 @@ use kiva_base::{Clock, Moment, RegionError};
 use tokio::sync::Notify;
 
 use crate::limits::{
-    ANONYMOUS_MEMORY_MAX, CONNECTION_ALLOWANCE, CONTENDED_TRANSFER_TIMEOUT, LARGE_MESSAGE_SIZE_MIN,
-    TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT, UNREAD_FACTOR_MAX,
+    ANONYMOUS_MEMORY_MAX, BUFFER_MEMORY_MIN, CONNECTION_ALLOWANCE, CONTENDED_TRANSFER_TIMEOUT,
+    LARGE_MESSAGE_SIZE_MIN, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT, UNREAD_FACTOR_MAX,
 };
 
 /// Memory limits of one port.
@@ -34,6 +34,8 @@ pub(crate) struct PortMemory {
     clients: Admission,
     nodes: Admission,
     anonymous: Admission,
+    /// Bytes in the buffers of handlers.
+    buffers: Arc<AtomicUsize>,
     clock: Arc<dyn Clock>,
 }
 
@@ -68,6 +70,8 @@ pub struct ConnectionMemory {
     requests: AtomicUsize,
     point_reads: AtomicUsize,
     long_reads: AtomicUsize,
+    buffers: AtomicUsize,
+    port_buffers: Arc<AtomicUsize>,
     unread: Mutex<UnreadResponses>,
     has_unread: Notify,
     has_read: Notify,
@@ -91,6 +95,7 @@ pub struct HeldMemory {
 
 enum MemorySource {
     Allowance,
+    Buffer,
     /// Share of a class. A response has its number among the unread ones.
     Share {
         class: AdmissionClass,
@@ -110,6 +115,7 @@ impl PortMemory {
             clients: Admission::new(size, 2 * size),
             nodes: Admission::new(size, 0),
             anonymous: Admission::new(ANONYMOUS_MEMORY_MAX, ANONYMOUS_MEMORY_MAX),
+            buffers: Arc::default(),
             clock,
         }
     }
@@ -135,6 +141,8 @@ impl PortMemory {
             requests: AtomicUsize::new(0),
             point_reads: AtomicUsize::new(0),
             long_reads: AtomicUsize::new(0),
+            buffers: AtomicUsize::new(0),
+            port_buffers: self.buffers.clone(),
             unread: Mutex::default(),
             has_unread: Notify::new(),
             has_read: Notify::new(),
@@ -176,6 +184,12 @@ impl ConnectionMemory {
         self.held(class).load(Ordering::Relaxed) > 0 && self.admission.is_full(class)
     }
 
+    /// Returns true if the requests of this connection take a quarter of its share.
+    pub(crate) fn has_large_requests(&self) -> bool {
+        let limit = self.admission.bytes_max(AdmissionClass::IncomingRequest);
+        self.requests.load(Ordering::Relaxed) >= limit / 8
+    }
+
     /// Reserves memory for a request of a client.
     pub fn reserve_request(self: &Arc<Self>, size: usize) -> Result<HeldMemory, RegionError> {
         let class = AdmissionClass::IncomingRequest;
@@ -206,6 +220,27 @@ impl ConnectionMemory {
         size: usize,
     ) -> Result<AdmissionPermit, RegionError> {
         self.admission.admit(class, size).inspect_err(|busy| self.count_refusal(busy))
+    }
+
+    /// Reserves memory that a handler keeps for as long as the client takes: the decoded commands
+    /// of an unfinished frame, or the pairs behind an unread list. A refusal ends the call, so the
+    /// limit is generous.
+    pub fn reserve_buffer(self: &Arc<Self>, size: usize) -> Result<HeldMemory, RegionError> {
+        let share = self.buffer_share();
+        // A single buffer of any size leaves the other half to other connections.
+        let size = size.min(share);
+        let own = self.buffers.fetch_add(size, Ordering::Relaxed);
+        let all = self.port_buffers.fetch_add(size, Ordering::Relaxed);
+        let held = self.held_memory(size, MemorySource::Buffer);
+        if own >= share || all >= 2 * share {
+            return Err(self.refuse(format!("unfinished frames and unread lists take {all} bytes")));
+        }
+        Ok(held)
+    }
+
+    fn buffer_share(&self) -> usize {
+        let requests = self.admission.bytes_max(AdmissionClass::IncomingRequest);
+        requests.saturating_mul(UNREAD_FACTOR_MAX).max(BUFFER_MEMORY_MIN) / 2
     }
 
     /// Reserves memory for the response to a read that the client repeats if the server is busy.
@@ -277,9 +312,11 @@ impl ConnectionMemory {
     fn has_overdue_response(&self) -> bool {
         let now = self.clock.now();
         let unread = self.unread();
+        let has_full_buffers = self.buffers.load(Ordering::Relaxed) >= self.buffer_share();
         let ages = unread.by_number.values().map(|&(since, class)| (now.since(since), class));
         ages.take_while(|(age, _)| *age >= CONTENDED_TRANSFER_TIMEOUT).any(|(age, class)| {
-            self.is_in_the_way(class) || (age >= TRANSFER_TIMEOUT && self.is_at_share(class))
+            self.is_in_the_way(class)
+                || (age >= TRANSFER_TIMEOUT && (has_full_buffers || self.is_at_share(class)))
         })
     }
 
@@ -383,6 +420,10 @@ impl Drop for HeldMemory {
                         connection.has_read.notify_waiters();
                     }
                 }
+            }
+            MemorySource::Buffer => {
+                connection.buffers.fetch_sub(self.size, Ordering::Relaxed);
+                connection.port_buffers.fetch_sub(self.size, Ordering::Relaxed);
             }
             MemorySource::Nodes { .. } => {}
         }

@@ -24,6 +24,9 @@ pub use kiva_proto::{MethodInfo, is_client_streaming};
 /// Header with the compression of a request.
 pub(crate) const ENCODING: &str = "grpc-encoding";
 
+/// Start of the user agent in a store's calls to the scheduler, many of which clients make too.
+pub const STORE_AGENT: &str = "kiva-store";
+
 /// Path of the method with streams of commands.
 pub const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
 

@@ -40,6 +40,13 @@ pub const PORT_MEMORY: Range<usize> = REQUEST_SIZE_MAX..8 * REQUEST_SIZE_MAX;
 /// a quarter of a store's budget, and on other ports 1 GiB at most.
 pub const UNREAD_FACTOR_MAX: usize = 8;
 
+/// Least memory of a port for the buffers of its handlers in bytes. Half of it holds the decoded
+/// commands of the largest frame.
+pub const BUFFER_MEMORY_MIN: usize = 96 * 1024 * 1024;
+
+/// Size from which such a buffer counts: about the state of an open call.
+pub const COUNTED_BUFFER_SIZE_MIN: usize = 32 * 1024;
+
 /// Longest wait for the rest of a request, and for a client that has used up its share to read a
 /// response. Clients give up earlier.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);

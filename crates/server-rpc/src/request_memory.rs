@@ -127,8 +127,11 @@ impl<B: ArrivingBody> CountedRequest<B> {
             ready!(wait.next_check.as_mut().poll(context));
             wait.next_check = check_later();
             wait.waited += TRANSFER_CHECK_INTERVAL;
+            // An idle stream keeps a buffer, which mostly is not worth its end.
+            let is_in_the_way =
+                call.is_in_the_way() && (is_unfinished || call.connection.has_large_requests());
             if (wait.waited >= TRANSFER_TIMEOUT && is_unfinished)
-                || (wait.waited >= CONTENDED_TRANSFER_TIMEOUT && call.is_in_the_way())
+                || (wait.waited >= CONTENDED_TRANSFER_TIMEOUT && is_in_the_way)
             {
                 let seconds = wait.waited.as_secs();
                 return Poll::Ready(call.refuse(Status::deadline_exceeded(format!(

@@ -31,6 +31,11 @@ impl EncodedList {
         Self { others, versions: versions.into_iter(), size }
     }
 
+    /// Returns the most memory that the remaining parts take.
+    pub fn memory(&self) -> usize {
+        self.size + size_of_val(self.versions.as_slice())
+    }
+
     /// Returns the bytes of the remaining parts.
     pub fn size(&self) -> usize {
         self.size

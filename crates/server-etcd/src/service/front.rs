@@ -23,6 +23,7 @@ use kiva_proto::etcdserverpb::watch_server::WatchServer;
 use kiva_proto::v3electionpb::election_server::ElectionServer;
 use kiva_proto::v3lockpb::lock_server::LockServer;
 use kiva_server_rpc::access::Caller;
+use kiva_server_rpc::call_memory::BufferedBytes;
 use kiva_server_rpc::grpc::is_grpc;
 use kiva_server_rpc::grpc_message;
 use kiva_server_rpc::monitor::log_level;
@@ -108,8 +109,11 @@ impl ClientFront {
             false => routes.others.clone().call(request).await,
         };
         let Some(list) = response.extensions_mut().remove::<EncodedList>() else { return response };
+        let buffered = BufferedBytes(list.memory());
         let parts = stream::iter([grpc_message::header(list.size())].into_iter().chain(list));
-        grpc_message::response(parts, async { Status::ok("") }).map(tonic::body::Body::new)
+        let mut response = grpc_message::response(parts, async { Status::ok("") });
+        response.extensions_mut().insert(buffered);
+        response.map(tonic::body::Body::new)
     }
 
     async fn routes(&self) -> &EtcdRoutes {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::http::Request;
+use axum::http::header::USER_AGENT;
 use kiva_base::Clock;
 use kiva_net::{
     ByteStream, ClientCertificate, Identity, IdentityKind, MaybeTlsStream, ServerTls,
@@ -22,6 +23,7 @@ use super::connections::CallerKind;
 use super::front::{Affinity, MovableSocket};
 use crate::access::{self, AccessDenied, CallClass, UserTable};
 use crate::clock::SystemClock;
+use crate::grpc::STORE_AGENT;
 use crate::limits::{
     CERTIFICATE_RELOAD_INTERVAL, EXPIRY_WARNING_AHEAD, EXPIRY_WARNING_INTERVAL, HANDSHAKE_TIMEOUT,
     REFUSAL_LOG_INTERVAL, REFUSED_BYTES_MAX,
@@ -172,7 +174,11 @@ impl RequestGuard {
     /// Returns the kind of the sender of an admitted request. Without certificates only the request
     /// tells.
     pub(super) fn caller<B>(&self, request: &Request<B>) -> CallerKind {
-        let is_node = self.identity.as_ref().is_some_and(|it| it.kind == IdentityKind::Node);
+        let agent = request.headers().get(USER_AGENT);
+        let is_node = match &self.identity {
+            Some(identity) => identity.kind == IdentityKind::Node,
+            None => agent.is_some_and(|it| it.as_bytes().starts_with(STORE_AGENT.as_bytes())),
+        };
         match access::class_of(request.method(), request.uri().path()) {
             Some(CallClass::Open) => CallerKind::Probe,
             Some(CallClass::Node) => CallerKind::Node,

@@ -18,8 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::*;
+use crate::call_memory::BufferedBytes;
 use crate::connection_memory::{ConnectionKind, ConnectionMemory};
-use crate::grpc::FIELDS_MAX;
+use crate::grpc::{FIELDS_MAX, STORE_AGENT};
 use crate::grpc_message::{header, response};
 use crate::limits::{
     CONTENDED_TRANSFER_TIMEOUT, HANDSHAKE_TIMEOUT, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
@@ -35,6 +36,8 @@ const STREAM: &str = "/pdpb.PD/QueryRegion";
 /// Method with a response of 0.4 of the memory, and one with endless such responses.
 const LARGE: &str = "/pdpb.PD/ScanRegions";
 const ENDLESS: &str = "/etcdserverpb.Watch/Watch";
+/// Method whose response has a buffer of a gigabyte behind it.
+const LIST: &str = "/etcdserverpb.KV/Range";
 
 struct TestPort {
     address: SocketAddr,
@@ -60,7 +63,13 @@ impl TestPort {
                 response(chunks, async { Status::ok("") }).map(Body::new)
             })
         };
+        let list = post(async || {
+            let chunks = stream::repeat(Bytes::from(vec![0; 100_000])).take(20);
+            let body = response(chunks, async { Status::ok("") }).map(Body::new);
+            (axum::Extension(BufferedBytes(1 << 30)), body)
+        });
         let router = Router::new()
+            .route(LIST, list)
             .route(UNARY, read.clone())
             .route(OF_NODES, read.clone())
             .route(STREAM, read.clone())
@@ -323,6 +332,39 @@ async fn nodes_and_probes_are_served_beyond_the_limit_of_clients() {
     assert!(refusal.message().contains("limit of 8 client connections"), "{refusal}");
     assert_eq!(call(&late, OF_NODES, message(1)).await.code(), Code::Ok);
     assert!(port.probe().await.ends_with("live"));
+}
+
+#[tokio::test]
+async fn a_store_makes_the_calls_of_a_client_beyond_their_limit() {
+    let port = TestPort::start();
+    let mut clients = Vec::new();
+    for agent in ["client"; 8].into_iter().chain([STORE_AGENT]) {
+        let endpoint = Endpoint::from_shared(format!("http://{}", port.address)).unwrap();
+        let channel = endpoint.user_agent(agent).unwrap().connect().await.unwrap();
+        assert_eq!(call(&channel, UNARY, message(1)).await.code(), Code::Ok, "{agent}");
+        clients.push(channel);
+    }
+}
+
+#[tokio::test]
+async fn an_idle_stream_outlasts_the_overload_by_another_client() {
+    let port = TestPort::start();
+    let channel = port.connect().await;
+    let idle = start(&channel, grpc(STREAM, stalled(message(20_000)))).await;
+    port.until(AdmissionClass::IncomingRequest, |bytes| bytes > 0).await;
+    let _overload = port.observer.track_request(MEMORY);
+    port.time_of(port.clock.sleep(3 * CONTENDED_TRANSFER_TIMEOUT)).await;
+    assert_eq!(call(&channel, UNARY, message(1)).await.code(), Code::Ok);
+    assert!(idle.now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn unread_lists_take_only_the_share_of_their_connection() {
+    let port = TestPort::start();
+    let greedy = port.connect().await;
+    let _unread = start(&greedy, grpc(LIST, message(1))).await.await;
+    assert_eq!(call(&greedy, LIST, message(1)).await.code(), Code::ResourceExhausted);
+    assert_eq!(call(&port.connect().await, LIST, message(1)).await.code(), Code::Ok);
 }
 
 /// The client does not stop sending after the response, as if that were still on its way.

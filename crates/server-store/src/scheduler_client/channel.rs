@@ -19,6 +19,7 @@ use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, GetMembersResponse};
 use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::grpc::STORE_AGENT;
 use kiva_server_rpc::http;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
 use tokio::sync::{Notify, watch};
@@ -59,7 +60,8 @@ pub(super) struct ServingMember {
 
 /// Endpoint of a member with its timeouts.
 pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
-    Ok(ConnectionDeadlines::CONTROL.endpoint(http::url(address))?.timeout(SCHEDULER_TIMEOUT))
+    let endpoint = ConnectionDeadlines::CONTROL.endpoint(http::url(address))?;
+    endpoint.timeout(SCHEDULER_TIMEOUT).user_agent(STORE_AGENT)
 }
 
 impl MemberChannel {

@@ -38,11 +38,13 @@ use kiva_proto::shape::{FIELD_MEMORY, MessageShape};
 use kiva_proto::tikvpb::BatchCommandsRequest;
 use kiva_proto::tikvpb::batch_commands_request::Request as Command;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd;
+use kiva_server_rpc::call_memory::exhausted;
 use kiva_server_rpc::connection_memory::ConnectionMemory;
 use kiva_server_rpc::decompression::MessageContent;
 use kiva_server_rpc::grpc_message::BodyReader;
 use kiva_server_rpc::limits::{
-    INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, REQUEST_SIZE_MAX, STREAM_WINDOW,
+    COUNTED_BUFFER_SIZE_MIN, INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, REQUEST_SIZE_MAX,
+    STREAM_WINDOW,
 };
 use prost::{Message, encode_length_delimiter};
 use tonic::Status;
@@ -80,6 +82,8 @@ pub(super) trait Budget: Send + Sync + 'static {
         &self,
         size: usize,
     ) -> impl Future<Output = Result<Reservation, RegionError>> + Send;
+    /// Reserves memory for what has been decoded of an unfinished frame.
+    fn reserve_partial(&self, size: usize) -> Result<Reservation, RegionError>;
     /// Counts memory that is in use already.
     fn track(&self, size: usize) -> Reservation;
 }
@@ -154,6 +158,9 @@ struct PartialFrame {
     /// Refusal of an earlier command. Later ones do not wait while the budget is exhausted.
     busy: Option<RegionError>,
     has_early: bool,
+    /// Reservations for the decoded commands and ids, and their total size.
+    decoded: Vec<Reservation>,
+    decoded_size: usize,
 }
 
 /// Fields of the commands of a frame.
@@ -241,7 +248,7 @@ impl FrameReader {
             // Fields that are skipped count too, or a compressed frame could have any number.
             let skipped = if key & 7 == LENGTH { value } else { 0 };
             partial.fields.all += 1 + skipped / (REQUEST_SIZE_MAX / FIELDS_MAX);
-            partial.check()?;
+            partial.check(budget)?;
         }
         match key {
             COMMAND => return self.command(partial, value, budget).await,
@@ -251,14 +258,14 @@ impl FrameReader {
                     let (id, size) = self.number(partial).await?;
                     value = value.checked_sub(size).ok_or_else(|| malformed("truncated id"))?;
                     partial.ids.push(id as u64);
-                    partial.check()?;
+                    partial.check(budget)?;
                 }
             }
             _ if key & 7 == NUMBER => {}
             _ if key & 7 == LENGTH => self.skip(partial, value).await?,
             _ => return Err(malformed("unknown wire type")),
         }
-        partial.check()?;
+        partial.check(budget)?;
         Ok(None)
     }
 
@@ -278,16 +285,17 @@ impl FrameReader {
                 Err(error) => {
                     let command = self.kind(partial, size).await?;
                     partial.refused.push((position, command, error));
-                    partial.check()?;
+                    partial.check(budget)?;
                     return Ok(None);
                 }
             }
         }
         let message = self.read(partial, size).await?;
         let fields = fields(&message)?;
+        check_counts(partial.command_count, fields)?;
         let command = Command::decode(message).map_err(malformed)?;
         if let Some(reserved) = reserved {
-            if fields <= FIELDS_MAX && carries_values(&command) {
+            if carries_values(&command) {
                 let has_many_fields = fields >= MANY_FIELDS;
                 let decoded = has_many_fields.then(|| budget.track(fields * FIELD_MEMORY));
                 let reserved = decoded.into_iter().chain([reserved]).collect();
@@ -300,7 +308,7 @@ impl FrameReader {
         }
         partial.deferred.push((position, command));
         partial.fields.add(size, fields);
-        partial.check()?;
+        partial.check(budget)?;
         Ok(None)
     }
 
@@ -361,9 +369,19 @@ impl PartialFrame {
         Ok(reserved?)
     }
 
-    /// Checks the limits on the state that is held until the end of the frame.
-    fn check(&self) -> Result<(), Status> {
-        check_counts(self.command_count.max(self.ids.len()), self.fields.all)
+    /// Checks the limits on the state that is held until the end of the frame, and counts it.
+    fn check(&mut self, budget: &impl Budget) -> Result<(), Status> {
+        check_counts(self.command_count.max(self.ids.len()), self.fields.all)?;
+        let size = size_of_val(&self.deferred[..])
+            + size_of_val(&self.refused[..])
+            + size_of_val(&self.ids[..])
+            + self.fields.all * FIELD_MEMORY;
+        let added = size - self.decoded_size;
+        if added >= COUNTED_BUFFER_SIZE_MIN {
+            self.decoded.push(budget.reserve_partial(added).map_err(|busy| exhausted(&busy))?);
+            self.decoded_size = size;
+        }
+        Ok(())
     }
 
     /// Returns the commands that have not started, with their ids.
@@ -487,6 +505,10 @@ impl Budget for Arc<ConnectionMemory> {
         reserve(self, size, has_room).await
     }
 
+    fn reserve_partial(&self, size: usize) -> Result<Reservation, RegionError> {
+        Ok(Arc::new(self.reserve_buffer(size)?))
+    }
+
     fn track(&self, size: usize) -> Reservation {
         Arc::new(self.track_request(size))
     }
@@ -544,6 +566,10 @@ mod tests {
                 return Err(RegionError::ServerIsBusy { reason: "full".into() });
             }
             self.0.fetch_sub(1, Ordering::Relaxed);
+            Ok(Arc::new(()))
+        }
+
+        fn reserve_partial(&self, _: usize) -> Result<Reservation, RegionError> {
             Ok(Arc::new(()))
         }
 
