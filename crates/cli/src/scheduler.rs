@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kiva_base::address::split_list;
 use kiva_server::config::{Config, NodeSecurity, SchedulerConfig};
 use kiva_server::scheduler::{self, RunningScheduler};
 
@@ -46,10 +47,10 @@ pub(crate) struct SchedulerArgs {
     #[arg(long, value_enum, value_name = "VERSION")]
     api_version: Option<ApiVersionArg>,
     /// Members that create a cluster together, the same for each of them [default: this one alone]
-    #[arg(long, value_name = "NAME=PEERADDR,…", value_parser = parse_members)]
+    #[arg(long, value_name = "NAME=PEERADDR,…")]
     initial_cluster: Option<String>,
     /// Client addresses of an existing cluster to join with an empty data directory
-    #[arg(long, value_name = "ADDR,…", value_parser = parse_members)]
+    #[arg(long, value_name = "ADDR,…")]
     join: Option<String>,
     /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
@@ -61,19 +62,12 @@ pub(crate) struct SchedulerArgs {
     security: SecurityArgs,
 }
 
-/// Refuses an empty list, as from an unset shell variable.
-fn parse_members(list: &str) -> Result<String, &'static str> {
-    if kiva_base::address::split_list([list]).is_empty() {
-        return Err("without members this one would create a cluster of its own; for that, leave \
-                    the flag out");
-    }
-    Ok(list.to_owned())
-}
-
 impl SchedulerArgs {
     /// Merges the flags into the configuration file, and loads the certificates.
     fn settings(self) -> Result<(SchedulerConfig, NodeSecurity), CliError> {
         let Config { scheduler: file, security, .. } = serve::settings(self.config.as_deref())?;
+        let is_empty = |list: &String| split_list([list.as_str()]).is_empty();
+        let has_empty_list = self.join.iter().chain(&self.initial_cluster).any(is_empty);
         let mut config = SchedulerConfig {
             name: self.name.unwrap_or(file.name),
             data_dir: self.data_dir.unwrap_or(file.data_dir),
@@ -102,6 +96,11 @@ impl SchedulerArgs {
             lists.into_iter().flatten().for_each(strip_https);
         }
         config.validate()?;
+        if has_empty_list && config.creates_cluster_alone() {
+            let reason = "the list of members is empty: this one would create a cluster of its own";
+            return Err(CliError::usage(reason)
+                .with_hint("check for an unset shell variable, or leave the flag out"));
+        }
         let advertised = config.advertise_addr.as_ref().unwrap_or(&config.addr);
         let security = security.open(&[advertised, config.advertised_peer_addr()])?;
         Ok((config, security))

@@ -10,6 +10,7 @@ use kiva_server_etcd::EtcdConfig;
 use kiva_server_rpc::config::{
     ServerConfigError, addresses, check_address, check_advertised, check_range, invalid,
 };
+use kiva_server_transport::replicas::ENGINE_FOLDER;
 use serde::Deserialize;
 
 use crate::limits::{TICK_MS_MAX, TICK_MS_MIN};
@@ -139,6 +140,12 @@ impl SchedulerConfig {
     /// Address that other members dial.
     pub fn advertised_peer_addr(&self) -> &str {
         self.advertise_peer_addr.as_deref().unwrap_or(&self.peer_addr)
+    }
+
+    /// Returns true if a start would create a new cluster with this member alone.
+    pub fn creates_cluster_alone(&self) -> bool {
+        matches!(self.bootstrap_mode(), Ok(BootstrapMode::NewCluster))
+            && !self.data_dir.join(ENGINE_FOLDER).exists()
     }
 
     /// Founding or joining of a cluster, for an empty data directory.

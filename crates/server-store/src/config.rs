@@ -208,9 +208,17 @@ impl StoreConfig {
     /// Memory budget in bytes.
     pub fn memory_bytes(&self) -> u64 {
         match self.memory_bytes {
-            0 => MemoryLimit::of_process().store_budget(),
+            0 => MemoryLimit::of_process().store_budget().max(self.memory_for_parts()),
             bytes => bytes,
         }
+    }
+
+    /// Returns the least budget with room for the parts whose sizes are set, up to the budget that
+    /// earlier versions had on every machine.
+    fn memory_for_parts(&self) -> u64 {
+        let cache = self.cache_bytes.unwrap_or(0).div_ceil(3).saturating_mul(4);
+        let memtables = self.memtable_bytes.unwrap_or(0).saturating_mul(16);
+        cache.max(memtables).min(STORE_MEMORY_BYTES)
     }
 
     /// Logs a warning if `stores` stores with this budget need more memory than the process has.
@@ -271,6 +279,14 @@ mod tests {
         let with = |it: &str| StoreConfig { advertise_status_addr: Some(it.into()), ..good() };
         assert_eq!(of(&with("proxy:81"), "0.0.0.0:80", "db1:20160"), "proxy:81");
         assert!(with("proxy:81").validate().is_ok() && with("0.0.0.0:81").validate().is_err());
+    }
+
+    #[test]
+    fn the_default_budget_of_a_small_machine_has_room_for_configured_parts() {
+        for (cache_bytes, memtable_bytes) in [(Some(512 << 20), None), (None, Some(64 << 20))] {
+            let config = StoreConfig { cache_bytes, memtable_bytes, ..good() };
+            MemoryBudget::split(config.memory_for_parts(), cache_bytes, memtable_bytes).unwrap();
+        }
     }
 
     fn good() -> StoreConfig {

@@ -48,7 +48,7 @@ const TABLE: &[Row] = &[
     ),
     row(
         "server-scheduler",
-        "base proto metrics net auth status api engine raftlog raftstore scheduler etcd client \
+        "base proto metrics net auth status api engine raftlog raftstore kv scheduler etcd client \
          server-rpc server-transport server-etcd",
     ),
     row(

@@ -85,7 +85,10 @@ pub(crate) async fn run(
 }
 
 fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
-    args.selection.check_prefix()?;
+    // Under a new prefix the keys overwrite nothing.
+    if args.to_prefix.is_none() {
+        args.selection.check_prefix()?;
+    }
     let scope = args.selection.scope()?;
     let to = args.to_prefix.as_deref().map(|to| args.selection.parse_key(to)).transpose()?;
     // Also protects against an unset shell variable.

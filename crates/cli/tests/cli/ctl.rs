@@ -317,10 +317,24 @@ fn an_empty_limit_is_refused_or_pointed_out() {
     }
     ctl(&format!("restore {path} --to-prefix old/")).done();
     assert_eq!(ctl("raw get old/k").done(), "v\n");
+    ctl(&format!("restore {path} --prefix '' --to-prefix older/")).done();
 
+    let dir = crate::cluster::TestDir::new();
+    dir.scheduler("used").kill();
     for flag in ["--join", "--initial-cluster"] {
-        let refused =
-            kiva(&["scheduler", "--name=a", "--check-config", "--data-dir", &path, flag, ""]);
+        let check = |name| {
+            kiva(&[
+                "scheduler",
+                "--name=a",
+                "--check-config",
+                "--data-dir",
+                &dir.path(name),
+                flag,
+                "",
+            ])
+        };
+        let refused = check("new");
         assert!(refused.code == Some(2) && refused.stderr.contains("of its own"), "{refused:?}");
+        check("used").done();
     }
 }
