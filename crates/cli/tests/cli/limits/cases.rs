@@ -71,6 +71,16 @@ cases! {
         };
     "262,144 fields, skipped", "16 million unknown ones in a compressed frame", Plain, "fields",
         |client| client.call(Store, gzip_grpc(BATCH, compressed(&empty(15, 16_000_000)))).await;
+    "262,144 fields, in a batch", "8 million pairs in a compressed frame", Plain, "262144 fields",
+        |client| {
+            let frame = field(1, field(16, empty(2, 8_000_000)));
+            client.call(Store, gzip_grpc(BATCH, compressed(&frame))).await
+        };
+    "share of buffers", "200 unfinished frames of 16,384 commands", Plain, "unfinished frames",
+        |client| {
+            let frame = [&framed(&vec![0; 17 * MIB])[..5], &empty(1, 16_384)].concat();
+            client.unfinished(Store, (200, 100), |body| grpc(BATCH, body), frame).await
+        };
     "16,384 commands per frame", "one more", Plain, "16384 commands",
         |client| client.call(Store, grpc(BATCH, framed(&empty(1, 16_385)))).await;
     "response: 16 MiB", "batch get of one key of 1 MiB, 16 times", Plain, "16777216",
