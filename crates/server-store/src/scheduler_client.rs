@@ -32,6 +32,7 @@ use kiva_base::{
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::{ApiVersion, Executor};
+use kiva_proto::kivapb::IsRangeServedRequest;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::metapb::{self, StoreLabel};
 use kiva_proto::pdpb::pd_client::PdClient;
@@ -50,8 +51,11 @@ use kiva_raftstore::split::NewRegionIds;
 use kiva_scheduler::wire::{self, WireError};
 use kiva_server_rpc::REPORTED_VERSION;
 use kiva_server_rpc::endpoint_probe::EndpointProbe;
-use kiva_server_rpc::limits::{RESOLVED_TS_INTERVAL, SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT};
+use kiva_server_rpc::limits::{
+    REFUSAL_LOG_INTERVAL, RESOLVED_TS_INTERVAL, SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT,
+};
 use kiva_server_rpc::runtime::Shutdown;
+use kiva_server_rpc::throttle::is_due;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -192,6 +196,19 @@ impl SchedulerConnection {
         let response = response.map_err(rpc_error("ScanRegions"))?.into_inner();
         check_header("ScanRegions", &response.header)?;
         Ok(response.region_metas.into_iter().next())
+    }
+
+    /// Returns true if other replicas serve these keys. An earlier scheduler cannot tell.
+    async fn is_range_served(&mut self, range: &KeyRange) -> Result<bool, Status> {
+        let request = IsRangeServedRequest {
+            header: self.header(),
+            start_key: range.start().clone(),
+            end_key: range.end().clone(),
+        };
+        match self.cluster_service.is_range_served(request).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(false),
+            answer => Ok(answer?.get_ref().is_served),
+        }
     }
 
     /// New timestamp of the timestamp oracle.
@@ -778,7 +795,15 @@ impl HeartbeatTask {
                 epoch.and_then(|it| PlacementCommand::for_replaced_region(record, peer, it.version))
             }
         };
-        command.into_iter().for_each(|command| self.router.on_placement_command(command));
+        let Some(command) = command else { return Ok(()) };
+        if self.scheduler.is_range_served(&record.region.range).await? {
+            self.router.on_placement_command(command);
+        } else if is_due("stale replica".into(), REFUSAL_LOG_INTERVAL) {
+            tracing::warn!(
+                region_id = region.get(),
+                "keeping a stale replica: no leader serves its keys"
+            );
+        }
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ async fn pessimistic_transfers_wait_for_each_other_and_lose_nothing() {
 }
 
 /// Returns the region of a key.
-fn region_of(server: &Server, key: &str) -> Value {
+pub(crate) fn region_of(server: &Server, key: &str) -> Value {
     let found = server.ctl(&["region", "find", key, "--json"]).done();
     serde_json::from_str(&found).expect("one object")
 }

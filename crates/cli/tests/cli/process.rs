@@ -1,13 +1,12 @@
 //! Server processes that end with their test.
 #![expect(clippy::disallowed_methods, reason = "a thread reads the output of a process")]
 
-use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
-use std::thread;
+use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::Duration;
+use std::{fs, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -22,6 +21,8 @@ pub(crate) struct Server {
     pub(crate) address: String,
     stdout: BufReader<ChildStdout>,
     errors: Option<thread::JoinHandle<String>>,
+    /// Log so far, and the signal of a new line.
+    log: Arc<(Mutex<String>, Condvar)>,
     /// Temporary directory of the process, which a killed process cannot remove itself.
     temporary: TempDir,
 }
@@ -54,10 +55,18 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the binary was built");
-        let mut stderr = child.stderr.take().expect("piped");
+        let stderr = BufReader::new(child.stderr.take().expect("piped"));
+        let log = Arc::<(Mutex<String>, Condvar)>::default();
+        let shared = log.clone();
         let errors = thread::spawn(move || {
-            let mut text = String::new();
-            stderr.read_to_string(&mut text).map(|_| text).unwrap_or_default()
+            for line in stderr.lines().map_while(Result::ok) {
+                shared.0.lock().expect("no panic").extend([
+                    &line, "
+",
+                ]);
+                shared.1.notify_all();
+            }
+            shared.0.lock().expect("no panic").clone()
         });
         let mut stdout = BufReader::new(child.stdout.take().expect("piped"));
         let (first_line, receiver) = mpsc::channel();
@@ -83,13 +92,22 @@ impl Server {
             panic!("kiva {args:?} printed {line:?}, {status:?}: {errors:?}");
         };
         let address = address.trim_end().to_owned();
-        Self { child, address, stdout, errors: Some(errors), temporary }
+        Self { child, address, stdout, errors: Some(errors), log, temporary }
     }
 
     /// Starts a playground on free ports.
     pub(crate) fn playground(more: &[&str]) -> Self {
         let free = ["playground", "--port", "0", "--store-port", "0", "--status-port", "0"];
         Self::start(&[&free[..], more].concat())
+    }
+
+    /// Waits until its log has these words.
+    pub(crate) fn wait_for_log(&self, words: &str) {
+        let (log, changed) = &*self.log;
+        let lacks = |log: &mut String| !log.contains(words);
+        let waited = changed.wait_timeout_while(log.lock().expect("no panic"), START_MAX, lacks);
+        let log = waited.expect("no panic").0.clone();
+        assert!(log.contains(words), "no `{words}` in: {log}");
     }
 
     /// Waits for the next line of its output; empty after its exit.

@@ -7,6 +7,7 @@ use kiva_client::{Client, Options};
 use rustix::process::Signal;
 use serde_json::json;
 
+use crate::accounts::region_of;
 use crate::cluster::{TestDir, objects, replicated};
 use crate::process::{Server, kiva};
 
@@ -153,4 +154,28 @@ async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
     new.ctl(&["region", "split", "m"]).done();
     new.ctl(&["txn", "put", "x", "new"]).done();
     assert_eq!(replicated(&new, 3).len(), 3);
+}
+
+#[test]
+fn a_region_that_has_merged_since_the_copy_keeps_its_last_replica() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let store = dir.store("store", &scheduler);
+    scheduler.ctl(&["region", "split", "m"]).done();
+    scheduler.ctl(&["txn", "put", "x", "kept"]).done();
+    store.signal(Signal::TERM);
+    dir.copy("store", "copy");
+    let store = dir.store("store", &scheduler);
+    let [from, into] = ["x", "a"].map(|key| region_of(&scheduler, key)["id"].to_string());
+    scheduler.ctl(&["region", "merge", &from, &into]).done();
+    store.signal(Signal::TERM);
+    // This start tells the scheduler how far the log has grown.
+    dir.store("store", &scheduler).signal(Signal::TERM);
+
+    let store = dir.store("copy", &scheduler);
+    // Either outcome of the check, "keeping" or "deleting", is logged with these words.
+    store.wait_for_log("replica: ");
+    let plan = scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    assert_eq!(scheduler.ctl(&["txn", "get", "x"]).done(), "kept\n");
+    assert!(plan.contains("all writes since the copy"), "{plan}");
 }

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use kiva_api::placement::RegionOrder;
 use kiva_base::{KeyRange, Moment, PeerId, Region, RegionId, StoreId, Timestamp};
 use tracing::{error, info, warn};
 
@@ -20,6 +19,8 @@ use crate::regions::{RegionHeartbeat, StaleHeartbeat, StoreRegionStats};
 use crate::state::StateCommand;
 use crate::storage::LeadershipLost;
 use crate::store::{Store, StoreState, StoreStats, StoreView};
+
+pub use kiva_api::placement::RegionOrder;
 
 /// Complete information about a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,6 +86,22 @@ impl Scheduler {
     pub fn on_heartbeat_stream_end(&self, store: StoreId) {
         let now = self.shared.clock.now();
         self.shared.state_mut().on_heartbeat_stream(store, Some(now));
+    }
+
+    /// Returns true if each key of the range has a leader on a connected store with an intact log.
+    /// Otherwise a stale replica may be the last copy of these keys.
+    pub fn is_range_served(&self, range: &KeyRange) -> bool {
+        let has_leader = |report: &RegionHeartbeat| {
+            let Some(leader) = report.leader.filter(|_| report.is_reported()) else { return false };
+            let Ok(view) = self.store(leader.store.get()) else { return false };
+            view.stream_ended.is_none()
+                && self.store_health(&view) == StoreHealth::Up
+                && !self.shared.state().store_log(leader.store).lost_peers.contains(leader.id)
+        };
+        let regions = self.regions(range, usize::MAX).unwrap_or_default();
+        let served = regions.iter().map(|it| has_leader(it).then(|| it.region.range.clone()));
+        let served = served.reduce(|all, next| all?.merge(&next?)).flatten();
+        served.is_some_and(|served| served.intersect(range) == *range)
     }
 
     /// Returns true if the leader has probably just failed, and a new one is about to report.

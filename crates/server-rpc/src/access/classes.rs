@@ -94,7 +94,11 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "RemoveStore ChangeStore RemoveMember AddOperator CancelOperator ChangeWays AddKeyspace \
          AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog",
     ),
-    ("kivapb.Cluster", Node, "Enrol ReportLog ReportWaits ReportActivity ReportVersion"),
+    (
+        "kivapb.Cluster",
+        Node,
+        "Enrol ReportLog ReportWaits ReportActivity ReportVersion IsRangeServed",
+    ),
     ("kivapb.Changes", Client, "ScanChanges"),
     ("kivapb.RawSnapshots", Client, "Step"),
     ("kivapb.Replicas", Operate, "Digest"),

@@ -3,10 +3,10 @@
 //! the cluster.
 
 use kiva_api::placement::{ClusterNode, ConfigChange, MemberDetail, OperatorInfo};
-use kiva_base::{ClusterVersion, StoreId};
+use kiva_base::{ClusterVersion, KeyRange, StoreId};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
-use kiva_proto::kivapb::{self, *};
+use kiva_proto::kivapb::{self, IsRangeServedRequest, IsRangeServedResponse, *};
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::OperatorStatus as Progress;
@@ -260,6 +260,17 @@ impl Cluster for SchedulerService {
         self.check(&header)?;
         let (header, _) = self.respond(self.scheduler.fence_log(store_id).await)?;
         Ok(Response::new(DescribeStoreResponse { header, ..Default::default() }))
+    }
+
+    async fn is_range_served(
+        &self,
+        request: Request<IsRangeServedRequest>,
+    ) -> Result<Response<IsRangeServedResponse>, Status> {
+        let IsRangeServedRequest { header, start_key, end_key } = request.into_inner();
+        self.check(&header)?;
+        let range = KeyRange::new(start_key, end_key);
+        let is_served = range.is_some_and(|range| self.scheduler.is_range_served(&range));
+        Ok(Response::new(IsRangeServedResponse { is_served }))
     }
 
     async fn add_operator(

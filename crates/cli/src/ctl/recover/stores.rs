@@ -104,6 +104,7 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
                 "from_region": region,
                 "store": step.store.get(),
                 "is_outdated": planned.is_outdated,
+                "is_older_copy": step.source.as_ref().is_some_and(|source| !source.can_vote),
                 "safe_ts": step.source.as_ref().map(|source| source.safe_ts.0),
             }))?;
         }
@@ -127,7 +128,9 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
 /// Describes what a range may lack.
 fn missing(step: &PlannedStep, planned: &PlannedRange) -> String {
     let Some(source) = &step.source else { return "ALL DATA: no replica is left".into() };
-    let writes = if planned.is_outdated {
+    let writes = if !source.can_vote {
+        "the directory is an older copy: all writes since the copy"
+    } else if planned.is_outdated {
         "the replica is outdated: all writes that it has missed"
     } else {
         "at most writes that only lost stores had"

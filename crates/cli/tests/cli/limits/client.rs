@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use bytes::Bytes;
 use flate2::write::GzEncoder;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
 use http_body_util::BodyExt;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_proto::kvrpcpb::{Context, RawPutRequest, RawPutResponse};
@@ -116,9 +116,9 @@ impl GreedyClient {
         let mut calls = FuturesUnordered::new();
         for _ in 0..count {
             let chunks = stream::iter([Ok::<_, Status>(bytes.clone())]).chain(stream::pending());
-            calls.push(start(&channel, request(Body::from_stream(chunks))).await);
+            calls.push(start(&channel, request(Body::from_stream(chunks))).await.then(refusal));
         }
-        let refusals = calls.by_ref().take(count - admitted).then(refusal);
+        let refusals = calls.by_ref().take(count - admitted);
         let first = refusals.collect::<Vec<_>>().await.swap_remove(0);
         self.keep((calls, channel));
         first
