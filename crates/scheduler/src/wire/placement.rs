@@ -134,12 +134,17 @@ pub fn describe_store_to_wire(found: &StoreDescription) -> kivapb::DescribeStore
 }
 
 /// Encodes the log state of a store.
+///
+/// Earlier binaries know only `lost_below`, and delete the peers below it. So it ends at the first
+/// intact peer, and the real bound is the start of a last, open range.
 pub fn log_to_wire(log: &StoreLog) -> kivapb::StoreLog {
     let range = |ids: &Range<u64>| kivapb::PeerIdRange { start: ids.start, end: ids.end };
+    let LostPeers { below, intact } = &log.lost_peers;
+    let later = (!intact.is_empty()).then_some(*below..u64::MAX);
     kivapb::StoreLog {
         position: log.position,
-        lost_below: log.lost_peers.below,
-        intact: log.lost_peers.intact.iter().map(range).collect(),
+        lost_below: intact.iter().map(|ids| ids.start).fold(*below, u64::min),
+        intact: intact.iter().chain(&later).map(range).collect(),
         log_id: log.id,
         displaced: log.displaced.as_deref().map(log_to_wire).map(Box::new),
     }
@@ -157,7 +162,8 @@ pub fn log_from_wire(log: kivapb::StoreLog) -> StoreLog {
 
 /// Decodes the peers of a store that lost log entries.
 pub fn lost_peers_from_wire(below: u64, intact: &[kivapb::PeerIdRange]) -> LostPeers {
-    LostPeers { below, intact: intact.iter().map(|ids| ids.start..ids.end).collect() }
+    let Some((later, intact)) = intact.split_last() else { return LostPeers::below(below) };
+    LostPeers { below: later.start, intact: intact.iter().map(|ids| ids.start..ids.end).collect() }
 }
 
 #[cfg(test)]
@@ -168,6 +174,16 @@ mod tests {
 
     fn peer(id: u64, role: PeerRole) -> Peer {
         Peer { id: PeerId::new(id).unwrap(), store: StoreId::new(id + 10).unwrap(), role }
+    }
+
+    #[test]
+    fn an_earlier_binary_takes_no_intact_peer_for_lost() {
+        for (intact, seen) in [(vec![], 50), (vec![10..20, 30..40], 10)] {
+            let lost_peers = LostPeers { below: 50, intact };
+            let log = StoreLog { lost_peers, ..StoreLog::default() };
+            assert_eq!(log_to_wire(&log).lost_below, seen);
+            assert_eq!(log_from_wire(log_to_wire(&log)), log);
+        }
     }
 
     #[test]
