@@ -81,10 +81,13 @@ impl Scheduler {
     }
 
     /// Waits until the time is settled, for [`CLOCK_VOTE_WAIT_MAX`] at most. That counts from the
-    /// first call and not from the election, because the stores may start much later.
+    /// first call with a running store, because the stores may start much later.
     pub(super) async fn wait_for_time(&self) {
         while !self.is_time_settled() {
             let now = self.shared.clock.now();
+            if self.awaits_first_store() {
+                self.shared.timekeeper().waiting_since = None;
+            }
             let since = *self.shared.timekeeper().waiting_since.get_or_insert(now);
             if now.since(since) >= CLOCK_VOTE_WAIT_MAX {
                 warn!("no majority of the nodes confirms the time: going on without one");
@@ -92,6 +95,19 @@ impl Scheduler {
             }
             self.shared.clock.sleep(LEADERSHIP_POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns true while only a store could confirm a jump of the timestamps, and none runs.
+    /// Without stores no transaction needs a timestamp.
+    fn awaits_first_store(&self) -> bool {
+        let do_stores_vote =
+            self.clock_voters().iter().any(|node| matches!(node, ClusterNode::Store(_)));
+        let (vote, _) = self.clock_vote();
+        let state = self.shared.state();
+        do_stores_vote
+            && vote.others_ms.is_empty()
+            && vote.own_ms > state.window_end_ms()
+            && state.stores().values().all(|view| view.last_heartbeat_ms == 0)
     }
 
     /// Updates the cluster time from the latest reports.

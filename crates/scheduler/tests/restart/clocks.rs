@@ -179,6 +179,19 @@ fn stores_outvote_a_single_member_however_late_they_start() {
 }
 
 #[test]
+fn a_client_that_asks_before_the_stores_run_does_not_settle_a_wrong_clock() {
+    let mut test = cluster(1, 3);
+    test.elect(3 * HOUR_MS);
+    let mut waiting = pin!(test.scheduler.timestamps(1));
+    for _ in 0..3 {
+        assert!(waiting.as_mut().now_or_never().is_none());
+        test.clock.advance(20 * SECOND);
+    }
+    (1..=3).for_each(|id| test.report(store_node(id), 0));
+    assert_eq!(done(waiting).unwrap().physical_ms(), test.reading(0));
+}
+
+#[test]
 fn a_step_of_all_clocks_is_followed_and_expires_no_barrier() {
     let test = cluster(1, 1);
     test.clock.set_wall_ms(test.reading(3 * HOUR_MS));
