@@ -755,7 +755,13 @@ impl StoreLoop {
         let is_meant = peer.peer().id == removed.id && is_news;
         // After a forced recovery, the members that were given up may still form a majority.
         let is_forced = epoch.conf_ver.saturating_sub(peer.epoch().conf_ver) >= FORCED_JUMP / 2;
-        if is_meant && (!peer.is_leader() || is_forced) {
+        if is_meant && is_forced {
+            // They may have newer data than the survivor, so it stays on disk.
+            if !peer.is_destroying() {
+                peer.stop_for_rebuild(&mut self.out);
+            }
+            self.regions.remove(region);
+        } else if is_meant && !peer.is_leader() {
             peer.destroy(&mut self.out);
             self.regions.remove(region);
         } else if is_meant {

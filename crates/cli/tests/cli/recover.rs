@@ -1,9 +1,13 @@
 //! Recovery of real processes from a lost majority of stores, and from a lost scheduler.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use kiva_base::Timestamp;
 use kiva_client::{Client, Options};
+use kiva_net::Dialer;
+use kiva_server::recovery::StoreRecovery;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -143,6 +147,8 @@ async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
     stores.into_iter().for_each(Server::kill);
     let plan = kiva(&[&recover[..], &["--dry-run"]].concat()).done();
     assert!(plan.contains("3 replica(s)") && plan.contains("users and roles"), "{plan}");
+    // As an interrupted attempt leaves it.
+    fs::create_dir_all(dir.path("new/data")).expect("a new folder");
     kiva(&[&recover[..], &["--yes"]].concat()).done();
     let twice = kiva(&[&recover[..], &["--yes"]].concat());
     assert!(twice.stderr.contains("is not empty"), "{twice:?}");
@@ -178,4 +184,42 @@ fn a_region_that_has_merged_since_the_copy_keeps_its_last_replica() {
     let plan = scheduler.ctl(&["recover", "stores", "--yes"]).done();
     assert_eq!(scheduler.ctl(&["txn", "get", "x"]).done(), "kept\n");
     assert!(plan.contains("all writes since the copy"), "{plan}");
+}
+
+#[tokio::test]
+async fn an_interrupted_recovery_has_fenced_all_later_directories_and_goes_on() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let start = |names: [&str; 3]| names.map(|name| dir.store(name, &scheduler));
+    let stop = |stores: [Server; 3]| drop(stores.map(|store| store.signal(Signal::TERM)));
+    let originals = ["a", "b", "c"];
+    let copies = ["a-copy", "b-copy", "c-copy"];
+    let stores = start(originals);
+    replicated(&scheduler, 3);
+    scheduler.ctl(&["raw", "put", "old", "v"]).done();
+    stop(stores);
+    originals.into_iter().zip(copies).for_each(|(from, to)| dir.copy(from, to));
+    let stores = start(originals);
+    scheduler.ctl(&["raw", "put", "gone", "v"]).done();
+    scheduler.ctl(&["region", "check"]).done();
+    stop(stores);
+    // This start tells the scheduler how far the logs have grown.
+    stop(start(originals));
+
+    let stores = start(copies);
+    let client = Client::connect([&scheduler.address], Options::default()).await.expect("ready");
+    let recovery = StoreRecovery::new(client, Dialer::Tcp, Duration::from_secs(30)).await.unwrap();
+    let survey = recovery.survey(&BTreeSet::new()).await.unwrap();
+    recovery.fence(&survey).await.unwrap();
+    recovery.run(&survey, &survey.plan.steps[0]).await.unwrap();
+    stop(stores);
+    for name in originals {
+        let log = dir.store(name, &scheduler).signal(Signal::TERM).stderr;
+        assert!(log.contains("replicas do not vote or serve"), "{name}: {log}");
+    }
+
+    let _stores = start(copies);
+    scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    let found = ["old", "gone"].map(|key| scheduler.ctl(&["raw", "get", key]).code);
+    assert_eq!(found, [Some(0), Some(1)]);
 }

@@ -242,3 +242,18 @@ fn a_large_transaction_is_resolved_region_by_region() {
     let left = world.locks();
     assert!(left.iter().all(|key| key.as_str() < "m"), "{left:?}");
 }
+
+#[test]
+fn settling_finishes_half_transactions_and_lists_them() {
+    let world = World::txn(&["m"]);
+    let client = world.client();
+    crash_after(&world, 3, &["a", "z"]);
+    crash_after(&world, 2, &["b", "y"]);
+    world.advance_clock(Duration::from_secs(4));
+    let settled = world.run(async {
+        client.settle_transactions(client.timestamp().await.unwrap()).await.unwrap()
+    });
+    let outcomes = settled.iter().map(|txn| (txn.primary.as_bytes(), txn.commit_ts.is_some()));
+    assert_eq!(Vec::from_iter(outcomes), [(&b"a"[..], true), (b"b", false)]);
+    assert!(world.locks().is_empty());
+}

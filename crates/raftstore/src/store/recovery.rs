@@ -52,6 +52,10 @@ impl StoreLoop {
             return Ok(());
         }
         let peer = self.peers.get_mut(&region).filter(|peer| !peer.is_destroying());
+        if peer.is_none() && rebuild.regions.is_empty() {
+            // The store has found out by itself that the replica is stale.
+            return Ok(());
+        }
         let peer = peer.ok_or(region_not_found(region))?;
         let is_same = peer.record().is_some_and(|record| record.region.epoch == epoch);
         if !is_same || peer.is_installing() || (peer.is_leader() && peer.is_awake()) {

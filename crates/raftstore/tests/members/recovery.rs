@@ -239,6 +239,8 @@ fn a_forced_single_voter_serves_and_dissolves_the_old_group_if_that_returns() {
     cluster.tick(SETTLE_TICKS);
     assert_eq!((cluster.regions(1), cluster.regions(2)), (Vec::new(), Vec::new()));
     assert_eq!(served_keys(&cluster), keys(&["a", "b"]));
+    let kept = BTreeSet::from_iter(cluster.data(1).into_iter().map(|(key, _)| key));
+    assert_eq!(kept, keys(&["a", "of the old group"]));
 }
 
 /// Event before the loss. Numbers select a key or a store.

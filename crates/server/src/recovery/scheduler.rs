@@ -1,5 +1,6 @@
 //! Recovery of the scheduler, on directories of stopped processes.
 
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -19,6 +20,7 @@ use kiva_scheduler::replica::REGION;
 use kiva_scheduler::state::{self, ClusterMeta, ETCD_FOUNDER};
 use kiva_scheduler::{ClusterSettings, Member, SchedulerOpenError};
 use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
 use kiva_server_scheduler::limits::MEMBER_SEGMENT_BYTES;
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
@@ -42,6 +44,17 @@ pub enum SchedulerRecoveryError {
     /// The directory for a new scheduler has data.
     #[error("{path} is not empty: a new scheduler needs a new directory", path = .0.display())]
     NotEmpty(PathBuf),
+    /// Another member answers, whose data may be newer.
+    #[error(
+        "member {name} is running at {address}: stop all members first, unless they still have a \
+         majority and need no recovery"
+    )]
+    Running {
+        /// Name of the member.
+        name: String,
+        /// Its address for other members.
+        address: String,
+    },
     /// A file operation has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -97,6 +110,19 @@ impl LastMember {
             None => None,
         };
         Ok(Self { path: path.to_owned(), engine, log, ident, members, last: (own, etcd) })
+    }
+
+    /// Fails if one of the other members accepts a connection.
+    pub fn check_others_are_down(&self) -> Result<()> {
+        for member in self.members.iter().filter(|member| member.id != self.ident.store) {
+            let address = member.peer_address.rsplit("://").next().unwrap_or_default();
+            let mut sockets = address.to_socket_addrs().into_iter().flatten();
+            if sockets.any(|it| TcpStream::connect_timeout(&it, SCHEDULER_TIMEOUT).is_ok()) {
+                let name = member.name.escape_debug().to_string();
+                return Err(SchedulerRecoveryError::Running { name, address: address.to_owned() });
+            }
+        }
+        Ok(())
     }
 
     /// Makes this member the only one of both groups. Can be repeated after a crash.
@@ -182,11 +208,14 @@ impl SurvivingStore {
 
     /// Creates the directory of a new scheduler for this store's cluster, in one atomic write.
     pub fn create_scheduler(mut self, path: &Path, tick_ms: u32) -> Result<()> {
-        if path.join(ENGINE_FOLDER).exists() {
-            return Err(SchedulerRecoveryError::NotEmpty(path.to_owned()));
-        }
         create_engine_folder(path)?;
         let engine = TreeEngine::open(path.join(ENGINE_FOLDER), Default::default())?;
+        // An interrupted attempt leaves an engine without records.
+        for cf in Cf::ALL {
+            if engine.snapshot().iter(cf, &KeyRange::ALL, Order::Forward).next()?.is_some() {
+                return Err(SchedulerRecoveryError::NotEmpty(path.to_owned()));
+            }
+        }
         self.evidence.meta.settings.replicas = self.replicas;
         self.evidence.meta.settings.tick_ms = tick_ms;
         // A member registers its name and its addresses at each start.

@@ -59,6 +59,9 @@ pub struct Survey {
     pub survivors: BTreeMap<StoreId, StoreInfo>,
     /// Steps to run once the lost stores are fenced.
     pub plan: Plan,
+    /// True if the scheduler has never heard of some keys without a replica. A recovered scheduler
+    /// knows only the stores that have started since.
+    pub has_unknown_keys: bool,
 }
 
 /// Recovery of the regions of one cluster.
@@ -156,12 +159,33 @@ impl StoreRecovery {
         let required = scheduler.api_version().await?.required_split_keys();
         let stores: Vec<_> = survivors.keys().copied().collect();
         let plan = plan(&replicas, &known, &required, &stores);
-        Ok(plan.map(|plan| Survey { lost, survivors, plan }))
+        Ok(plan.map(|plan| {
+            let empty = plan.steps.iter().filter(|step| step.source.is_none());
+            let has_unknown_keys = empty.flat_map(|step| &step.ranges).any(|planned| {
+                !known.iter().any(|it| it.range.intersect(&planned.range) == planned.range)
+            });
+            Survey { lost, survivors, plan, has_unknown_keys }
+        }))
+    }
+
+    /// Bans the lost stores, and the later directories of stores that run on older copies. This
+    /// precedes all steps: after an interruption the next plan may not name these stores.
+    pub async fn fence(&self, survey: &Survey) -> Result<(), StoreRecoveryError> {
+        for store in &survey.lost {
+            self.fence_store(*store).await?;
+        }
+        let sources = survey.plan.steps.iter().filter_map(|step| step.source.as_ref());
+        let copies = sources.filter(|source| !source.can_vote).map(|source| source.peer.store);
+        for store in BTreeSet::from_iter(copies) {
+            let fenced = self.calls.fence_log(store).await;
+            fenced.map_err(failed(format!("cannot fence the log of store {store}")))?;
+        }
+        Ok(())
     }
 
     /// Bans a store for good. The scheduler agrees once it has missed the store's heartbeats, which
     /// this waits for.
-    pub async fn fence(&self, store: StoreId) -> Result<(), StoreRecoveryError> {
+    async fn fence_store(&self, store: StoreId) -> Result<(), StoreRecoveryError> {
         let pause = Duration::from_secs(1);
         let mut waited = Duration::ZERO;
         loop {
@@ -178,10 +202,6 @@ impl StoreRecovery {
 
     /// Runs a step of the survey's plan.
     pub async fn run(&self, survey: &Survey, step: &PlannedStep) -> Result<(), StoreRecoveryError> {
-        if step.source.as_ref().is_some_and(|source| !source.can_vote) {
-            let fenced = self.calls.fence_log(step.store).await;
-            fenced.map_err(failed(format!("cannot fence the log of store {}", step.store)))?;
-        }
         let mut ids = Vec::new();
         for _ in &step.ranges {
             ids.push(self.allocate_ids().await.map_err(failed("cannot allocate ids".into()))?);

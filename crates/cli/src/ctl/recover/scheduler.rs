@@ -15,7 +15,8 @@ use crate::progress;
 /// Flags of `kiva ctl recover member`.
 #[derive(Debug, Args)]
 #[command(after_help = "Stop all members first. If several are left, compare their last entries \
-with --dry-run, and recover the one with the highest term, and then the highest index.")]
+with --dry-run, and recover the one with the highest term, and then the highest index. For \
+`kiva etcd` those of etcd's API count, otherwise those of the scheduler.")]
 pub(super) struct RecoverMemberArgs {
     /// Data directory of the surviving member
     #[arg(long, value_name = "DIR")]
@@ -48,6 +49,7 @@ pub(super) fn run_member(
     out: &mut Output,
 ) -> Result<(), CliError> {
     let member = LastMember::open(&args.data_dir)?;
+    member.check_others_are_down()?;
     let id = member.ident.store;
     let others = member.members.iter().filter(|other| other.id != id);
     let others = Vec::from_iter(others.map(|other| printable(&other.name)));
@@ -113,6 +115,7 @@ pub(super) fn run_scheduler(
              - users and roles: every client with access to the cluster can read all keys\n\
              - settings, placement rules, resource groups and the keys of etcd's API\n\
              - names of keyspaces: create them again in their old order, to get the same ids\n\
+             - the list of removed stores and of older copies: never start these again\n\
              - GC barriers: garbage collection is off until you set gc-life-ms",
             ident.cluster, ident.api,
         )

@@ -51,6 +51,12 @@ pub(super) async fn run(
     let survey = survey?;
     let encoding = args.encoding.get();
     show_plan(&survey, encoding, out)?;
+    if survey.has_unknown_keys {
+        note(
+            "the scheduler has never heard of some keys. If it was recovered, first start every \
+             store that still has its disk: its regions would later replace the empty ones",
+        );
+    }
     let is_idle = survey.plan.steps.is_empty() && lost.is_empty();
     if is_idle || !consent.ask("give up the lost stores, and recover?", out)? {
         return Ok(());
@@ -58,9 +64,7 @@ pub(super) async fn run(
 
     let again = |error| CliError::from(error).with_hint("run the same command again to go on");
     let bar = progress::over_count(survey.plan.steps.len() as u64, "replicas");
-    for store in &survey.lost {
-        recovery.fence(*store).await.map_err(again)?;
-    }
+    recovery.fence(&survey).await.map_err(again)?;
     for step in &survey.plan.steps {
         recovery.run(&survey, step).await.map_err(again)?;
         bar.inc(1);

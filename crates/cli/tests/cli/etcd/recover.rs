@@ -12,7 +12,10 @@ async fn the_last_member_continues_alone(mut members: Members) {
     let recover = ["ctl", "recover", "member", "--data-dir", &directory, "--yes"];
     let running = kiva(&recover);
     assert!(running.stderr.contains("is in use"), "{running:?}");
-    (0..3).for_each(|at| members.kill(at));
+    members.kill(2);
+    let outvoted = kiva(&recover);
+    assert!(outvoted.stderr.contains("member m0 is running"), "{outvoted:?}");
+    (0..2).for_each(|at| members.kill(at));
 
     let shown = kiva(&recover).done();
     assert!(shown.contains("members to remove for good: m0, m1"), "{shown}");
