@@ -19,6 +19,7 @@ use crate::column::Value;
 use crate::error::{Error, Result, code};
 use crate::limits::{COLUMNS_MAX, MEMORY_MAX};
 use crate::scan::{RangeScanner, ScanOptions, Snapshot};
+use crate::tipb::AnalyzeType::{self, *};
 use crate::tipb::{
     AnalyzeColumnsReq, AnalyzeColumnsResp, AnalyzeMixedResp, AnalyzeReq, RowSample,
     RowSampleCollector, TableScan,
@@ -26,26 +27,24 @@ use crate::tipb::{
 use crate::types::FieldType;
 use sketch::{DistinctSketch, hash};
 
-/// Values of `AnalyzeType`.
-const INDEX: i32 = 0;
-const COLUMN: i32 = 1;
-const COMMON_HANDLE: i32 = 2;
-const MIXED: i32 = 4;
-const FULL_SAMPLING: i32 = 5;
-
 pub(crate) fn run(
     snapshot: &dyn Snapshot,
     ranges: &[KeyRange],
     request: AnalyzeReq,
     seed: u64,
 ) -> Result<Response> {
-    let key_only = matches!(request.tp, INDEX | COMMON_HANDLE);
+    let kind = AnalyzeType::from_number(request.tp);
+    let key_only = matches!(kind, Some(TypeIndex | TypeCommonHandle));
     let options = ScanOptions { key_only, ..Default::default() };
     let mut scanner = RangeScanner::new(snapshot, ranges, options);
-    let data = match (request.tp, request.idx_req, request.col_req) {
-        (INDEX | COMMON_HANDLE, Some(it), _) => index::analyze(&mut scanner, &it)?.encode_to_vec(),
-        (COLUMN, _, Some(it)) => columns::analyze(&mut scanner, it, seed)?.encode_to_vec(),
-        (MIXED, Some(of_key), Some(of_columns)) => {
+    let data = match (kind, request.idx_req, request.col_req) {
+        (Some(TypeIndex | TypeCommonHandle), Some(it), _) => {
+            index::analyze(&mut scanner, &it)?.encode_to_vec()
+        }
+        (Some(TypeColumn), _, Some(it)) => {
+            columns::analyze(&mut scanner, it, seed)?.encode_to_vec()
+        }
+        (Some(TypeMixed), Some(of_key), Some(of_columns)) => {
             // The key of a row has its primary key in the form of an index, in which TiDB looks
             // values up. So this part needs no values.
             let options = ScanOptions { key_only: true, ..Default::default() };
@@ -54,14 +53,15 @@ pub(crate) fn run(
             let columns_resp = Some(columns::analyze(&mut scanner, of_columns, seed)?);
             AnalyzeMixedResp { columns_resp, index_resp }.encode_to_vec()
         }
-        (FULL_SAMPLING, _, Some(it)) => {
+        (Some(TypeFullSampling), _, Some(it)) => {
             let row_collector = Some(sample(&mut scanner, it, seed)?);
             AnalyzeColumnsResp { row_collector, ..Default::default() }.encode_to_vec()
         }
-        (other, ..) => {
+        _ => {
             let message = format!(
-                "the coprocessor does not support statistics of type {other}: set \
-                 tidb_analyze_version = 2 and tidb_enable_fast_analyze = OFF"
+                "the coprocessor does not support statistics of type {}: set \
+                 tidb_analyze_version = 2 and tidb_enable_fast_analyze = OFF",
+                request.tp
             );
             return Err(Error::sql(code::UNKNOWN, message));
         }

@@ -7,7 +7,7 @@ use prost::Message;
 use crate::Response;
 use crate::error::{Error, Result};
 use crate::scan::{RangeScanner, ScanOptions, Snapshot};
-use crate::tipb::{ChecksumRequest, ChecksumResponse};
+use crate::tipb::{ChecksumAlgorithm, ChecksumRequest, ChecksumResponse};
 
 static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_XZ);
 
@@ -16,7 +16,7 @@ pub(crate) fn run(
     ranges: &[KeyRange],
     request: ChecksumRequest,
 ) -> Result<Response> {
-    if request.algorithm != 0 {
+    if request.algorithm != ChecksumAlgorithm::Crc64_Xor as i32 {
         return Err(Error::Unsupported(format!("the checksum algorithm {}", request.algorithm)));
     }
     let (rule, mut sum) = (request.rule.unwrap_or_default(), ChecksumResponse::default());

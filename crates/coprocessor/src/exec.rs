@@ -27,6 +27,7 @@ use crate::error::{Error, Result};
 use crate::expr::{Expr, evaluate_all};
 use crate::limits::{COLUMNS_MAX, EXECUTORS_MAX, MEMORY_MAX, PAGE_SIZE};
 use crate::scan::{RangeScanner, ScanOptions, Snapshot};
+use crate::tipb::ExecType::{self, *};
 use crate::tipb::{self, DagRequest, ExecutionSummary, SelectResponse, SqlError};
 use crate::types::FieldType;
 use crate::{Environment, Request, Response};
@@ -112,11 +113,12 @@ pub(crate) fn run(
 }
 
 fn open_scan(scan: &tipb::PlanStep) -> Result<(PairDecoder, ScanOptions)> {
-    let (decoder, is_descending, has_whole_keys) = match (scan.tp, &scan.tbl_scan, &scan.idx_scan) {
-        (0, Some(it), _) if it.columns.len() <= COLUMNS_MAX => {
+    let kind = ExecType::from_number(scan.tp);
+    let (decoder, is_descending, has_whole_keys) = match (kind, &scan.tbl_scan, &scan.idx_scan) {
+        (Some(TypeTableScan), Some(it), _) if it.columns.len() <= COLUMNS_MAX => {
             (PairDecoder::for_table(it)?, it.desc, it.primary_column_ids.is_empty())
         }
-        (1, _, Some(it)) if it.columns.len() <= COLUMNS_MAX => {
+        (Some(TypeIndexScan), _, Some(it)) if it.columns.len() <= COLUMNS_MAX => {
             (PairDecoder::for_index(it)?, it.desc, it.unique)
         }
         _ => return Err(Error::Malformed("plan: it begins with no scan of a table")),
@@ -226,27 +228,28 @@ impl Executor {
     /// Compiles an executor, and replaces the types of its input by those of its output.
     fn compile(message: &tipb::PlanStep, types: &mut Vec<FieldType>, seed: u64) -> Result<Self> {
         let tipb::PlanStep { selection, aggregation, top_n, limit, projection, .. } = message;
-        Ok(match (message.tp, selection, aggregation, top_n, limit, projection) {
-            (2, Some(it), ..) => {
+        let kind = ExecType::from_number(message.tp);
+        Ok(match (kind, selection, aggregation, top_n, limit, projection) {
+            (Some(TypeSelection), Some(it), ..) => {
                 let conditions = compile_all(&it.exprs, types)?.into_iter();
                 Self::Selection(conditions.map(Expr::into_filter).collect::<Result<_>>()?)
             }
-            (3 | 6, _, Some(it), ..) => Self::Aggregation(Aggregation::compile(it, types, seed)?),
-            (4, _, _, Some(it), ..) => Self::TopN(TopN::compile(it, types)?),
-            (5, .., Some(it), _)
+            (Some(TypeAggregation | TypeStreamAgg), _, Some(it), ..) => {
+                Self::Aggregation(Aggregation::compile(it, types, seed)?)
+            }
+            (Some(TypeTopN), _, _, Some(it), ..) => Self::TopN(TopN::compile(it, types)?),
+            (Some(TypeLimit), .., Some(it), _)
                 if it.partition_by.is_empty() && it.truncate_key_expr.is_empty() =>
             {
                 Self::Limit(usize::try_from(it.limit).unwrap_or(usize::MAX))
             }
-            (5, .., Some(it), _) => Self::KeyedLimit(KeyedLimit::compile(it, types)?),
-            (11, .., Some(it)) => {
+            (Some(TypeLimit), .., Some(it), _) => Self::KeyedLimit(KeyedLimit::compile(it, types)?),
+            (Some(TypeProjection), .., Some(it)) => {
                 let results = compile_all(&it.exprs, types)?;
                 *types = results.iter().map(|it| it.field_type.clone()).collect();
                 Self::Projection(results)
             }
-            (other, ..) => {
-                return Err(Error::Unsupported(format!("this executor of type {other}")));
-            }
+            _ => return Err(Error::Unsupported(format!("this executor of type {}", message.tp))),
         })
     }
 

@@ -39,13 +39,10 @@ use crate::context::Context;
 use crate::decimal::{Decimal, SCALE_MAX};
 use crate::error::{Error, Result};
 use crate::limits::{EXPRESSION_DEPTH_MAX, MEMORY_MAX};
-use crate::tipb;
+use crate::tipb::{self, ExprType, ScalarFuncSig};
 use crate::types::{FieldType, SqlType, Storage};
 use control::ShortCircuit;
 use kernel::{Call, Kernel, unary};
-
-const COLUMN: i32 = 201;
-const FUNCTION: i32 = 10_000;
 
 /// Compiled expression.
 pub(crate) struct Expr {
@@ -128,20 +125,26 @@ impl Expr {
     }
 
     fn compile_at(message: &tipb::Expr, input: &[FieldType], depth: usize) -> Result<Self> {
-        if message.tp != FUNCTION {
+        if message.tp != ExprType::ScalarFunc as i32 {
             return Self::leaf(message, input);
         }
         if depth == EXPRESSION_DEPTH_MAX {
             return Err(Error::Unsupported(format!("functions nested {depth} deep")));
         }
-        let (mut arguments, mut is_of_json_time) = (Vec::new(), false);
+        let (mut arguments, mut of_argument) = (Vec::new(), None);
         for child in &message.children {
             let child: tipb::Expr = Message::decode(child.clone())?;
-            is_of_json_time = signature::is_cast_of_json_time(message.sig, child.sig);
+            of_argument = ScalarFuncSig::from_number(child.sig);
             arguments.push(Self::compile_at(&child, input, depth + 1)?);
         }
-        let function = Self::function(message, arguments)?;
-        if is_of_json_time { function.fuse_casts() } else { Ok(function) }
+        let signature = ScalarFuncSig::from_number(message.sig);
+        let function = Self::function(message, signature, arguments)?;
+        match signature.zip(of_argument) {
+            Some((outer, inner)) if signature::is_cast_of_json_time(outer, inner) => {
+                function.fuse_casts()
+            }
+            _ => Ok(function),
+        }
     }
 
     /// Fuses a cast of `TIME` with its argument, a cast of JSON: the digits of each value depend on
@@ -160,19 +163,20 @@ impl Expr {
 
     fn leaf(message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
         let declared = message.field_type.as_ref().map(FieldType::decode).transpose()?;
-        if message.tp == COLUMN {
+        let kind = ExprType::from_number(message.tp).ok_or_else(|| unsupported(message.tp))?;
+        if kind == ExprType::ColumnRef {
             let position = datum::ordered_int(&message.val)? as usize;
             let stored = input.get(position).ok_or(Error::Malformed("plan: no such column"))?;
             let &FieldType { charset, collation_id, .. } = declared.as_ref().unwrap_or(stored);
             let field_type = FieldType { charset, collation_id, ..stored.clone() };
             return Ok(Self { field_type, node: Node::Column(position) });
         }
-        let (value, sql) = constant(message.tp, &message.val)?;
+        let (value, sql) = constant(kind, &message.val)?;
         // The value decides: TiDB leaves some constants with the type that they had before folding.
         let own = FieldType::new(sql);
         let fits = |it: &FieldType| value == Value::Null || EvalType::of(it) == EvalType::of(&own);
         let mut field_type = declared.filter(fits).unwrap_or(own);
-        field_type.is_unsigned |= matches!(message.tp, 2 | 101);
+        field_type.is_unsigned |= matches!(kind, ExprType::Uint64 | ExprType::MysqlBit);
         let value = match (value, field_type.scale) {
             (Value::Decimal(it), Some(scale)) => Value::Decimal(it.padded(scale.min(SCALE_MAX))),
             (other, _) => other,
@@ -185,13 +189,18 @@ impl Expr {
         Ok(Self { field_type, node: Node::Constant(column) })
     }
 
-    fn function(message: &tipb::Expr, arguments: Vec<Self>) -> Result<Self> {
+    fn function(
+        message: &tipb::Expr,
+        signature: Option<ScalarFuncSig>,
+        arguments: Vec<Self>,
+    ) -> Result<Self> {
         let declared = message.field_type.as_ref().ok_or(Error::Malformed("plan: no type"))?;
         let mut call =
             Call { arguments, result: FieldType::decode(declared)?, metadata: &message.val };
-        let kernel = signature::compile(message.sig, &mut call)?;
+        let signature = signature.ok_or_else(|| signature::unsupported(message.sig))?;
+        let kernel = signature::compile(signature, &mut call)?;
         let Call { arguments, result: field_type, .. } = call;
-        let node = match signature::short_circuit(message.sig) {
+        let node = match signature::short_circuit(signature) {
             Some(rule) => Node::Conditional(kernel, arguments, rule),
             None => Node::Function(kernel, arguments),
         };
@@ -354,24 +363,29 @@ pub(crate) fn evaluate_all<'a>(
     Ok(columns)
 }
 
-/// Decodes a constant of a `tipb.ExprType`.
-fn constant(kind: i32, bytes: &Bytes) -> Result<(Value, SqlType)> {
+fn constant(kind: ExprType, bytes: &Bytes) -> Result<(Value, SqlType)> {
     let unsigned = || datum::big_endian(bytes).map(|bits| Value::Int(bits.cast_signed()));
     Ok(match kind {
-        0 => (Value::Null, SqlType::Text),
-        1 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Int),
-        2 => (unsigned()?, SqlType::Int),
-        3 | 4 => (Value::Real(datum::real(bytes)?), SqlType::Double),
-        5 | 6 => (Value::Bytes(bytes.clone()), SqlType::Text),
-        101 => {
+        ExprType::Null => (Value::Null, SqlType::Text),
+        ExprType::Int64 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Int),
+        ExprType::Uint64 => (unsigned()?, SqlType::Int),
+        ExprType::Float32 | ExprType::Float64 => {
+            (Value::Real(datum::real(bytes)?), SqlType::Double)
+        }
+        ExprType::String | ExprType::Bytes => (Value::Bytes(bytes.clone()), SqlType::Text),
+        ExprType::MysqlBit => {
             let bits = bytes.iter().fold(0, |bits, byte| bits << 8 | i64::from(*byte));
             (Value::Int(bits), SqlType::Bit)
         }
-        102 => (Value::Decimal(Decimal::decode(bytes)?.0), SqlType::Decimal),
-        103 => (Value::Int(datum::ordered_int(bytes)?), SqlType::Duration),
-        104 => (unsigned()?, SqlType::Enum),
-        107 => (unsigned()?, SqlType::DateTime),
-        121 => (Value::Bytes(bytes.clone()), SqlType::Vector),
-        other => return Err(Error::Unsupported(format!("expressions of type {other}"))),
+        ExprType::MysqlDecimal => (Value::Decimal(Decimal::decode(bytes)?.0), SqlType::Decimal),
+        ExprType::MysqlDuration => (Value::Int(datum::ordered_int(bytes)?), SqlType::Duration),
+        ExprType::MysqlEnum => (unsigned()?, SqlType::Enum),
+        ExprType::MysqlTime => (unsigned()?, SqlType::DateTime),
+        ExprType::TiDBVectorFloat32 => (Value::Bytes(bytes.clone()), SqlType::Vector),
+        other => return Err(unsupported(other as i32)),
     })
+}
+
+fn unsupported(number: i32) -> Error {
+    Error::Unsupported(format!("expressions of type {number}"))
 }

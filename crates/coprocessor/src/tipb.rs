@@ -3,10 +3,13 @@
 //! They travel as bytes inside a request, so they are not part of `kiva-proto`.
 #![expect(missing_docs, reason = "fields have the names of the protocol")]
 
+mod enums;
 pub(crate) mod footprint;
 
 use bytes::Bytes;
 use prost::Message;
+
+pub use enums::{AnalyzeType, ChecksumAlgorithm, EncodeType, ExecType, ExprType, ScalarFuncSig};
 
 /// Type of an expression.
 #[derive(Clone, PartialEq, Message)]

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::expr::{EvalType, Expr, evaluate_all};
 use crate::limits::COLUMNS_MAX;
 use crate::sort_key::SortKeyEncoder;
-use crate::tipb;
+use crate::tipb::{self, ExprType};
 use crate::types::{FieldType, SqlType, narrow, widen};
 
 /// Groups with their aggregates.
@@ -68,7 +68,10 @@ impl Aggregation {
             (RowKeys::ascending(&message.group_by, types)?, Vec::new());
         for function in &message.agg_func {
             // The partial result of `AVG` is a count and a sum.
-            let kinds = if function.tp == 3003 { &[3001, 3002][..] } else { &[function.tp] };
+            let kinds = match function.tp == ExprType::Avg as i32 {
+                true => &[ExprType::Count as i32, ExprType::Sum as i32][..],
+                false => &[function.tp],
+            };
             for kind in kinds {
                 aggregates.push(Aggregate::compile(*kind, function, types)?);
             }
@@ -123,17 +126,19 @@ impl Aggregation {
 }
 
 impl Aggregate {
-    fn compile(kind: i32, message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
+    fn compile(number: i32, message: &tipb::Expr, input: &[FieldType]) -> Result<Self> {
         let children = message.children.iter().map(|child| Ok(Message::decode(child.clone())?));
         let children: Vec<tipb::Expr> = children.collect::<Result<_>>()?;
         let mut arguments = compile_all(&children, input)?;
-        if message.has_distinct || arguments.is_empty() || arguments.len() > 1 && kind != 3001 {
-            return Err(Error::Unsupported(format!("these arguments of the aggregate {kind}")));
+        let kind = ExprType::from_number(number);
+        let has_too_many = arguments.len() > 1 && kind != Some(ExprType::Count);
+        if message.has_distinct || arguments.is_empty() || has_too_many {
+            return Err(Error::Unsupported(format!("these arguments of the aggregate {number}")));
         }
         let declared = message.field_type.as_ref().map(FieldType::decode).transpose()?;
         let mut result = declared.unwrap_or_else(|| arguments[0].field_type.clone());
         let function = match kind {
-            3001 => {
+            Some(ExprType::Count) => {
                 result = FieldType::new(SqlType::Int);
                 return Ok(Self {
                     function: Function::Count,
@@ -142,20 +147,20 @@ impl Aggregate {
                     values: Vec::new(),
                 });
             }
-            3002 | 3021 => Function::Sum,
-            3004 | 3005 => {
+            Some(ExprType::Sum | ExprType::SumInt) => Function::Sum,
+            Some(ExprType::Min | ExprType::Max) => {
                 let sql = if result.has_names() { SqlType::Text } else { result.sql };
                 let encoder = SortKeyEncoder::new(&FieldType { sql, ..result.clone() })?;
                 Function::Extreme(
-                    if kind == 3004 { Ordering::Less } else { Ordering::Greater },
+                    if kind == Some(ExprType::Min) { Ordering::Less } else { Ordering::Greater },
                     encoder,
                 )
             }
-            3006 => Function::First,
-            3008 => Function::Bits(|left, right| left & right, -1),
-            3009 => Function::Bits(|left, right| left | right, 0),
-            3010 => Function::Bits(|left, right| left ^ right, 0),
-            _ => return Err(Error::Unsupported(format!("the aggregate {kind}"))),
+            Some(ExprType::First) => Function::First,
+            Some(ExprType::Agg_BitAnd) => Function::Bits(|left, right| left & right, -1),
+            Some(ExprType::Agg_BitOr) => Function::Bits(|left, right| left | right, 0),
+            Some(ExprType::Agg_BitXor) => Function::Bits(|left, right| left ^ right, 0),
+            _ => return Err(Error::Unsupported(format!("the aggregate {number}"))),
         };
         if arguments[0].field_type.sql != result.sql {
             let converted = arguments.remove(0).into_type(EvalType::of(&result))?;

@@ -17,11 +17,8 @@ use crate::error::{Error, Result};
 use crate::limits::BATCH_SIZE;
 use crate::scan::Snapshot;
 use crate::time::SessionZone;
-use crate::tipb::{DagRequest, IntermediateOutput};
+use crate::tipb::{DagRequest, ExecType, IntermediateOutput};
 use crate::types::FieldType;
-
-/// `ExecType` of the lookup.
-const INDEX_LOOKUP: i32 = 20;
 
 /// Replaces index entries by their rows. In a plan it has the place of the table scan.
 pub(super) struct IndexLookup {
@@ -33,7 +30,9 @@ pub(super) struct IndexLookup {
 impl IndexLookup {
     /// Returns the position of the table scan that belongs to the lookup of a plan.
     pub(super) fn position(plan: &DagRequest) -> Result<Option<usize>> {
-        let is_lookup = |at: usize| plan.executors.get(at).is_some_and(|it| it.tp == INDEX_LOOKUP);
+        let is_lookup = |at: usize| {
+            plan.executors.get(at).is_some_and(|it| it.tp == ExecType::TypeIndexLookUp as i32)
+        };
         match &plan.intermediate_output_channels[..] {
             [] => Ok(None),
             [channel] if channel.executor_idx >= 2 && is_lookup(channel.executor_idx as usize) => {

@@ -5,11 +5,8 @@ use crate::codec::{chunk, datum};
 use crate::error::{Error, Result};
 use crate::limits::{BATCH_ROWS_MAX, COLUMNS_MAX, MEMORY_MAX};
 use crate::time::SessionZone;
-use crate::tipb::{DagRequest, RowChunk, SelectResponse};
+use crate::tipb::{DagRequest, EncodeType, RowChunk, SelectResponse};
 use crate::types::FieldType;
-
-/// `EncodeType` of columns. The other one is rows of datums.
-const TYPE_CHUNK: i32 = 1;
 
 /// Encoded rows so far.
 pub(super) struct Output {
@@ -29,7 +26,7 @@ impl Output {
         let columns = offsets.and_then(|it| it.iter().map(column).collect());
         Ok(Self {
             columns: columns.ok_or(Error::Malformed("plan: wrong output columns"))?,
-            is_columnar: plan.encode_type == TYPE_CHUNK,
+            is_columnar: plan.encode_type == EncodeType::TypeChunk as i32,
             chunks: Vec::new(),
             rows: 0,
             size: 0,
@@ -66,7 +63,8 @@ impl Output {
     }
 
     pub(super) fn into_response(self) -> SelectResponse {
-        let encode_type = if self.is_columnar { TYPE_CHUNK } else { 0 };
+        let encode_type =
+            if self.is_columnar { EncodeType::TypeChunk } else { EncodeType::TypeDefault } as i32;
         SelectResponse { chunks: self.chunks, encode_type, ..Default::default() }
     }
 }

@@ -16,36 +16,41 @@ use crate::context::Context;
 use crate::error::{Error, Result, code};
 use crate::time::duration::{self, MICROSECOND, Parsed};
 use crate::time::{SECOND, Time, Unit, full_year, incorrect};
+use crate::tipb::ScalarFuncSig::{self, *};
 use crate::types::{FieldType, widen};
 
-/// Returns the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        6001 => format(call),
-        6003 => difference(call, |later, earlier| later.day_number() - earlier.day_number()),
-        6012 => of_time(call, |time| Some(time.date().pack())),
-        6013..=6016 => of_duration(call, move |it| duration::parts(it)[signature as usize - 6013]),
-        6017 => of_time(call, |time| Some(time.month.cast_signed())),
-        6018 => of_time(call, |time| time.month_name().map(Bytes::from)),
-        6022 => of_time(call, |time| Some(time.day.cast_signed())),
-        6023 => of_complete(call, |time| time.weekday() + 1),
-        6024 => of_complete(call, Time::day_of_year),
-        6025 => week(call),
-        6026 => of_complete(call, |time| time.week(0).1),
-        6028 => of_complete(call, |time| time.week(3).1),
-        6029 => of_time(call, |time| Some(time.year.cast_signed())),
-        6033 | 6034 => Ok(unix::now(call)),
-        6066 => unix::seconds(call),
-        6067 => unix::fractional_seconds(call),
-        6069 => make_date(call),
-        6070 => make_time(call),
-        6075 => of_duration(call, |nanos| nanos / MICROSECOND / SECOND),
-        6088 => unix::to_time(call),
-        6089 => unix::to_text(call),
-        6106 => from_days(call),
-        6108 => difference_in_unit(call),
-        _ => add::compile(signature, call),
-    }
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        DateFormatSig => format(call),
+        DateDiff => difference(call, |later, earlier| later.day_number() - earlier.day_number()),
+        Date => of_time(call, |time| Some(time.date().pack())),
+        Hour => of_duration(call, |nanos| duration::parts(nanos)[0]),
+        Minute => of_duration(call, |nanos| duration::parts(nanos)[1]),
+        Second => of_duration(call, |nanos| duration::parts(nanos)[2]),
+        MicroSecond => of_duration(call, |nanos| duration::parts(nanos)[3]),
+        Month => of_time(call, |time| Some(time.month.cast_signed())),
+        MonthName => of_time(call, |time| time.month_name().map(Bytes::from)),
+        DayOfMonth => of_time(call, |time| Some(time.day.cast_signed())),
+        DayOfWeek => of_complete(call, |time| time.weekday() + 1),
+        DayOfYear => of_complete(call, Time::day_of_year),
+        WeekWithMode => week(call),
+        WeekWithoutMode => of_complete(call, |time| time.week(0).1),
+        WeekOfYear => of_complete(call, |time| time.week(3).1),
+        Year => of_time(call, |time| Some(time.year.cast_signed())),
+        SysDateWithFsp | SysDateWithoutFsp => Ok(unix::now(call)),
+        UnixTimestampInt => unix::seconds(call),
+        UnixTimestampDec => unix::fractional_seconds(call),
+        MakeDate => make_date(call),
+        MakeTime => make_time(call),
+        TimeToSec => of_duration(call, |nanos| nanos / MICROSECOND / SECOND),
+        FromUnixTime1Arg => unix::to_time(call),
+        FromUnixTime2Arg => unix::to_text(call),
+        FromDays => from_days(call),
+        TimestampDiff => difference_in_unit(call),
+        _ => return add::compile(signature, call),
+    };
+    kernel.map(Some)
 }
 
 /// Turns the error of an invalid time into `NULL`, if the statement tolerates truncation.

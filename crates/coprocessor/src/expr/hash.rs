@@ -8,20 +8,21 @@ use sha2::{Sha224, Sha256, Sha384, Sha512};
 use super::EvalType::{Int, String};
 use super::kernel::{Call, Kernel, unary};
 use super::row::{Row, StringWriter, build, build_nullable};
-use super::signature::unsupported;
 use super::string::measure;
 use crate::error::{Result, code};
+use crate::tipb::ScalarFuncSig::{self, *};
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        2139 => measure(call, |text| crc32fast::hash(text) as usize),
-        4504 => call.expect([String]).map(|_| build(write_digest::<Md5>)),
-        4507 => call.expect([String]).map(|_| build(write_digest::<Sha1>)),
-        4508 => sha2(call),
-        4510 => uncompressed_length(call),
-        _ => Err(unsupported(signature)),
-    }
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        CRC32 => measure(call, |text| crc32fast::hash(text) as usize),
+        MD5 => call.expect([String]).map(|_| build(write_digest::<Md5>)),
+        SHA1 => call.expect([String]).map(|_| build(write_digest::<Sha1>)),
+        SHA2 => sha2(call),
+        UncompressedLength => uncompressed_length(call),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 fn write_digest<D: Digest>(row: Row<'_>, out: &mut StringWriter) -> Result<()> {
@@ -57,19 +58,20 @@ fn uncompressed_length(call: &mut Call<'_>) -> Result<Kernel> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::check;
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn hashes_have_the_values_of_their_standards() {
         check(&[
-            (2139, "'123456789'", "3421780262"),
-            (4504, "'a'", "'0cc175b9c0f1b6a831c399e269772661'"),
-            (4507, "'abc'", "'a9993e364706816aba3e25717850c26c9cd0d89d'"),
-            (4508, "'abc', 224", "'23097d223405d8228642a477bda255b32aadbce4bda0b3f7e36c9da7'"),
-            (4508, "'', 0", "'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855'"),
-            (4508, "'abc', 255", "NULL"),
-            (4510, "x'FFFFFFFF00'", "4294967295"),
-            (4510, "'abcd'", "0 (1259)"),
-            (4510, "''", "0"),
+            (CRC32, "'123456789'", "3421780262"),
+            (MD5, "'a'", "'0cc175b9c0f1b6a831c399e269772661'"),
+            (SHA1, "'abc'", "'a9993e364706816aba3e25717850c26c9cd0d89d'"),
+            (SHA2, "'abc', 224", "'23097d223405d8228642a477bda255b32aadbce4bda0b3f7e36c9da7'"),
+            (SHA2, "'', 0", "'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855'"),
+            (SHA2, "'abc', 255", "NULL"),
+            (UncompressedLength, "x'FFFFFFFF00'", "4294967295"),
+            (UncompressedLength, "'abcd'", "0 (1259)"),
+            (UncompressedLength, "''", "0"),
         ]);
     }
 }

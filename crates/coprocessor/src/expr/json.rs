@@ -11,13 +11,13 @@ use bytes::Bytes;
 use super::EvalType;
 use super::kernel::{Call, Kernel, collect, total, unary};
 use super::row::{Row, strict};
-use super::signature::unsupported;
 use crate::column::{Column, Element, Value};
 use crate::context::Context;
 use crate::error::{Error, Result, code};
 use crate::json::edit::{self, Edit};
 use crate::json::{self, Json, Path, order};
 use crate::limits::MEMORY_MAX;
+use crate::tipb::ScalarFuncSig::{self, *};
 
 /// Takes the value of an option, or else makes the result of the function `NULL`.
 macro_rules! or_null {
@@ -29,30 +29,31 @@ macro_rules! or_null {
     };
 }
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        4007 => is_in(call),
-        5001 => extract(call),
-        5002 => unquote(call),
-        5003 => type_name(call),
-        5004 => modify(call, edit::set),
-        5005 => modify(call, edit::insert),
-        5006 => modify(call, edit::replace),
-        5007 => remove(call),
-        5008 => merge(call),
-        5009 => object(call),
-        5010 => array(call),
-        5011 => is_valid_type(call, true),
-        5012 => contains(call),
-        5013 => modify(call, edit::append),
-        5015 => merge_patch(call),
-        5024 => length(call),
-        5026 => is_valid(call),
-        5027 => is_valid_type(call, false),
-        5029 => member_of(call),
-        _ => Err(unsupported(signature)),
-    }
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        InJson => is_in(call),
+        JsonExtractSig => extract(call),
+        JsonUnquoteSig => unquote(call),
+        JsonTypeSig => type_name(call),
+        JsonSetSig => modify(call, edit::set),
+        JsonInsertSig => modify(call, edit::insert),
+        JsonReplaceSig => modify(call, edit::replace),
+        JsonRemoveSig => remove(call),
+        JsonMergeSig => merge(call),
+        JsonObjectSig => object(call),
+        JsonArraySig => array(call),
+        JsonValidJsonSig => is_valid_type(call, true),
+        JsonContainsSig => contains(call),
+        JsonArrayAppendSig => modify(call, edit::append),
+        JsonMergePatchSig => merge_patch(call),
+        JsonLengthSig => length(call),
+        JsonValidStringSig => is_valid(call),
+        JsonValidOthersSig => is_valid_type(call, false),
+        JsonMemberOfSig => member_of(call),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 /// Meaning of an argument.

@@ -142,33 +142,38 @@ fn matches(text: &[char], tokens: &[Token], collation: Collation) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{check, check_in};
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn patterns_match_whole_texts() {
         check(&[
-            (4310, "'', '%', 92", "1"),
-            (4310, "'', '_', 92", "0"),
-            (4310, "'abab', '%ab', 92", "1"),
-            (4310, "'aba', 'ab%ba', 92", "0"),
-            (4310, "'xbyaz', '%a%b%', 92", "0"),
-            (4310, "'xäybz', '%ä%%b%', 92", "1"),
-            (4310, "'abac', '%a_%b', 92", "0"),
-            (4310, "'ä', '_', 92", "1"),
-            (4310, "'a ', 'a', 92", "0"),
-            (4310, r"'50%', '50\%', 92", "1"),
-            (4310, r"'500', '50\%', 92", "0"),
-            (4310, r"'a\', 'a\', 92", "1"),
+            (LikeSig, "'', '%', 92", "1"),
+            (LikeSig, "'', '_', 92", "0"),
+            (LikeSig, "'abab', '%ab', 92", "1"),
+            (LikeSig, "'aba', 'ab%ba', 92", "0"),
+            (LikeSig, "'xbyaz', '%a%b%', 92", "0"),
+            (LikeSig, "'xäybz', '%ä%%b%', 92", "1"),
+            (LikeSig, "'abac', '%a_%b', 92", "0"),
+            (LikeSig, "'ä', '_', 92", "1"),
+            (LikeSig, "'a ', 'a', 92", "0"),
+            (LikeSig, r"'50%', '50\%', 92", "1"),
+            (LikeSig, r"'500', '50\%', 92", "0"),
+            (LikeSig, r"'a\', 'a\', 92", "1"),
         ]);
     }
 
     #[test]
     fn collations_compare_single_characters() {
-        check_in("binary", -63, &[(4310, "'ä', '__', 92", "1"), (4310, "'ä', x'C325', 92", "1")]);
-        check_in("gbk", -28, &[(4310, "'中A', '_a', 92", "1")]);
+        check_in(
+            "binary",
+            -63,
+            &[(LikeSig, "'ä', '__', 92", "1"), (LikeSig, "'ä', x'C325', 92", "1")],
+        );
+        check_in("gbk", -28, &[(LikeSig, "'中A', '_a', 92", "1")]);
         let examples = [
-            (4310, "'Ä', 'a', 92", "1"),
-            (4310, "'ß', 'ss', 92", "0"),
-            (4310, "'😀', '😎', 92", "0"),
+            (LikeSig, "'Ä', 'a', 92", "1"),
+            (LikeSig, "'ß', 'ss', 92", "0"),
+            (LikeSig, "'😀', '😎', 92", "0"),
         ];
         check_in("utf8mb4", -224, &examples);
         check_in("utf8mb4", -255, &examples);

@@ -13,52 +13,56 @@ use bytes::Bytes;
 use super::EvalType::{self, Int, Real};
 use super::kernel::{Call, Kernel, binary, per_row, total, unary};
 use super::row::{nullable, strict};
-use super::signature::unsupported;
 use crate::charset::valid_prefix;
 use crate::context::Context;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result, code};
+use crate::tipb::ScalarFuncSig::{self, *};
 use crate::types::{narrow, widen};
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        // `CEIL`, `FLOOR` and `ROUND`.
-        2105 | 2110 => int_as_decimal(call),
-        2106 | 2111 | 2122 => call.expect([Int]).map(|_| total(|int: &i64| *int)),
-        2107 => decimal_as_int(call, ceiling),
-        2112 => decimal_as_int(call, floor),
-        2108 => of_decimal(call, ceiling),
-        2113 => of_decimal(call, floor),
-        2123 => of_decimal(call, |it| Ok(it.round(0))),
-        2109 => of_real(call, f64::ceil),
-        2114 => of_real(call, f64::floor),
-        2121 => of_real(call, |it| if it.is_nan() { 0.0 } else { it.round_ties_even() }),
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        CeilIntToDec | FloorIntToDec => int_as_decimal(call),
+        CeilIntToInt | FloorIntToInt | RoundInt => {
+            call.expect([Int]).map(|_| total(|int: &i64| *int))
+        }
+        CeilDecToInt => decimal_as_int(call, ceiling),
+        FloorDecToInt => decimal_as_int(call, floor),
+        CeilDecToDec => of_decimal(call, ceiling),
+        FloorDecToDec => of_decimal(call, floor),
+        RoundDec => of_decimal(call, |it| Ok(it.round(0))),
+        CeilReal => of_real(call, f64::ceil),
+        FloorReal => of_real(call, f64::floor),
+        RoundReal => of_real(call, |it| if it.is_nan() { 0.0 } else { it.round_ties_even() }),
 
-        2131 => logarithm(call, libm::log),
-        2132 => logarithm_to_base(call),
-        2133 => logarithm(call, log2),
-        2134 => logarithm(call, |it| libm::log(it) * LOG10_E),
-        2137 => power(call),
-        2141 => of_real(call, f64::sqrt),
-        2149 => overflowing(call, "exp", libm::exp),
+        Log1Arg => logarithm(call, libm::log),
+        Log2Args => logarithm_to_base(call),
+        Log2 => logarithm(call, log2),
+        Log10 => logarithm(call, |it| libm::log(it) * LOG10_E),
+        Pow => power(call),
+        Sqrt => of_real(call, f64::sqrt),
+        Exp => overflowing(call, "exp", libm::exp),
 
-        2142 => of_real(call, libm::acos),
-        2143 => of_real(call, libm::asin),
-        2144 => of_real(call, libm::atan),
-        2145 => call.expect([Real; 2]).map(|_| binary(|y, x, _| Ok(Some(libm::atan2(*y, *x))))),
-        2146 => periodic(call, libm::cos),
-        2147 => overflowing(call, "cot", |it| 1.0 / libm::tan(it)),
-        2148 => overflowing(call, "degrees", |it| it * 180.0 / PI),
-        2150 => call.expect([]).map(|_| per_row(|_, _, _| Ok(Some(PI)))),
-        2151 => of_real(call, |it| it * (PI / 180.0)),
-        2152 => periodic(call, libm::sin),
+        Acos => of_real(call, libm::acos),
+        Asin => of_real(call, libm::asin),
+        Atan1Arg => of_real(call, libm::atan),
+        Atan2Args => {
+            call.expect([Real; 2]).map(|_| binary(|y, x, _| Ok(Some(libm::atan2(*y, *x)))))
+        }
+        Cos => periodic(call, libm::cos),
+        Cot => overflowing(call, "cot", |it| 1.0 / libm::tan(it)),
+        Degrees => overflowing(call, "degrees", |it| it * 180.0 / PI),
+        ScalarFuncSig::PI => call.expect([]).map(|_| per_row(|_, _, _| Ok(Some(PI)))),
+        Radians => of_real(call, |it| it * (PI / 180.0)),
+        Sin => periodic(call, libm::sin),
 
-        2136 => first_random(call),
-        2138 => convert_base(call),
-        2140 => call.expect([Real]).map(|_| total(sign)),
-        _ => Err(unsupported(signature)),
-    }
+        RandWithSeedFirstGen => first_random(call),
+        Conv => convert_base(call),
+        Sign => call.expect([Real]).map(|_| total(sign)),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 fn int_as_decimal(call: &mut Call<'_>) -> Result<Kernel> {
@@ -225,63 +229,64 @@ fn format_in(number: i128, radix: u64) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::super::tests::check;
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn decimals_round_away_from_zero_and_reals_to_even() {
         check(&[
-            (2123, "-2.5", "-3"),
-            (2121, "-2.5e0", "-2e0"),
-            (2107, "1.001", "2"),
-            (2107, "-1.999", "-1"),
-            (2108, "-0.7", "0"),
-            (2108, "99999999999999999999.1", "100000000000000000000"),
-            (2112, "-1.001", "-2"),
-            (2113, "3.000", "3"),
-            (2113, "2.999", "2"),
+            (RoundDec, "-2.5", "-3"),
+            (RoundReal, "-2.5e0", "-2e0"),
+            (CeilDecToInt, "1.001", "2"),
+            (CeilDecToInt, "-1.999", "-1"),
+            (CeilDecToDec, "-0.7", "0"),
+            (CeilDecToDec, "99999999999999999999.1", "100000000000000000000"),
+            (FloorDecToInt, "-1.001", "-2"),
+            (FloorDecToDec, "3.000", "3"),
+            (FloorDecToDec, "2.999", "2"),
         ]);
     }
 
     #[test]
     fn arguments_outside_of_the_domain_are_null_or_an_error() {
         check(&[
-            (2131, "0e0", "NULL (3020)"),
-            (2132, "1e0, 5e0", "NULL (3020)"),
-            (2141, "-1e0", "NULL"),
-            (2142, "1.1e0", "NULL"),
-            (2147, "0e0", "1690: DOUBLE value is out of range in 'cot(0)'"),
-            (2149, "7.1e2", "1690: DOUBLE value is out of range in 'exp(710)'"),
-            (2137, "-8e0, 5e-1", "1690: DOUBLE value is out of range in 'pow(-8, 0.5)'"),
-            (2137, "0e0, -1e0", "1690: DOUBLE value is out of range in 'pow(0, -1)'"),
+            (Log1Arg, "0e0", "NULL (3020)"),
+            (Log2Args, "1e0, 5e0", "NULL (3020)"),
+            (Sqrt, "-1e0", "NULL"),
+            (Acos, "1.1e0", "NULL"),
+            (Cot, "0e0", "1690: DOUBLE value is out of range in 'cot(0)'"),
+            (Exp, "7.1e2", "1690: DOUBLE value is out of range in 'exp(710)'"),
+            (Pow, "-8e0, 5e-1", "1690: DOUBLE value is out of range in 'pow(-8, 0.5)'"),
+            (Pow, "0e0, -1e0", "1690: DOUBLE value is out of range in 'pow(0, -1)'"),
         ]);
     }
 
     #[test]
     fn results_have_the_last_digits_of_tidb() {
         check(&[
-            (2134, "1e15", "1.4999999999999998e1"),
-            (2133, "3e0", "1.5849625007211563e0"),
-            (2133, "1e0", "0e0"),
-            (2133, "1.024e3", "1e1"),
-            (2137, "1.1e0, 1e1", "2.593742460100002e0"),
-            (2137, "2e0, -1.074e3", "5e-324"),
-            (2136, "1", "4.0540353712197724e-1"),
-            (2136, "NULL", "1.5522042769493574e-1"),
-            (2140, "-0e0", "0"),
+            (Log10, "1e15", "1.4999999999999998e1"),
+            (Log2, "3e0", "1.5849625007211563e0"),
+            (Log2, "1e0", "0e0"),
+            (Log2, "1.024e3", "1e1"),
+            (Pow, "1.1e0, 1e1", "2.593742460100002e0"),
+            (Pow, "2e0, -1.074e3", "5e-324"),
+            (RandWithSeedFirstGen, "1", "4.0540353712197724e-1"),
+            (RandWithSeedFirstGen, "NULL", "1.5522042769493574e-1"),
+            (Sign, "-0e0", "0"),
         ]);
     }
 
     #[test]
     fn bases_are_converted_in_64_bits() {
         check(&[
-            (2138, "' 6eZ', 18, 8", "'172'"),
-            (2138, "'-17', 10, -18", "'-H'"),
-            (2138, "'-1', 10, 16", "'FFFFFFFFFFFFFFFF'"),
-            (2138, "'FFFFFFFFFFFFFFFF', -16, 16", "'7FFFFFFFFFFFFFFF'"),
-            (2138, "'8000000000000000', 16, -16", "'-8000000000000000'"),
-            (2138, "'-x', 10, 2", "'0'"),
-            (2138, "'1', -9223372036854775808, 2", "NULL"),
+            (Conv, "' 6eZ', 18, 8", "'172'"),
+            (Conv, "'-17', 10, -18", "'-H'"),
+            (Conv, "'-1', 10, 16", "'FFFFFFFFFFFFFFFF'"),
+            (Conv, "'FFFFFFFFFFFFFFFF', -16, 16", "'7FFFFFFFFFFFFFFF'"),
+            (Conv, "'8000000000000000', 16, -16", "'-8000000000000000'"),
+            (Conv, "'-x', 10, 2", "'0'"),
+            (Conv, "'1', -9223372036854775808, 2", "NULL"),
             (
-                2138,
+                Conv,
                 "'zzzzzzzzzzzzz', 36, 2",
                 "1690: BIGINT UNSIGNED value is out of range in 'zzzzzzzzzzzzz'",
             ),

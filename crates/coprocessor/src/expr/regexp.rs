@@ -10,39 +10,39 @@ use regex::{Captures, Regex};
 use super::EvalType::{self, Int};
 use super::kernel::{Call, Kernel};
 use super::row::{Row, StringWriter, build_nullable, strict};
-use super::signature::unsupported;
 use crate::charset;
 use crate::collation::Collation;
 use crate::column::Value;
 use crate::context::Context;
 use crate::error::Result;
 use crate::regexp::{MatchFlags, error};
+use crate::tipb::ScalarFuncSig::{self, *};
 
 const TEXT: EvalType = EvalType::String;
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
     let (required, types, build): (_, &[_], fn(Patterns) -> Kernel) = match signature {
-        4313 => (2, &[TEXT; 3], is_match),
-        4315 => (2, &[TEXT, TEXT, Int, Int, Int, TEXT], position),
-        4317 => (3, &[TEXT, TEXT, TEXT, Int, Int, TEXT], replace),
-        4319 => (2, &[TEXT, TEXT, Int, Int, TEXT], substring),
-        _ => return Err(unsupported(signature)),
+        RegexpLikeSig => (2, &[TEXT; 3], is_match),
+        RegexpInStrSig => (2, &[TEXT, TEXT, Int, Int, Int, TEXT], position),
+        RegexpReplaceSig => (3, &[TEXT, TEXT, TEXT, Int, Int, TEXT], replace),
+        RegexpSubstrSig => (2, &[TEXT, TEXT, Int, Int, TEXT], substring),
+        _ => return Ok(None),
     };
     call.expect_at_least(required, types)?;
     let is_case_insensitive = Collation::is_case_insensitive_id(call.result.collation_id);
     let patterns = Patterns { is_case_insensitive, flags_position: types.len() - 1 };
     let kernel = build(patterns);
     if !patterns.are_constant(call) {
-        return Ok(kernel);
+        return Ok(Some(kernel));
     }
     // As in TiDB, a filter fails for an invalid constant pattern even if all texts are `NULL`.
-    Ok(Box::new(move |columns, rows, context| {
+    Ok(Some(Box::new(move |columns, rows, context| {
         if context.is_filtering && rows > 0 {
             patterns.get(Row::new(columns, 0), context)?;
         }
         kernel(columns, rows, context)
-    }))
+    })))
 }
 
 /// Source of the regular expressions of a call: its second argument, with the last as flags.
@@ -167,31 +167,32 @@ fn expand(
 #[cfg(test)]
 mod tests {
     use super::super::tests::{check, check_in};
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn patterns_have_the_syntax_of_re2() {
         check(&[
-            (4313, r"'٣', '\d'", "0"),
-            (4313, r"'é', '^[\W]$'", "1"),
-            (4313, r"'éa', '\ba'", "1"),
-            (4313, r"'a{,2}', '^a{,2}$'", "1"),
-            (4313, r"'[&', '^[[&&]+$'", "1"),
-            (4313, r"']-', '^[]-]+$'", "1"),
-            (4313, r"'<a.>', '\<\Qa.\E\76'", "1"),
-            (4313, r"'αb', '\p{Greek}\P{^Ll}'", "1"),
-            (4313, r"'aB', '(?P<x>a)(?ii-s:b)'", "1"),
-            (4313, r"x'61FF62', '^a.b$'", "1"),
+            (RegexpLikeSig, r"'٣', '\d'", "0"),
+            (RegexpLikeSig, r"'é', '^[\W]$'", "1"),
+            (RegexpLikeSig, r"'éa', '\ba'", "1"),
+            (RegexpLikeSig, r"'a{,2}', '^a{,2}$'", "1"),
+            (RegexpLikeSig, r"'[&', '^[[&&]+$'", "1"),
+            (RegexpLikeSig, r"']-', '^[]-]+$'", "1"),
+            (RegexpLikeSig, r"'<a.>', '\<\Qa.\E\76'", "1"),
+            (RegexpLikeSig, r"'αb', '\p{Greek}\P{^Ll}'", "1"),
+            (RegexpLikeSig, r"'aB', '(?P<x>a)(?ii-s:b)'", "1"),
+            (RegexpLikeSig, r"x'61FF62', '^a.b$'", "1"),
         ]);
     }
 
     #[test]
     fn the_last_flag_overrides_the_collation() {
-        check(&[(4313, "'É', 'é'", "0"), (4313, "'a\nB', '^b', 'cim'", "1")]);
+        check(&[(RegexpLikeSig, "'É', 'é'", "0"), (RegexpLikeSig, "'a\nB', '^b', 'cim'", "1")]);
         let examples = [
-            (4313, "'É', 'é'", "1"),
-            (4313, "'É', 'é', 'ic'", "0"),
-            (4313, "'a', ''", "1139: Got error 'Empty pattern is invalid' from regexp"),
-            (4313, "'a', 'a', 'x'", "1139: Got error 'Invalid match type' from regexp"),
+            (RegexpLikeSig, "'É', 'é'", "1"),
+            (RegexpLikeSig, "'É', 'é', 'ic'", "0"),
+            (RegexpLikeSig, "'a', ''", "1139: Got error 'Empty pattern is invalid' from regexp"),
+            (RegexpLikeSig, "'a', 'a', 'x'", "1139: Got error 'Invalid match type' from regexp"),
         ];
         check_in("utf8mb4", -224, &examples);
     }
@@ -201,13 +202,13 @@ mod tests {
         let beyond =
             "1139: Got error 'Index out of bounds in regular expression search' from regexp";
         check(&[
-            (4315, "'äb äb äb', 'äb', 2, 2, 1", "9"),
-            (4315, "'abc', 'x'", "0"),
-            (4319, "'äb öc', '^.c', 4", "'öc'"),
-            (4319, "'abc', '.', 1, 4", "NULL"),
-            (4319, "'', 'a*', 1", "''"),
-            (4319, "'äb', '.', 3", beyond),
-            (4319, "'äb', '.', -9223372036854775808", beyond),
+            (RegexpInStrSig, "'äb äb äb', 'äb', 2, 2, 1", "9"),
+            (RegexpInStrSig, "'abc', 'x'", "0"),
+            (RegexpSubstrSig, "'äb öc', '^.c', 4", "'öc'"),
+            (RegexpSubstrSig, "'abc', '.', 1, 4", "NULL"),
+            (RegexpSubstrSig, "'', 'a*', 1", "''"),
+            (RegexpSubstrSig, "'äb', '.', 3", beyond),
+            (RegexpSubstrSig, "'äb', '.', -9223372036854775808", beyond),
         ]);
     }
 
@@ -215,11 +216,11 @@ mod tests {
     fn replacements_refer_to_groups() {
         let missing = "1139: Got error 'Substitution number is out of range' from regexp";
         check(&[
-            (4317, r"'ab cd', '(\w)(\w)', '\2\1$1\\\'", r"'ba$1\ dc$1\'"),
-            (4317, "'äaaa', 'a', 'x', 3, 2", "'äaax'"),
-            (4317, "'baac', 'a*', '-'", "'-b-c-'"),
-            (4317, r"'b', '(a)?b', '[\1]'", "'[]'"),
-            (4317, r"'a', 'a', '\1'", missing),
+            (RegexpReplaceSig, r"'ab cd', '(\w)(\w)', '\2\1$1\\\'", r"'ba$1\ dc$1\'"),
+            (RegexpReplaceSig, "'äaaa', 'a', 'x', 3, 2", "'äaax'"),
+            (RegexpReplaceSig, "'baac', 'a*', '-'", "'-b-c-'"),
+            (RegexpReplaceSig, r"'b', '(a)?b', '[\1]'", "'[]'"),
+            (RegexpReplaceSig, r"'a', 'a', '\1'", missing),
         ]);
     }
 }

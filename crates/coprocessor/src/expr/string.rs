@@ -10,11 +10,11 @@ use memchr::memmem;
 use super::EvalType::{self, Int, Real, String};
 use super::kernel::{Call, Kernel, binary, total};
 use super::row::{build, build_nullable, nullable};
-use super::signature::unsupported;
 use crate::charset::{self, Charset};
 use crate::collation::without_trailing_blanks;
 use crate::column::Element;
 use crate::error::{Error, Result, code};
+use crate::tipb::ScalarFuncSig::{self, *};
 
 /// Longest result of `SPACE`.
 const BLANKS_MAX: i64 = 16 * 1024 * 1024;
@@ -28,49 +28,50 @@ enum Unit {
     Character,
 }
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        7001 => measure(call, |text| 8 * text.len()),
-        7003 => measure(call, |text| text.first().map_or(0, |byte| (*byte).into())),
-        7005 => measure(call, count_characters),
-        7029 | 7065 => measure(call, <[u8]>::len),
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        BitLength => measure(call, |text| 8 * text.len()),
+        ASCII => measure(call, |text| text.first().map_or(0, |byte| (*byte).into())),
+        CharLengthUTF8 => measure(call, count_characters),
+        Length | CharLength => measure(call, <[u8]>::len),
 
-        7026 => part(call, |text| &text[text.iter().take_while(|it| **it == b' ').count()..]),
-        7042 => part(call, without_trailing_blanks),
-        7047 => right(call, Unit::Character),
-        7048 => right(call, Unit::Byte),
-        7053 | 7054 => substring(call, Unit::Character),
-        7055 | 7056 => substring(call, Unit::Byte),
+        LTrim => part(call, |text| &text[text.iter().take_while(|it| **it == b' ').count()..]),
+        RTrim => part(call, without_trailing_blanks),
+        RightUTF8 => right(call, Unit::Character),
+        Right => right(call, Unit::Byte),
+        Substring2ArgsUTF8 | Substring3ArgsUTF8 => substring(call, Unit::Character),
+        Substring2Args | Substring3Args => substring(call, Unit::Byte),
 
-        7006 => concat(call),
-        7007 => concat_with_separator(call),
-        7020 => hex_of_int(call),
-        7021 => hex(call),
-        7044 => replace(call),
-        7045 => reverse(call, Unit::Character),
-        7046 => reverse(call, Unit::Byte),
-        7051 => space(call),
+        Concat => concat(call),
+        ConcatWS => concat_with_separator(call),
+        HexIntArg => hex_of_int(call),
+        HexStrArg => hex(call),
+        Replace => replace(call),
+        ReverseUTF8 => reverse(call, Unit::Character),
+        Reverse => reverse(call, Unit::Byte),
+        Space => space(call),
 
         // Binary strings have no case.
-        7034 | 7064 => part(call, |text| text),
-        7063 => change_case(call, u8::to_ascii_uppercase, Charset::to_upper),
-        7066 => change_case(call, u8::to_ascii_lowercase, Charset::to_lower),
-        7071 => to_binary(call),
-        7072 => from_binary(call),
+        Lower | Upper => part(call, |text| text),
+        UpperUTF8 => change_case(call, u8::to_ascii_uppercase, Charset::to_upper),
+        LowerUTF8 => change_case(call, u8::to_ascii_lowercase, Charset::to_lower),
+        ToBinary => to_binary(call),
+        FromBinary => from_binary(call),
 
-        7009 => element(call),
-        7013 => field(call, Int, i64::eq),
-        7014 => field(call, Real, f64::eq),
-        7015 => {
+        Elt => element(call),
+        FieldInt => field(call, Int, i64::eq),
+        FieldReal => field(call, Real, f64::eq),
+        FieldString => {
             let collation = call.result.collation()?;
             field(call, String, move |one: &Bytes, other| {
                 collation.compare_operands(one, other).is_eq()
             })
         }
-        7052 => compare(call),
-        _ => Err(unsupported(signature)),
-    }
+        Strcmp => compare(call),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 /// Returns the positions of the characters of UTF-8. Each invalid byte counts as one.
@@ -296,69 +297,70 @@ fn compare(call: &mut Call<'_>) -> Result<Kernel> {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{Example, check, check_in, evaluate};
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn parts_count_characters_or_bytes() {
         check(&[
-            (7054, "'häuser', 2, 2", "'äu'"),
-            (7056, "'häuser', 2, 2", "'ä'"),
-            (7053, "'häuser', -5", "'äuser'"),
-            (7053, "'häuser', -7", "''"),
-            (7053, "'häuser', 0", "''"),
-            (7054, "'abc', 2, -9223372036854775808", "''"),
-            (7053, "x'61FF', 2", "'\u{FFFD}'"),
-            (7047, "'süß', 2", "'üß'"),
-            (7048, "'süß', 2", "'ß'"),
-            (7047, "'abc', -1", "''"),
-            (7045, "'a😀ü'", "'ü😀a'"),
-            (7046, "'aü'", "x'BCC361'"),
-            (7026, "'  \ta '", "'\ta '"),
-            (7042, "' a\t  '", "' a\t'"),
-            (7005, "x'F09F98C3A4'", "4"),
+            (Substring3ArgsUTF8, "'häuser', 2, 2", "'äu'"),
+            (Substring3Args, "'häuser', 2, 2", "'ä'"),
+            (Substring2ArgsUTF8, "'häuser', -5", "'äuser'"),
+            (Substring2ArgsUTF8, "'häuser', -7", "''"),
+            (Substring2ArgsUTF8, "'häuser', 0", "''"),
+            (Substring3ArgsUTF8, "'abc', 2, -9223372036854775808", "''"),
+            (Substring2ArgsUTF8, "x'61FF', 2", "'\u{FFFD}'"),
+            (RightUTF8, "'süß', 2", "'üß'"),
+            (Right, "'süß', 2", "'ß'"),
+            (RightUTF8, "'abc', -1", "''"),
+            (ReverseUTF8, "'a😀ü'", "'ü😀a'"),
+            (Reverse, "'aü'", "x'BCC361'"),
+            (LTrim, "'  \ta '", "'\ta '"),
+            (RTrim, "' a\t  '", "' a\t'"),
+            (CharLengthUTF8, "x'F09F98C3A4'", "4"),
         ]);
     }
 
     #[test]
     fn null_has_its_own_rule_in_some_functions() {
         check(&[
-            (7006, "'a', NULL", "NULL"),
-            (7007, "'-', NULL, '', NULL, 'b'", "'-b'"),
-            (7007, "NULL, 'a'", "NULL"),
-            (7009, "2, NULL, 'b'", "'b'"),
-            (7009, "3, 'a', 'b'", "NULL"),
-            (7009, "0, 'a'", "NULL"),
-            (7013, "NULL, NULL", "0"),
-            (7013, "7, NULL, 7, 7", "2"),
-            (7015, "'a', 'A', 'a '", "2"),
+            (Concat, "'a', NULL", "NULL"),
+            (ConcatWS, "'-', NULL, '', NULL, 'b'", "'-b'"),
+            (ConcatWS, "NULL, 'a'", "NULL"),
+            (Elt, "2, NULL, 'b'", "'b'"),
+            (Elt, "3, 'a', 'b'", "NULL"),
+            (Elt, "0, 'a'", "NULL"),
+            (FieldInt, "NULL, NULL", "0"),
+            (FieldInt, "7, NULL, 7, 7", "2"),
+            (FieldString, "'a', 'A', 'a '", "2"),
         ]);
     }
 
     #[test]
     fn new_strings_are_built() {
         check(&[
-            (7044, "'aaaAa', 'aa', 'b'", "'baAa'"),
-            (7044, "'abc', '', 'x'", "'abc'"),
-            (7020, "-1", "'FFFFFFFFFFFFFFFF'"),
-            (7021, "x'000AFF'", "'000AFF'"),
-            (7051, "-1", "''"),
-            (7051, "16777217", "NULL"),
-            (7051, "67108865", "NULL (1301)"),
-            (7063, "'straße é'", "'STRAßE É'"),
-            (7066, "'İSTANBUL Σ'", "'istanbul σ'"),
-            (7064, "'a'", "'a'"),
+            (Replace, "'aaaAa', 'aa', 'b'", "'baAa'"),
+            (Replace, "'abc', '', 'x'", "'abc'"),
+            (HexIntArg, "-1", "'FFFFFFFFFFFFFFFF'"),
+            (HexStrArg, "x'000AFF'", "'000AFF'"),
+            (Space, "-1", "''"),
+            (Space, "16777217", "NULL"),
+            (Space, "67108865", "NULL (1301)"),
+            (UpperUTF8, "'straße é'", "'STRAßE É'"),
+            (LowerUTF8, "'İSTANBUL Σ'", "'istanbul σ'"),
+            (Upper, "'a'", "'a'"),
         ]);
     }
 
     #[test]
     fn gbk_is_converted() {
         let examples: &[Example] = &[
-            (7063, "'éë'", "'éË'"),
-            (7071, "'a中'", "x'61D6D0'"),
-            (7071, "'€'", "1300: Invalid gbk character string: 'E282AC'"),
-            (7072, "x'D2BB'", "'一'"),
-            (7072, "x'3FFF'", r"3854: Cannot convert string '?\xFF' from binary to gbk"),
+            (UpperUTF8, "'éë'", "'éË'"),
+            (ToBinary, "'a中'", "x'61D6D0'"),
+            (ToBinary, "'€'", "1300: Invalid gbk character string: 'E282AC'"),
+            (FromBinary, "x'D2BB'", "'一'"),
+            (FromBinary, "x'3FFF'", r"3854: Cannot convert string '?\xFF' from binary to gbk"),
             (
-                7072,
+                FromBinary,
                 "x'FF7F7F7F7F7F7F'",
                 r"3854: Cannot convert string '\xFF...' from binary to gbk",
             ),
@@ -370,7 +372,7 @@ mod tests {
     fn a_result_is_refused_before_it_exceeds_the_memory() {
         let (text, refusal) = ("a".repeat(4096), "the result of a function");
         let result =
-            evaluate(7044, &format!("'{text}', 'a', '{}'", text.repeat(17)), ("utf8mb4", -46));
+            evaluate(Replace, &format!("'{text}', 'a', '{}'", text.repeat(17)), ("utf8mb4", -46));
         assert!(result.starts_with(refusal), "{}", &result[..30]);
     }
 }

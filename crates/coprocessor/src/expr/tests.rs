@@ -11,11 +11,11 @@ use crate::context::Context;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result};
 use crate::json::{self, Json};
-use crate::tipb::DagRequest;
+use crate::tipb::{DagRequest, ScalarFuncSig};
 use crate::types::{FieldType, SqlType};
 
 /// Signature, arguments as SQL literals after `, `, and the result with its warnings or error.
-pub(super) type Example = (i32, &'static str, &'static str);
+pub(super) type Example = (ScalarFuncSig, &'static str, &'static str);
 
 const TRUNCATION_AS_WARNING: u64 = 2;
 
@@ -31,23 +31,23 @@ pub(super) fn check_json(examples: &[Example]) {
     };
     for (signature, arguments, expected) in examples {
         let result = evaluate_as(*signature, arguments, ("utf8mb4", -46), print);
-        assert_eq!(result, *expected, "{signature} of {arguments}");
+        assert_eq!(result, *expected, "{signature:?} of {arguments}");
     }
 }
 
 pub(super) fn check_in(charset: &str, collation_id: i32, examples: &[Example]) {
     for (signature, arguments, expected) in examples {
         let result = evaluate(*signature, arguments, (charset, collation_id));
-        assert_eq!(result, *expected, "{signature} of {arguments}");
+        assert_eq!(result, *expected, "{signature:?} of {arguments}");
     }
 }
 
-pub(super) fn evaluate(signature: i32, arguments: &str, rules: (&str, i32)) -> String {
+pub(super) fn evaluate(signature: ScalarFuncSig, arguments: &str, rules: (&str, i32)) -> String {
     evaluate_as(signature, arguments, rules, format)
 }
 
 fn evaluate_as(
-    signature: i32,
+    signature: ScalarFuncSig,
     arguments: &str,
     rules: (&str, i32),
     format: fn(Value) -> String,
@@ -68,7 +68,7 @@ fn evaluate_as(
     }
 }
 
-fn run(signature: i32, mut call: Call<'_>, context: &mut Context) -> Result<Value> {
+fn run(signature: ScalarFuncSig, mut call: Call<'_>, context: &mut Context) -> Result<Value> {
     let kernel = signature::compile(signature, &mut call)?;
     let batch = Batch::from_columns(1, Vec::new());
     Ok(kernel(&evaluate_all(&call.arguments, &batch, context)?, 1, context)?.get(0))

@@ -4,23 +4,24 @@ use bytes::Bytes;
 
 use super::EvalType;
 use super::kernel::{Call, Kernel, per_row, unary};
-use super::signature::unsupported;
 use crate::column::Element;
 use crate::context::Context;
 use crate::decimal::Decimal;
 use crate::error::{Error, Result, code};
+use crate::tipb::ScalarFuncSig::{self, *};
 
 /// Start of Unix time, in units of 100 ns since 1582-10-15.
 const UNIX_EPOCH: i64 = 122_192_928_000_000_000;
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        4569 => call.expect([]).map(|_| per_row(|_, _, context| Ok(Some(generate(context))))),
-        4576 => inspect(call, "uuid_version", |uuid| Some(bits(uuid, 48, 4))),
-        4577 => inspect(call, "uuid_timestamp", timestamp),
-        _ => Err(unsupported(signature)),
-    }
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        UUID => call.expect([]).map(|_| per_row(|_, _, context| Ok(Some(generate(context))))),
+        UUIDVersion => inspect(call, "uuid_version", |uuid| Some(bits(uuid, 48, 4))),
+        UUIDTimestamp => inspect(call, "uuid_timestamp", timestamp),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 /// Returns a UUID of version 1. Its clock sequence and node are random, so it needs no state.
@@ -90,12 +91,12 @@ mod tests {
     #[test]
     fn the_examples_of_the_rfc_have_their_time() {
         check(&[
-            (4577, "'C232AB00-9414-11EC-B3C8-9F6BDECED846'", "1645557742.000000"),
-            (4577, "'{1EC9414C-232A-6B00-B3C8-9F6BDECED846}'", "1645557742.000000"),
-            (4577, "'017f22e279b07cc398c4dc0c0c07398f'", "1645557742.000000"),
-            (4577, "'919108f7-52d1-4320-9bac-f847db4148a8'", "NULL"),
-            (4576, "'urn:uuid:919108f7-52d1-4320-9bac-f847db4148a8'", "4"),
-            (4576, "'abc'", "1411: Incorrect string value: 'abc' for function uuid_version"),
+            (UUIDTimestamp, "'C232AB00-9414-11EC-B3C8-9F6BDECED846'", "1645557742.000000"),
+            (UUIDTimestamp, "'{1EC9414C-232A-6B00-B3C8-9F6BDECED846}'", "1645557742.000000"),
+            (UUIDTimestamp, "'017f22e279b07cc398c4dc0c0c07398f'", "1645557742.000000"),
+            (UUIDTimestamp, "'919108f7-52d1-4320-9bac-f847db4148a8'", "NULL"),
+            (UUIDVersion, "'urn:uuid:919108f7-52d1-4320-9bac-f847db4148a8'", "4"),
+            (UUIDVersion, "'abc'", "1411: Incorrect string value: 'abc' for function uuid_version"),
         ]);
     }
 

@@ -3,26 +3,27 @@
 use bytes::Bytes;
 
 use super::kernel::{Call, Kernel, binary, chain, unary};
-use super::signature::unsupported;
 use super::{EvalType, cast};
 use crate::column::Element;
 use crate::error::{Error, Result, code};
+use crate::tipb::ScalarFuncSig::{self, *};
 use crate::vector::Vector;
 
-/// Compiles the function with a number of `tipb.ScalarFuncSig`.
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    match signature {
-        5110 => measure(call, text),
-        5112 => measure(call, |vector| vector.dimensions() as i64),
-        5113 => distance(call, |left, right| left.l1_distance(right)),
-        5114 => distance(call, |left, right| left.l2_distance(right)),
-        5115 => distance(call, |left, right| Ok(-left.inner_product(right)?)),
-        5116 => distance(call, |left, right| left.cosine_distance(right)),
-        5117 => measure(call, |vector| vector.l2_norm()),
-        5183 => Ok(chain(measure(call, text)?, cast::unpadded(&call.result)?)),
-        5188 => cast_to_vector(call),
-        _ => Err(unsupported(signature)),
-    }
+/// Compiles a function; `None` if it belongs to another module.
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let kernel = match signature {
+        VecAsTextSig => measure(call, text),
+        VecDimsSig => measure(call, |vector| vector.dimensions() as i64),
+        VecL1DistanceSig => distance(call, |left, right| left.l1_distance(right)),
+        VecL2DistanceSig => distance(call, |left, right| left.l2_distance(right)),
+        VecNegativeInnerProductSig => distance(call, |left, right| Ok(-left.inner_product(right)?)),
+        VecCosineDistanceSig => distance(call, |left, right| left.cosine_distance(right)),
+        VecL2NormSig => measure(call, |vector| vector.l2_norm()),
+        CastVectorFloat32AsString => Ok(chain(measure(call, text)?, cast::unpadded(&call.result)?)),
+        CastVectorFloat32AsVectorFloat32 => cast_to_vector(call),
+        _ => return Ok(None),
+    };
+    kernel.map(Some)
 }
 
 /// Compiles a function of one vector.
@@ -67,32 +68,37 @@ pub(super) fn truth() -> Kernel {
 #[cfg(test)]
 mod tests {
     use crate::expr::tests::check;
+    use crate::tipb::ScalarFuncSig::*;
 
     #[test]
     fn distances_have_single_precision_and_need_equal_dimensions() {
         check(&[
-            (5113, "vector'1 2', vector'4 -2'", "7e0"),
-            (5114, "vector'1 2', vector'4 -2'", "5e0"),
-            (5115, "vector'0.1', vector'1'", "-1.0000000149011612e-1"),
-            (5116, "vector'1 0', vector'-2 0'", "2e0"),
-            (5116, "vector'1 0', vector'0 0'", "NULL"),
-            (5117, "vector'3 4'", "5e0"),
-            (5114, "vector'1', NULL", "NULL"),
-            (5114, "vector'1', vector'1 2'", "1105: vectors have different dimensions: 1 and 2"),
+            (VecL1DistanceSig, "vector'1 2', vector'4 -2'", "7e0"),
+            (VecL2DistanceSig, "vector'1 2', vector'4 -2'", "5e0"),
+            (VecNegativeInnerProductSig, "vector'0.1', vector'1'", "-1.0000000149011612e-1"),
+            (VecCosineDistanceSig, "vector'1 0', vector'-2 0'", "2e0"),
+            (VecCosineDistanceSig, "vector'1 0', vector'0 0'", "NULL"),
+            (VecL2NormSig, "vector'3 4'", "5e0"),
+            (VecL2DistanceSig, "vector'1', NULL", "NULL"),
+            (
+                VecL2DistanceSig,
+                "vector'1', vector'1 2'",
+                "1105: vectors have different dimensions: 1 and 2",
+            ),
         ]);
     }
 
     #[test]
     fn vectors_print_and_compare_by_their_elements() {
         check(&[
-            (5110, "vector'0.1 -0 1e10'", "'[0.1,-0,10000000000]'"),
-            (5110, "vector''", "'[]'"),
-            (5146, "vector'1', vector'1 -5'", "1"),
-            (5146, "vector'2', vector'1 5'", "0"),
-            (5152, "vector'0', vector'-0'", "1"),
-            (5154, "vector'', NULL", "0"),
-            (3104, "vector''", "1"),
-            (3104, "vector'0'", "0"),
+            (VecAsTextSig, "vector'0.1 -0 1e10'", "'[0.1,-0,10000000000]'"),
+            (VecAsTextSig, "vector''", "'[]'"),
+            (LTVectorFloat32, "vector'1', vector'1 -5'", "1"),
+            (LTVectorFloat32, "vector'2', vector'1 5'", "0"),
+            (EQVectorFloat32, "vector'0', vector'-0'", "1"),
+            (NullEQVectorFloat32, "vector'', NULL", "0"),
+            (UnaryNotInt, "vector''", "1"),
+            (UnaryNotInt, "vector'0'", "0"),
         ]);
     }
 }

@@ -8,11 +8,17 @@ fn by(expr: Expr) -> Vec<ByItem> {
 
 /// Number that 30 adjacent rows have in common.
 fn thirties() -> Expr {
-    call(213, [column(0), int(30)])
+    call(IntDivideInt, [column(0), int(30)])
 }
 
 fn keyed(limit: Limit) -> DagRequest {
-    plan([scan(false), PlanStep { tp: 5, limit: Some(limit), ..Default::default() }], &[0])
+    plan(
+        [
+            scan(false),
+            PlanStep { tp: ExecType::TypeLimit as i32, limit: Some(limit), ..Default::default() },
+        ],
+        &[0],
+    )
 }
 
 #[test]
@@ -46,17 +52,23 @@ fn the_hidden_column_of_the_commit_timestamp_is_null() {
 
 #[test]
 fn infinity_is_no_decimal_and_an_exponent_of_64_bits_overflows() {
-    let error_of_cast = |signature, tp, sql_type, constant: Vec<u8>| {
+    let error_of_cast = |signature, kind: ExprType, sql_type, constant: Vec<u8>| {
         let of = |tp| Some(FieldType { tp, flen: -1, decimal: -1, ..Default::default() });
-        let constant = Expr { tp, val: constant.into(), field_type: of(sql_type), ..int(0) };
+        let constant =
+            Expr { tp: kind as i32, val: constant.into(), field_type: of(sql_type), ..int(0) };
         let cast = Expr { field_type: of(246), ..call(signature, [constant]) };
         let error = select(&plan([scan(false), selection([cast])], &[0])).error.unwrap();
         format!("{} {}", error.code, error.msg)
     };
     let infinity = (f64::INFINITY.to_bits() | 1 << 63).to_be_bytes();
-    let error = error_of_cast(13, 4, 5, infinity.into());
+    let error = error_of_cast(CastRealAsDecimal, ExprType::Float64, 5, infinity.into());
     assert_eq!(error, "1292 Truncated incorrect DECIMAL value: 'Inf'");
-    let error = error_of_cast(33, 5, VARCHAR, format!("1e{}", u64::MAX).into());
+    let error = error_of_cast(
+        CastStringAsDecimal,
+        ExprType::String,
+        VARCHAR,
+        format!("1e{}", u64::MAX).into(),
+    );
     assert!(error.starts_with("1690 "), "{error}");
 }
 
@@ -69,7 +81,7 @@ fn a_large_plan_with_names_is_run() {
 
 #[test]
 fn a_plan_of_many_empty_messages_is_refused_before_it_is_decoded() {
-    let arguments = Expr { children: vec![Bytes::new(); 1 << 20], ..call(4001, []) };
+    let arguments = Expr { children: vec![Bytes::new(); 1 << 20], ..call(InInt, []) };
     let nested = plan([scan(false), selection([arguments])], &[0]).encode_to_vec();
     for encoded in [[0x12, 0].repeat(1 << 20), nested] {
         let error = table().execute(&Request { plan: encoded.into(), ..request(103, &()) });

@@ -45,8 +45,12 @@ fn look_up(pairs: Table, end: Bytes, has_common_handle: bool, last: PlanStep) ->
         primary_column_ids: Vec::from_iter(has_common_handle.then_some(1)),
         ..Default::default()
     };
-    let entries = PlanStep { tp: 1, idx_scan: Some(entries), ..Default::default() };
-    let lookup = PlanStep { tp: 20, ..Default::default() };
+    let entries = PlanStep {
+        tp: ExecType::TypeIndexScan as i32,
+        idx_scan: Some(entries),
+        ..Default::default()
+    };
+    let lookup = PlanStep { tp: ExecType::TypeIndexLookUp as i32, ..Default::default() };
     let channel = OutputChannel { executor_idx: 3, output_offsets: vec![1] };
     let plan = DagRequest {
         intermediate_output_channels: vec![channel],

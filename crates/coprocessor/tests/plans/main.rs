@@ -12,6 +12,7 @@ mod table;
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, Order};
+use kiva_coprocessor::tipb::ScalarFuncSig::*;
 use kiva_coprocessor::tipb::*;
 use kiva_coprocessor::{Error, Request, Response};
 use proptest::prelude::*;
@@ -58,20 +59,28 @@ fn scan(desc: bool) -> PlanStep {
         ..Default::default()
     });
     let scan = TableScan { columns: columns.into(), desc, ..Default::default() };
-    PlanStep { tp: 0, tbl_scan: Some(scan), ..Default::default() }
+    PlanStep { tp: ExecType::TypeTableScan as i32, tbl_scan: Some(scan), ..Default::default() }
 }
 
 fn column(position: i64) -> Expr {
-    Expr { tp: 201, val: ordered(position).to_vec().into(), ..Default::default() }
+    Expr {
+        tp: ExprType::ColumnRef as i32,
+        val: ordered(position).to_vec().into(),
+        ..Default::default()
+    }
 }
 
 fn int(value: i64) -> Expr {
-    Expr { tp: 1, ..column(value) }
+    Expr { tp: ExprType::Int64 as i32, ..column(value) }
 }
 
-fn call<const N: usize>(sig: i32, arguments: [Expr; N]) -> Expr {
+fn call<const N: usize>(signature: ScalarFuncSig, arguments: [Expr; N]) -> Expr {
+    call_by_number(signature as i32, arguments)
+}
+
+fn call_by_number<const N: usize>(sig: i32, arguments: [Expr; N]) -> Expr {
     Expr {
-        tp: 10_000,
+        tp: ExprType::ScalarFunc as i32,
         sig,
         children: arguments.map(|it| it.encode_to_vec().into()).into(),
         field_type: Some(FieldType { tp: BIGINT, ..Default::default() }),
@@ -80,24 +89,37 @@ fn call<const N: usize>(sig: i32, arguments: [Expr; N]) -> Expr {
 }
 
 fn selection<const N: usize>(conditions: [Expr; N]) -> PlanStep {
-    PlanStep { tp: 2, selection: Some(ExprList { exprs: conditions.into() }), ..Default::default() }
+    PlanStep {
+        tp: ExecType::TypeSelection as i32,
+        selection: Some(ExprList { exprs: conditions.into() }),
+        ..Default::default()
+    }
 }
 
 fn limit(limit: u64) -> PlanStep {
-    PlanStep { tp: 5, limit: Some(Limit { limit, ..Default::default() }), ..Default::default() }
+    PlanStep {
+        tp: ExecType::TypeLimit as i32,
+        limit: Some(Limit { limit, ..Default::default() }),
+        ..Default::default()
+    }
 }
 
 fn top_n(expr: Expr, desc: bool, limit: u64) -> PlanStep {
     let top_n =
         TopN { order_by: vec![ByItem { expr: Some(expr), desc }], limit, partition_by: vec![] };
-    PlanStep { tp: 4, top_n: Some(top_n), ..Default::default() }
+    PlanStep { tp: ExecType::TypeTopN as i32, top_n: Some(top_n), ..Default::default() }
 }
 
 /// Count, sum and largest amount of each name.
 fn by_name() -> PlanStep {
-    let agg_func = [3001, 3002, 3005].map(|tp| Expr { tp, ..call(0, [column(1)]) }).into();
+    let aggregate = |kind: ExprType| Expr { tp: kind as i32, ..call_by_number(0, [column(1)]) };
+    let agg_func = [ExprType::Count, ExprType::Sum, ExprType::Max].map(aggregate).into();
     let aggregation = Aggregation { group_by: vec![column(2)], agg_func };
-    PlanStep { tp: 3, aggregation: Some(aggregation), ..Default::default() }
+    PlanStep {
+        tp: ExecType::TypeAggregation as i32,
+        aggregation: Some(aggregation),
+        ..Default::default()
+    }
 }
 
 fn plan<const N: usize>(executors: [PlanStep; N], output: &[u32]) -> DagRequest {
@@ -154,8 +176,8 @@ fn the_prefix_of_all_rows_is_not_taken_for_one_row() {
 
 #[test]
 fn a_later_condition_sees_only_the_rows_that_are_left() {
-    let overflows = call(120, [call(210, [column(0), int(i64::MAX / 2)]), int(0)]);
-    let guarded = selection([call(110, [column(0), int(2)]), overflows.clone()]);
+    let overflows = call(GTInt, [call(MultiplyInt, [column(0), int(i64::MAX / 2)]), int(0)]);
+    let guarded = selection([call(LEInt, [column(0), int(2)]), overflows.clone()]);
     assert_eq!(text(&select(&plan([scan(false), guarded], &[0]))), "1 2");
     let error = select(&plan([scan(false), selection([overflows])], &[0])).error.unwrap();
     let message = "BIGINT value is out of range in '(3 * 4611686018427387903)'";
@@ -164,16 +186,16 @@ fn a_later_condition_sees_only_the_rows_that_are_left() {
 
 #[test]
 fn an_argument_that_is_not_needed_neither_fails_nor_warns() {
-    let is_small = || call(110, [column(0), int(2)]);
-    let overflows = || call(210, [column(0), int(i64::MAX / 2)]);
-    let unless_small = || call(4208, [call(3104, [is_small()]), int(0)]);
+    let is_small = || call(LEInt, [column(0), int(2)]);
+    let overflows = || call(MultiplyInt, [column(0), int(i64::MAX / 2)]);
+    let unless_small = || call(CaseWhenInt, [call(UnaryNotInt, [is_small()]), int(0)]);
     for (condition, ids) in [
-        (call(3101, [is_small(), overflows()]), "1 2"),
-        (call(3104, [call(3102, [call(3104, [is_small()]), overflows()])]), "0"),
-        (call(4107, [is_small(), overflows(), int(0)]), "1 2"),
-        (call(4208, [call(3104, [is_small()]), int(0), overflows(), int(1)]), "1 2"),
-        (call(4201, [unless_small(), overflows()]), "1 2"),
-        (call(4107, [column(0), call(213, [int(1), column(0)]), int(1)]), "0 1"),
+        (call(LogicalAnd, [is_small(), overflows()]), "1 2"),
+        (call(UnaryNotInt, [call(LogicalOr, [call(UnaryNotInt, [is_small()]), overflows()])]), "0"),
+        (call(IfInt, [is_small(), overflows(), int(0)]), "1 2"),
+        (call(CaseWhenInt, [call(UnaryNotInt, [is_small()]), int(0), overflows(), int(1)]), "1 2"),
+        (call(CoalesceInt, [unless_small(), overflows()]), "1 2"),
+        (call(IfInt, [column(0), call(IntDivideInt, [int(1), column(0)]), int(1)]), "0 1"),
     ] {
         let response = select(&plan([scan(false), selection([condition])], &[0]));
         assert_eq!(
@@ -186,20 +208,21 @@ fn an_argument_that_is_not_needed_neither_fails_nor_warns() {
 #[test]
 fn strings_that_are_held_at_the_same_time_fit_the_memory() {
     let field_type = Some(FieldType { tp: VARCHAR, ..Default::default() });
-    let constant = Expr { tp: 5, val: vec![b'a'; 1 << 20].into(), ..Default::default() };
+    let constant =
+        Expr { tp: ExprType::String as i32, val: vec![b'a'; 1 << 20].into(), ..Default::default() };
     // 100 MiB for a batch of all rows, which share one copy.
-    let large = || Expr { field_type: field_type.clone(), ..call(7042, [constant.clone()]) };
+    let large = || Expr { field_type: field_type.clone(), ..call(RTrim, [constant.clone()]) };
     let run = |call| {
         table().execute(&request(103, &plan([scan(false), selection([call]), by_name()], &[0])))
     };
-    assert!(run(call(7052, [large(), large()])).is_ok());
-    let refused = run(call(7015, [(); 7].map(|()| large())));
+    assert!(run(call(Strcmp, [large(), large()])).is_ok());
+    let refused = run(call(FieldString, [(); 7].map(|()| large())));
     assert!(matches!(refused, Err(Error::TooLarge { .. })));
 }
 
 #[test]
 fn a_division_by_zero_is_null_with_a_warning() {
-    let is_null = selection([call(3116, [call(213, [int(1), column(0)])])]);
+    let is_null = selection([call(IntIsNull, [call(IntDivideInt, [int(1), column(0)])])]);
     let response = select(&plan([scan(false), is_null], &[0]));
     assert_eq!((text(&response), response.warnings[0].code), ("0".into(), 1365));
 }
@@ -244,7 +267,10 @@ fn pages_cover_every_row_once() {
 
 #[test]
 fn a_chunk_has_a_bitmap_and_offsets() {
-    let plan = DagRequest { encode_type: 1, ..plan([scan(false), limit(2)], &[1, 2]) };
+    let plan = DagRequest {
+        encode_type: EncodeType::TypeChunk as i32,
+        ..plan([scan(false), limit(2)], &[1, 2])
+    };
     let amounts = [&[2, 0, 0, 0, 1, 0, 0, 0, 0b10][..], &[0; 8], &(-49_i64).to_le_bytes()].concat();
     let offsets = [0_u64, 1, 2].map(u64::to_le_bytes);
     let names = [&[2, 0, 0, 0, 0, 0, 0, 0], offsets.as_flattened(), b"aA"].concat();
@@ -260,7 +286,11 @@ fn statistics_count_all_rows_and_sample_some() {
         column_groups: vec![AnalyzeColumnGroup { column_offsets: vec![1, 2] }],
         ..Default::default()
     };
-    let analyze = AnalyzeReq { tp: 5, col_req: Some(col_req), idx_req: None };
+    let analyze = AnalyzeReq {
+        tp: AnalyzeType::TypeFullSampling as i32,
+        col_req: Some(col_req),
+        idx_req: None,
+    };
     let response = AnalyzeColumnsResp::decode(execute(&request(104, &analyze)).data).unwrap();
     let found = response.row_collector.unwrap();
     assert_eq!((found.count, found.samples.len(), found.null_counts), (100, 7, vec![0, 10, 0, 0]));
@@ -279,7 +309,14 @@ fn statistics_of_single_columns_leave_out_null_and_the_primary_key() {
             cmsketch_width,
             ..Default::default()
         };
-        let request = request(104, &AnalyzeReq { tp: 1, col_req: Some(col_req), idx_req: None });
+        let request = request(
+            104,
+            &AnalyzeReq {
+                tp: AnalyzeType::TypeColumn as i32,
+                col_req: Some(col_req),
+                idx_req: None,
+            },
+        );
         let response = table().execute(&request);
         response.map(|response| AnalyzeColumnsResp::decode(response.data).unwrap())
     };
@@ -331,7 +368,11 @@ fn mixed_statistics_have_the_columns_and_the_clustered_key() {
         sketch_size: 1_000,
         ..Default::default()
     };
-    let analyze = AnalyzeReq { tp: 4, col_req: Some(col_req), idx_req: Some(idx_req) };
+    let analyze = AnalyzeReq {
+        tp: AnalyzeType::TypeMixed as i32,
+        col_req: Some(col_req),
+        idx_req: Some(idx_req),
+    };
     let ranges = vec![KeyRange::prefix(Bytes::from_static(b"t"))];
     let response = table.execute(&Request { ranges, ..request(104, &analyze) }).unwrap();
     let found = AnalyzeMixedResp::decode(response.data).unwrap();
@@ -347,7 +388,8 @@ fn mixed_statistics_have_the_columns_and_the_clustered_key() {
     // Each row counts with both prefixes of its key.
     assert_eq!(index.cms.unwrap().rows[0].counters.iter().sum::<u32>(), 24);
 
-    let other = table.execute(&request(104, &AnalyzeReq { tp: 3, ..analyze })).unwrap_err();
+    let sample_index = AnalyzeReq { tp: 3, ..analyze };
+    let other = table.execute(&request(104, &sample_index)).unwrap_err();
     assert!(other.to_string().contains("tidb_analyze_version = 2"), "{other}");
 }
 
@@ -355,7 +397,8 @@ fn mixed_statistics_have_the_columns_and_the_clustered_key() {
 fn a_checksum_is_the_crc_of_key_and_value() {
     let table = Table([("x234".into(), "56789".into())].into());
     let rule = Some(ChecksumRewriteRule { old_prefix: "1".into(), new_prefix: "x".into() });
-    let request = request(105, &ChecksumRequest { algorithm: 0, rule });
+    let algorithm = ChecksumAlgorithm::Crc64_Xor as i32;
+    let request = request(105, &ChecksumRequest { algorithm, rule });
     let request = Request { ranges: vec![KeyRange::ALL], ..request };
     let data = table.execute(&request).unwrap().data;
     let check = ChecksumResponse { checksum: 0x995D_C9BB_DF19_39FA, total_kvs: 1, total_bytes: 9 };
@@ -364,10 +407,10 @@ fn a_checksum_is_the_crc_of_key_and_value() {
 
 #[test]
 fn an_unknown_function_and_endless_nesting_are_refused_by_name() {
-    let nested = |depth| (0..depth).fold(column(0), |inner, _| call(3104, [inner]));
+    let nested = |depth| (0..depth).fold(column(0), |inner, _| call(UnaryNotInt, [inner]));
     assert_eq!(text(&select(&plan([scan(false), selection([nested(499)])], &[0]))), "0");
-    for (condition, name) in [(call(5020, []), "signature 5020"), (nested(501), "nested 500 deep")]
-    {
+    let json_search = call_by_number(5020, []);
+    for (condition, name) in [(json_search, "signature 5020"), (nested(501), "nested 500 deep")] {
         let request = request(103, &plan([scan(false), selection([condition])], &[0]));
         let error = table().execute(&request).unwrap_err();
         assert!(matches!(&error, Error::Unsupported(text) if text.contains(name)), "{error}");
@@ -395,9 +438,9 @@ proptest! {
         (columns[1].tp, columns[2].tp) = types.into();
         let columns = columns.iter().rev().cloned().collect();
         source.idx_scan = Some(IndexScan { columns, ..Default::default() });
-        source.tp = is_index.into();
+        source.tp = if is_index { ExecType::TypeIndexScan } else { ExecType::TypeTableScan } as i32;
         let children = arguments.into_iter().map(|at| column(at).encode_to_vec().into()).collect();
-        let condition = Expr { children, ..call(signature, []) };
+        let condition = Expr { children, ..call_by_number(signature, []) };
         let plan = plan([source, selection([condition]), top_n(column(1), true, 2)], &[0, 1, 2]);
         let mut encoded = DagRequest { encode_type, flags: 66, ..plan }.encode_to_vec();
         encoded.get_mut(position).into_iter().for_each(|wrong| *wrong = byte);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kiva_coprocessor::Request;
-use kiva_coprocessor::tipb::{DagRequest, Expr, SelectResponse};
+use kiva_coprocessor::tipb::{DagRequest, EncodeType, Expr, SelectResponse};
 use prost::Message;
 
 use crate::recording;
@@ -61,7 +61,7 @@ impl Mutator {
 
     fn plan(&mut self, intact: &Bytes) -> Bytes {
         let mut plan = DagRequest::decode(intact.clone()).unwrap();
-        plan.encode_type = self.pick(&[0, 1]);
+        plan.encode_type = self.pick(&[EncodeType::TypeDefault, EncodeType::TypeChunk]) as i32;
         for step in &mut plan.executors {
             let lists = step.selection.iter_mut().chain(&mut step.projection);
             let aggregates = step.aggregation.iter_mut().map(|it| &mut it.agg_func);

@@ -1,9 +1,7 @@
 //! Answers of TiDB's built-in store that Kiva does not copy, each with the reason.
 
-use kiva_coprocessor::tipb::{DagRequest, Expr, SelectResponse, SqlError};
+use kiva_coprocessor::tipb::{DagRequest, Expr, ExprType, SelectResponse, SqlError};
 use prost::Message;
-
-const FUNCTION: i32 = 10_000;
 
 /// Returns true for an error that says nothing about the right answer.
 pub(crate) fn is_no_reference(reference: &SelectResponse) -> bool {
@@ -50,7 +48,9 @@ pub(crate) fn has_sound_warnings(plan: &DagRequest) -> bool {
 pub(crate) fn may_skip_an_argument(plan: &DagRequest) -> bool {
     fn may_skip(expr: &Expr) -> bool {
         let arguments = expr.children.iter().map(|it| Expr::decode(it.clone()).unwrap());
-        arguments.enumerate().any(|(at, it)| at > 0 && it.tp == FUNCTION || may_skip(&it))
+        arguments
+            .enumerate()
+            .any(|(at, it)| at > 0 && it.tp == ExprType::ScalarFunc as i32 || may_skip(&it))
     }
     plan.executors.iter().any(|step| {
         let aggregates = step.aggregation.iter().flat_map(|it| &it.agg_func);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kiva_coprocessor::tipb::{DagRequest, SelectResponse};
+use kiva_coprocessor::tipb::{DagRequest, ExecType, SelectResponse};
 use kiva_coprocessor::{Error, limits};
 use prost::Message;
 
@@ -49,7 +49,7 @@ impl Outcome {
         let types = Vec::from_iter(offsets.iter().map(|at| types[*at as usize]));
         let mut rows = rows::format(chunks, response.encode_type, &types);
         // Only a hash aggregation leaves the order open.
-        if executors.iter().any(|it| it.tp == 3) {
+        if executors.iter().any(|it| it.tp == ExecType::TypeAggregation as i32) {
             rows.sort();
         }
         let warnings = response

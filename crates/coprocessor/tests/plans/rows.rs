@@ -3,7 +3,7 @@
 //! The decoders here share no code with the encoders under test.
 
 use kiva_base::codec::{decode_bytes, decode_varint};
-use kiva_coprocessor::tipb::{Expr, PlanStep, RowChunk};
+use kiva_coprocessor::tipb::{EncodeType, Expr, PlanStep, RowChunk};
 
 const FLOAT: i32 = 4;
 const DOUBLE: i32 = 5;
@@ -34,7 +34,7 @@ pub(crate) fn format(chunks: &[RowChunk], encode_type: i32, types: &[i32]) -> Ve
     let mut rows = Vec::new();
     for chunk in chunks {
         let input = &mut &chunk.rows_data[..];
-        if encode_type == 1 && !input.is_empty() {
+        if encode_type == EncodeType::TypeChunk as i32 && !input.is_empty() {
             let columns = Vec::from_iter(types.iter().map(|tp| column(input, *tp)));
             let row = |at: usize| Vec::from_iter(columns.iter().map(|it| &it[at][..])).join(" | ");
             rows.extend((0..columns[0].len()).map(row));

@@ -13,30 +13,63 @@ use crate::error::{Error, Result};
 use crate::expr::EvalType::{self, Decimal, Duration, Int, Real, String};
 use crate::expr::cast::number;
 use crate::expr::kernel::{Call, Kernel, per_row};
-use crate::expr::signature::unsupported;
 use crate::time::{Interval, SECOND, Time, Unit, is_date_only};
+use crate::tipb::ScalarFuncSig::{self, *};
 use crate::types::{FieldType, SqlType, widen};
 
-const AMOUNTS: [EvalType; 4] = [String, Int, Real, Decimal];
-
-/// Type of the first argument, with the signatures that add and that subtract each of [`AMOUNTS`].
-const SIGNATURES: [(EvalType, [[i32; 4]; 2]); 7] = [
-    (String, [[6092, 6093, 6118, 6094], [6099, 6100, 6109, 6101]]),
-    (Int, [[6095, 6096, 6119, 6120], [6102, 6103, 6110, 6111]]),
-    (Real, [[6128, 6129, 6130, 6131], [6136, 6137, 6138, 6139]]),
-    (Decimal, [[6132, 6133, 6134, 6135], [6140, 6141, 6142, 6143]]),
-    (EvalType::Time, [[6097, 6098, 6121, 6122], [6104, 6105, 6112, 6113]]),
-    (Duration, [[6123, 6124, 6125, 6126], [6114, 6115, 6116, 6117]]),
-    // These have units of days or more, and result in times.
-    (Duration, [[6144, 6145, 6146, 6147], [6148, 6149, 6150, 6151]]),
-];
-
-pub(super) fn compile(signature: i32, call: &mut Call<'_>) -> Result<Kernel> {
-    let found = SIGNATURES.iter().find_map(|(start, signatures)| {
-        Some((*start, signatures.as_flattened().iter().position(|it| *it == signature)?))
-    });
-    let (start, position) = found.ok_or_else(|| unsupported(signature))?;
-    kernel(call, [start, AMOUNTS[position % 4]], position >= 4)
+pub(super) fn compile(signature: ScalarFuncSig, call: &mut Call<'_>) -> Result<Option<Kernel>> {
+    let (types, is_negated) = match signature {
+        AddDateStringString => ([String, String], false),
+        AddDateStringInt => ([String, Int], false),
+        AddDateStringReal => ([String, Real], false),
+        AddDateStringDecimal => ([String, Decimal], false),
+        AddDateIntString => ([Int, String], false),
+        AddDateIntInt => ([Int, Int], false),
+        AddDateIntReal => ([Int, Real], false),
+        AddDateIntDecimal => ([Int, Decimal], false),
+        AddDateRealString => ([Real, String], false),
+        AddDateRealInt => ([Real, Int], false),
+        AddDateRealReal => ([Real, Real], false),
+        AddDateRealDecimal => ([Real, Decimal], false),
+        AddDateDecimalString => ([Decimal, String], false),
+        AddDateDecimalInt => ([Decimal, Int], false),
+        AddDateDecimalReal => ([Decimal, Real], false),
+        AddDateDecimalDecimal => ([Decimal, Decimal], false),
+        AddDateDatetimeString => ([EvalType::Time, String], false),
+        AddDateDatetimeInt => ([EvalType::Time, Int], false),
+        AddDateDatetimeReal => ([EvalType::Time, Real], false),
+        AddDateDatetimeDecimal => ([EvalType::Time, Decimal], false),
+        AddDateDurationString | AddDateDurationStringDatetime => ([Duration, String], false),
+        AddDateDurationInt | AddDateDurationIntDatetime => ([Duration, Int], false),
+        AddDateDurationReal | AddDateDurationRealDatetime => ([Duration, Real], false),
+        AddDateDurationDecimal | AddDateDurationDecimalDatetime => ([Duration, Decimal], false),
+        SubDateStringString => ([String, String], true),
+        SubDateStringInt => ([String, Int], true),
+        SubDateStringReal => ([String, Real], true),
+        SubDateStringDecimal => ([String, Decimal], true),
+        SubDateIntString => ([Int, String], true),
+        SubDateIntInt => ([Int, Int], true),
+        SubDateIntReal => ([Int, Real], true),
+        SubDateIntDecimal => ([Int, Decimal], true),
+        SubDateRealString => ([Real, String], true),
+        SubDateRealInt => ([Real, Int], true),
+        SubDateRealReal => ([Real, Real], true),
+        SubDateRealDecimal => ([Real, Decimal], true),
+        SubDateDecimalString => ([Decimal, String], true),
+        SubDateDecimalInt => ([Decimal, Int], true),
+        SubDateDecimalReal => ([Decimal, Real], true),
+        SubDateDecimalDecimal => ([Decimal, Decimal], true),
+        SubDateDatetimeString => ([EvalType::Time, String], true),
+        SubDateDatetimeInt => ([EvalType::Time, Int], true),
+        SubDateDatetimeReal => ([EvalType::Time, Real], true),
+        SubDateDatetimeDecimal => ([EvalType::Time, Decimal], true),
+        SubDateDurationString | SubDateDurationStringDatetime => ([Duration, String], true),
+        SubDateDurationInt | SubDateDurationIntDatetime => ([Duration, Int], true),
+        SubDateDurationReal | SubDateDurationRealDatetime => ([Duration, Real], true),
+        SubDateDurationDecimal | SubDateDurationDecimalDatetime => ([Duration, Decimal], true),
+        _ => return Ok(None),
+    };
+    kernel(call, types, is_negated).map(Some)
 }
 
 fn kernel(call: &mut Call<'_>, [start, amount]: [EvalType; 2], is_negated: bool) -> Result<Kernel> {
