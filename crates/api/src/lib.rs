@@ -18,6 +18,7 @@
 //! out or use older ones, and a malformed refusal is still a refusal.
 
 pub mod admission;
+pub mod commands;
 pub mod placement;
 pub mod store;
 pub mod wire;

@@ -29,7 +29,8 @@ use tonic::{Code, Status};
 
 use crate::grpc::is_grpc;
 
-pub(crate) use classes::{CallClass, class_of, is_node_method};
+pub(crate) use classes::{class_of, is_node_method};
+pub(crate) use kiva_api::commands::CallClass;
 pub use users::{ADMIN_CALL, Caller, UserTable};
 
 /// Header of a forwarded call, which must not be forwarded again.

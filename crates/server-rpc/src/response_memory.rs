@@ -23,6 +23,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, stream};
 use hyper::body::{Frame, SizeHint};
 use kiva_api::admission::AdmissionClass;
+use kiva_api::commands::COMMANDS;
 use kiva_base::RegionError;
 use tonic::Status;
 
@@ -144,12 +145,10 @@ fn response_class(call: &CallMemory) -> AdmissionClass {
 fn read_class(method: &MethodInfo) -> Option<AdmissionClass> {
     method.region_error_field?;
     match method.path.rsplit_once('/')?.1 {
-        "RawGet" | "KvGet" => Some(AdmissionClass::PointRead),
-        "RawBatchGet" | "RawScan" | "RawBatchScan" | "KvBatchGet" | "KvBufferBatchGet"
-        | "KvScan" | "KvScanLock" | "Coprocessor" | "ScanChanges" | "Step" => {
-            Some(AdmissionClass::LongRead)
-        }
-        _ => None,
+        // Services of their own: change feeds and raw snapshots.
+        "ScanChanges" | "Step" => Some(AdmissionClass::LongRead),
+        // TinyKV has the same names.
+        name => COMMANDS.iter().find(|it| it.method == name)?.memory.read_class(),
     }
 }
 

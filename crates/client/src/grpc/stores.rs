@@ -305,41 +305,18 @@ async fn call_batchable(
     name: &'static str,
 ) -> Result<Response, CallError> {
     macro_rules! calls {
-        ($($variant:ident => $method:ident),+ $(,)?) => {
+        ($($name:ident: $access:ident, $memory:ident $(, batch $variant:ident)?
+            => $method:ident($request:ty) -> $response:ty;)*) => {
             match request {
-                $(Request::$variant(request) => client
+                $($(Request::$variant(request) => client
                     .$method(request)
                     .await
-                    .map(|response| Response::$variant(response.into_inner())),)+
+                    .map(|response| Response::$variant(response.into_inner())),)?)*
                 _ => return Err(malformed("the kind of a request")),
             }
         };
     }
-    let called = calls! {
-        RawGet => raw_get,
-        RawBatchGet => raw_batch_get,
-        RawPut => raw_put,
-        RawBatchPut => raw_batch_put,
-        RawDelete => raw_delete,
-        RawBatchDelete => raw_batch_delete,
-        RawDeleteRange => raw_delete_range,
-        RawScan => raw_scan,
-        Get => kv_get,
-        BatchGet => kv_batch_get,
-        Scan => kv_scan,
-        Prewrite => kv_prewrite,
-        PessimisticLock => kv_pessimistic_lock,
-        PessimisticRollback => kv_pessimistic_rollback,
-        Commit => kv_commit,
-        BatchRollback => kv_batch_rollback,
-        CheckTxnStatus => kv_check_txn_status,
-        CheckSecondaryLocks => kv_check_secondary_locks,
-        ResolveLock => kv_resolve_lock,
-        TxnHeartBeat => kv_txn_heart_beat,
-        Flush => kv_flush,
-        BufferBatchGet => kv_buffer_batch_get,
-        ScanLock => kv_scan_lock,
-    };
+    let called = kiva_api::store_commands!(calls);
     called.map_err(|status| call_error(&status, name))
 }
 

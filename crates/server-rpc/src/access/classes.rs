@@ -4,44 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use axum::http::Method;
+use kiva_api::commands::{COMMANDS, CallClass};
 
 use crate::grpc::gateway::gateway_target;
 use CallClass::{Client, Node, Open, Operate};
 
-/// Group of calls with the same callers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CallClass {
-    /// Probes and metrics, which need no certificate.
-    Open,
-    /// Keys, timestamps, and reads of the cluster's state.
-    Client,
-    /// Changes of the cluster: settings, stores, members, operators, the removal of history.
-    Operate,
-    /// Replication and reports, with which a caller could forge or destroy any data.
-    Node,
-}
-
-/// Methods by service and class. A new method is unreachable with TLS until it is listed here.
+/// Methods by service and class, besides a store's [`COMMANDS`]. A new method is unreachable with
+/// TLS until it is listed.
 const METHODS: &[(&str, CallClass, &str)] = &[
     ("grpc.health.v1.Health", Open, "Check List Watch"),
     (
         "tikvpb.Tikv",
         Client,
-        // NB: A command of another class must not be served within `BatchCommands`.
-        "BatchCommands KvGet KvBatchGet KvScan KvPrewrite KvCommit KvBatchRollback KvImport \
-         KvFlush KvBufferBatchGet KvPessimisticLock KVPessimisticRollback KvTxnHeartBeat \
-         KvCheckTxnStatus KvCheckSecondaryLocks KvScanLock KvResolveLock KvCleanup KvGC \
-         BroadcastTxnStatus KvDeleteRange KvPrepareFlashbackToVersion KvFlashbackToVersion RawGet \
-         RawBatchGet RawGetKeyTTL RawPut RawBatchPut RawDelete RawBatchDelete RawDeleteRange \
-         RawScan RawBatchScan RawCompareAndSwap RawCoprocessor RawChecksum Coprocessor \
-         CoprocessorStream SplitRegion ReadIndex GetStoreSafeTS GetHealthFeedback MvccGetByKey \
-         MvccGetByStartTs GetLockWaitInfo GetLockWaitHistory",
+        "BatchCommands KvImport KvGC CoprocessorStream ReadIndex GetStoreSafeTS GetLockWaitHistory",
     ),
     (
         "tikvpb.Tikv",
         Operate,
-        "UnsafeDestroyRange RegisterLockObserver CheckLockObserver RemoveLockObserver \
-         PhysicalScanLock",
+        "RegisterLockObserver CheckLockObserver RemoveLockObserver PhysicalScanLock",
     ),
     ("tikvpb.Tikv", Node, "CheckLeader"),
     ("import_sstpb.ImportSST", Client, "Write Ingest MultiIngest DuplicateDetect"),
@@ -214,7 +194,8 @@ fn class_of_method(path: &str) -> Option<CallClass> {
 }
 
 fn paths() -> impl Iterator<Item = (String, CallClass)> {
-    METHODS.iter().flat_map(|&(service, class, names)| {
+    let commands = COMMANDS.iter().map(|it| ("tikvpb.Tikv", it.access, it.method));
+    METHODS.iter().copied().chain(commands).flat_map(|(service, class, names)| {
         names.split_whitespace().map(move |name| (format!("/{service}/{name}"), class))
     })
 }

@@ -150,7 +150,8 @@ impl Methods {
 }
 
 macro_rules! unary {
-    ($($method:ident($request:ty) -> $response:ty;)*) => {
+    ($($name:ident: $access:ident, $memory:ident $(, batch $command:ident)?
+        => $method:ident($request:ty) -> $response:ty;)*) => {
         /// Methods not listed here return `UNIMPLEMENTED` and keep the connection open.
         #[tonic::async_trait]
         impl Tikv for StoreService {
@@ -186,46 +187,4 @@ macro_rules! unary {
     };
 }
 
-unary! {
-    raw_get(RawGetRequest) -> RawGetResponse;
-    raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse;
-    raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse;
-    raw_put(RawPutRequest) -> RawPutResponse;
-    raw_batch_put(RawBatchPutRequest) -> RawBatchPutResponse;
-    raw_delete(RawDeleteRequest) -> RawDeleteResponse;
-    raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse;
-    raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse;
-    raw_scan(RawScanRequest) -> RawScanResponse;
-    raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse;
-    raw_compare_and_swap(RawCasRequest) -> RawCasResponse;
-    raw_checksum(RawChecksumRequest) -> RawChecksumResponse;
-    coprocessor(CoprocessorRequest) -> CoprocessorResponse;
-    raw_coprocessor(RawCoprocessorRequest) -> RawCoprocessorResponse;
-    kv_get(GetRequest) -> GetResponse;
-    kv_batch_get(BatchGetRequest) -> BatchGetResponse;
-    kv_scan(ScanRequest) -> ScanResponse;
-    kv_prewrite(PrewriteRequest) -> PrewriteResponse;
-    kv_commit(CommitRequest) -> CommitResponse;
-    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse;
-    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse;
-    kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse;
-    kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse;
-    kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
-    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
-    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-    kv_prepare_flashback_to_version(PrepareFlashbackToVersionRequest)
-        -> PrepareFlashbackToVersionResponse;
-    kv_flashback_to_version(FlashbackToVersionRequest) -> FlashbackToVersionResponse;
-    kv_cleanup(CleanupRequest) -> CleanupResponse;
-    kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse;
-    kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse;
-    kv_flush(FlushRequest) -> FlushResponse;
-    kv_buffer_batch_get(BufferBatchGetRequest) -> BufferBatchGetResponse;
-    broadcast_txn_status(BroadcastTxnStatusRequest) -> BroadcastTxnStatusResponse;
-    mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
-    mvcc_get_by_start_ts(MvccGetByStartTsRequest) -> MvccGetByStartTsResponse;
-    get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
-    get_health_feedback(GetHealthFeedbackRequest) -> GetHealthFeedbackResponse;
-    split_region(SplitRegionRequest) -> SplitRegionResponse;
-    unsafe_destroy_range(UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse;
-}
+kiva_api::store_commands!(unary);

@@ -30,6 +30,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesUnordered, Stream};
 use futures_util::{FutureExt, StreamExt};
 use kiva_api::admission::AdmissionClass;
+use kiva_api::commands::MemoryClass;
 use kiva_base::{Moment, RegionError};
 use kiva_kv::Error;
 use kiva_kv::limits::{LOCK_WAIT_MAX, SHORT_BATCH_MAX};
@@ -389,38 +390,33 @@ impl CommandStream {
 /// Returns the admission class of a command that changes nothing and holds no latches.
 fn read_class(command: &Command) -> Option<AdmissionClass> {
     let keys = match command {
-        Command::Get(_) | Command::RawGet(_) => 1,
         Command::BatchGet(request) => request.keys.len(),
         Command::BufferBatchGet(request) => request.keys.len(),
         Command::RawBatchGet(request) => request.keys.len(),
-        Command::Scan(_)
-        | Command::ScanLock(_)
-        | Command::RawScan(_)
-        | Command::RawBatchScan(_)
-        | Command::Coprocessor(_) => usize::MAX,
-        _ => return None,
+        _ => return command_class(command).read_class(),
     };
     Some(if keys <= SHORT_BATCH_MAX { AdmissionClass::PointRead } else { AdmissionClass::LongRead })
 }
 
-/// Returns the admission class of the response to such a command.
-fn reply_class(reply: &Reply) -> Option<AdmissionClass> {
-    match reply {
-        Reply::Get(_) | Reply::RawGet(_) => Some(AdmissionClass::PointRead),
-        Reply::BatchGet(_)
-        | Reply::BufferBatchGet(_)
-        | Reply::RawBatchGet(_)
-        | Reply::Scan(_)
-        | Reply::ScanLock(_)
-        | Reply::RawScan(_)
-        | Reply::RawBatchScan(_)
-        | Reply::Coprocessor(_) => Some(AdmissionClass::LongRead),
-        _ => None,
-    }
-}
-
 macro_rules! commands {
-    ($($command:ident => $method:ident,)*) => {
+    ($($name:ident: $access:ident, $memory:ident $(, batch $command:ident)?
+        => $method:ident($request:ty) -> $response:ty;)*) => {
+        /// Returns the memory class of a command.
+        fn command_class(command: &Command) -> MemoryClass {
+            match command {
+                $($(Command::$command(_) => MemoryClass::$memory,)?)*
+                _ => MemoryClass::Other,
+            }
+        }
+
+        /// Returns the admission class of the response to a read.
+        fn reply_class(reply: &Reply) -> Option<AdmissionClass> {
+            match reply {
+                $($(Reply::$command(_) => MemoryClass::$memory.read_class(),)?)*
+                _ => None,
+            }
+        }
+
         /// Starts a command. Each kind has a boxed future of its own size: a common type would be
         /// as large as the largest, and most commands are small.
         fn execute(
@@ -430,7 +426,7 @@ macro_rules! commands {
             command: Option<Command>,
         ) -> Executed {
             match command {
-                $(Some(Command::$command(request)) => {
+                $($(Some(Command::$command(request)) => {
                     if let Err(status) = methods.check_cluster(&request.context) {
                         let refusal = response_from_status(status);
                         return Box::pin(ready((id, Some(Reply::$command(refusal)))));
@@ -443,7 +439,7 @@ macro_rules! commands {
                         let response = to_response(result).unwrap_or_else(response_from_status);
                         (id, Some(Reply::$command(response)))
                     }))
-                })*
+                })?)*
                 Some(Command::Empty(request)) => {
                     let reply = BatchCommandsEmptyResponse { test_id: request.test_id };
                     let answered = ready((id, Some(Reply::Empty(reply))));
@@ -462,14 +458,14 @@ macro_rules! commands {
         fn replace(reply: &Reply, error: RegionError) -> Option<Reply> {
             let is_read = reply_class(reply).is_some();
             match reply {
-                $(Reply::$command(_) => {
+                $($(Reply::$command(_) => {
                     let response = if is_read {
                         to_response(Err(error.into()))
                     } else {
                         Err(response_memory::dropped_response(&error))
                     };
                     Some(Reply::$command(response.unwrap_or_else(response_from_status)))
-                })*
+                })?)*
                 _ => None,
             }
         }
@@ -477,46 +473,13 @@ macro_rules! commands {
         /// Response to a skipped command, if its kind may be large.
         fn refuse(command: &Command, error: Error) -> Option<Reply> {
             match command {
-                $(Command::$command(_) => {
+                $($(Command::$command(_) => {
                     to_response(Err(error)).ok().map(Reply::$command)
-                })*
+                })?)*
                 _ => None,
             }
         }
     };
 }
 
-commands! {
-    Get => kv_get,
-    Scan => kv_scan,
-    Prewrite => kv_prewrite,
-    Commit => kv_commit,
-    Cleanup => kv_cleanup,
-    BatchGet => kv_batch_get,
-    BatchRollback => kv_batch_rollback,
-    ScanLock => kv_scan_lock,
-    ResolveLock => kv_resolve_lock,
-    RawGet => raw_get,
-    RawBatchGet => raw_batch_get,
-    RawPut => raw_put,
-    RawBatchPut => raw_batch_put,
-    RawDelete => raw_delete,
-    RawBatchDelete => raw_batch_delete,
-    RawScan => raw_scan,
-    RawDeleteRange => raw_delete_range,
-    DeleteRange => kv_delete_range,
-    RawBatchScan => raw_batch_scan,
-    PessimisticLock => kv_pessimistic_lock,
-    PessimisticRollback => kv_pessimistic_rollback,
-    CheckTxnStatus => kv_check_txn_status,
-    TxnHeartBeat => kv_txn_heart_beat,
-    CheckSecondaryLocks => kv_check_secondary_locks,
-    RawCoprocessor => raw_coprocessor,
-    Coprocessor => coprocessor,
-    FlashbackToVersion => kv_flashback_to_version,
-    PrepareFlashbackToVersion => kv_prepare_flashback_to_version,
-    Flush => kv_flush,
-    BufferBatchGet => kv_buffer_batch_get,
-    BroadcastTxnStatus => broadcast_txn_status,
-    GetHealthFeedback => get_health_feedback,
-}
+kiva_api::store_commands!(commands);
