@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`executor`] | request path of reads and writes |
 //! | [`command`] | interface between commands and executor |
+//! | `dispatch` | the executor's entry point for each transactional command |
 //! | [`admission`] | admission control |
 //! | [`api_check`] | checks of API version and key prefix |
 //! | [`raw`] | raw commands, and the format of raw values |
@@ -51,6 +52,7 @@ mod coprocessor;
 mod delete_versions;
 mod destroy;
 mod digest_filter;
+mod dispatch;
 pub mod error;
 pub mod executor;
 mod flashback;
@@ -79,6 +81,7 @@ pub use compaction_filter::GcCompactionFilter;
 pub use coprocessor::Coprocess;
 pub use delete_versions::DeleteVersions;
 pub use digest_filter::digest_filter;
+pub use dispatch::Dispatch;
 pub use error::{Error, Failure, Refusal};
 pub use executor::{BlockingPool, Executor};
 pub use flashback::Flashback;

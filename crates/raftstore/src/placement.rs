@@ -102,6 +102,13 @@ pub enum PlacementCommand {
 }
 
 impl PlacementCommand {
+    /// Returns the command for a stale peer whose region the scheduler has as `known`. It has no
+    /// effect if the peer is newer than that.
+    pub fn for_known_region(known: &Region, peer: Peer) -> Option<Self> {
+        let is_removed = known.peers.iter().all(|listed| listed.id != peer.id);
+        is_removed.then_some(Self::PeerRemoved { region: known.id, peer, epoch: known.epoch })
+    }
+
     /// Returns the command for a stale peer whose region the scheduler does not know. `version` is
     /// that of the region which has the first key of `record` according to the scheduler.
     ///

@@ -779,14 +779,7 @@ impl HeartbeatTask {
         let region = record.region.id;
         let unavailable = |error: SchedulerClientError| Status::unavailable(error.to_string());
         let command = match self.scheduler.region(region).await.map_err(unavailable)? {
-            Some(known) => {
-                let is_removed = known.peers.iter().all(|listed| listed.id != peer.id);
-                is_removed.then_some(PlacementCommand::PeerRemoved {
-                    region,
-                    peer,
-                    epoch: known.epoch,
-                })
-            }
+            Some(known) => PlacementCommand::for_known_region(&known, peer),
             None => {
                 let owner = self.scheduler.region_with(record.region.range.start()).await;
                 // The region may have been reported between the two calls.

@@ -15,7 +15,7 @@
 pub mod dependency_graph;
 #[cfg(feature = "cluster")]
 pub mod etcd;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub mod feed;
 pub mod history;
 pub mod linearizable;

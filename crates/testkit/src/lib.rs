@@ -6,14 +6,11 @@
 //! | [`sim`] | deterministic simulation from a seed: network, clocks, futures, faults |
 //! | [`check`] | consistency checkers: linearizability and snapshot isolation |
 //! | [`placement`] | simulation of the scheduler's policies on stores modelled as numbers |
-//! | `rpc` | executes the client's commands on a store, without sockets |
 //! | [`workload`] | client workloads, each with an invariant to verify |
 
 pub mod check;
 #[cfg(feature = "placement")]
 pub mod placement;
-#[cfg(feature = "rpc")]
-pub mod rpc;
 pub mod script;
 pub mod sim;
 pub mod workload;

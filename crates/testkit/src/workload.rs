@@ -24,17 +24,17 @@
 //! 4. [`Workload::verdict`] returns the result.
 
 pub mod append;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub mod bank;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 mod commit;
 #[cfg(feature = "cluster")]
 pub mod etcd;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub mod lists;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub mod manual_large_txn;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub mod raw_snapshots;
 pub mod register;
 pub mod scheduler;
@@ -49,9 +49,9 @@ use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Key};
 
 pub use append::Append;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub use bank::Bank;
-#[cfg(feature = "rpc")]
+#[cfg(feature = "cluster")]
 pub use lists::Lists;
 pub use register::Register;
 pub use scheduler::SchedulerWorkload;
@@ -89,14 +89,14 @@ pub trait KvClient: Send + Sync {
     ) -> BoxFuture<'_, Result<Vec<(Key, Value)>, OpError>>;
 
     /// Returns the real client, which supports transactions; `None` for a cluster without them.
-    #[cfg(feature = "rpc")]
+    #[cfg(feature = "cluster")]
     fn txn_client(&self) -> Option<kiva_client::Client> {
         None
     }
 
     /// Sends a request of a manually driven large transaction. Refused by clusters without
     /// transactions.
-    #[cfg(feature = "rpc")]
+    #[cfg(feature = "cluster")]
     fn large_txn(
         &self,
         _: manual_large_txn::LargeTxnRequest,

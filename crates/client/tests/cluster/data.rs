@@ -2,8 +2,7 @@
 
 use std::cell::Cell;
 
-use futures_util::FutureExt;
-use kiva_api::store::{KvReply, KvRequest};
+use kiva_api::store::{KvReply, KvRequest, ResolveLocks};
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Key, KeyRange, LockInfo, Timestamp};
 use kiva_client::rpc::Context;
@@ -11,7 +10,6 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_kv::command::{ReadCommand, RegionView, WriteCommand};
 use kiva_kv::error::Error;
-use kiva_testkit::rpc::{self, RegionExecutor};
 use kiva_txn as txn;
 
 /// Transactional data.
@@ -31,8 +29,7 @@ impl Data {
         command: KvRequest,
     ) -> KvReply {
         let region = InRegion { data: self, range };
-        let reply = rpc::execute(&region, context, command).now_or_never();
-        reply.expect("nothing here waits").expect("clients send what can be served")
+        region.execute(context, command).expect("clients send what can be served")
     }
 
     /// Returns up to 99 locks.
@@ -81,29 +78,52 @@ impl InRegion<'_> {
             rules,
         })
     }
-}
 
-impl RegionExecutor for InRegion<'_> {
-    async fn read<C: ReadCommand>(
-        &self,
-        command: C,
-        rules: txn::ReadRules,
-    ) -> Result<C::Reply, Error> {
+    fn execute(&self, context: &Context, command: KvRequest) -> Result<KvReply, Error> {
+        let resolved_locks = context.resolved_locks.iter().copied().collect();
+        let rules = txn::ReadRules { resolved_locks, ..Default::default() };
+        Ok(match command {
+            KvRequest::Get(it) => KvReply::Get(self.read(it, rules)?),
+            KvRequest::BatchGet(it) => KvReply::Pairs(self.read(it, rules)?),
+            KvRequest::Scan(it) => KvReply::Pairs(self.read(it, rules)?),
+            KvRequest::Prewrite(it) => KvReply::Prewrite(self.write(it)?),
+            KvRequest::PessimisticRollback(it) => KvReply::Rollback(self.write(it)?),
+            KvRequest::Commit(it) => KvReply::Commit(self.write(it)?),
+            KvRequest::Rollback(it) => KvReply::Rollback(self.write(it)?),
+            KvRequest::CheckStatus(it) => KvReply::CheckStatus(self.write(it)?),
+            KvRequest::CheckSecondaries(it) => KvReply::CheckSecondaries(self.write(it)?),
+            KvRequest::Heartbeat(it) => KvReply::Heartbeat(self.write(it)?),
+            KvRequest::PessimisticLock(it) => KvReply::PessimisticLock(self.write(it)?),
+            KvRequest::ResolveLocks(ResolveLocks { decisions, keys }) => {
+                KvReply::ResolveLocks(match decisions.first_key_value() {
+                    Some((start_ts, decision)) if !keys.is_empty() => {
+                        self.write(txn::Resolve::for_txn(*start_ts, *decision, keys))?
+                    }
+                    _ => self.resolve(txn::FindLocks { decisions, range: KeyRange::ALL })?,
+                })
+            }
+            KvRequest::BufferBatchGet(it) => KvReply::BufferBatchGet(self.read(it, rules)?),
+            KvRequest::ScanLock(it) => KvReply::ScanLock(Ok(self.read(it, rules)?)),
+            raw => panic!("{} is not a transactional command", raw.name()),
+        })
+    }
+
+    fn read<C: ReadCommand>(&self, command: C, rules: txn::ReadRules) -> Result<C::Reply, Error> {
         let read_at = command.max_ts().unwrap_or_default();
         self.data.max_ts.set(self.data.max_ts.get().max(read_at));
         self.with_view(&rules, |view| command.read(view))
     }
 
-    async fn write<C: WriteCommand>(&self, command: C) -> Result<C::Reply, Error> {
+    fn write<C: WriteCommand>(&self, command: C) -> Result<C::Reply, Error> {
         let outcome = self.with_view(&Default::default(), |view| command.decide(view))?;
         self.data.write(&outcome.batch);
         Ok(outcome.reply)
     }
 
-    async fn resolve(&self, find: txn::FindLocks) -> Result<txn::KeyResult<()>, Error> {
+    fn resolve(&self, find: txn::FindLocks) -> Result<txn::KeyResult<()>, Error> {
         let found = self.with_view(&Default::default(), |view| find.read(view))?;
         match found {
-            Ok(found) => self.write(found.resolve).await,
+            Ok(found) => self.write(found.resolve),
             Err(error) => Ok(Err(error)),
         }
     }

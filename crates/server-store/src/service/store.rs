@@ -48,7 +48,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_base::ClusterId;
 use kiva_kv::command::WriteCommand;
-use kiva_kv::{CommandContext, Error, Executor};
+use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 use kiva_proto::coprocessor::{Request as CoprocessorRequest, Response as CoprocessorResponse};
 use kiva_proto::kvrpcpb::*;
 use kiva_proto::tikvpb::tikv_server::{Tikv, TikvServer};
@@ -146,6 +146,15 @@ impl Methods {
     ) -> Result<C::Reply, Error> {
         let written = pin!(self.executor.write(target, command));
         self.wakeups.wait_for(written).await
+    }
+
+    /// Executes a transactional command that may write, with the same wakeups.
+    async fn dispatch<C: Dispatch>(
+        &self,
+        target: &CommandContext,
+        command: C,
+    ) -> Result<C::Reply, Error> {
+        self.wakeups.wait_for(pin!(command.dispatch(&self.executor, target))).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kiva_api::store::{BroadcastStatus, BufferBatchGet, LargeTxnStatus, Prewrite};
 use kiva_api::wire::ReplyMessage;
 use kiva_base::Timestamp;
-use kiva_kv::Error;
+use kiva_kv::{Dispatch, Error};
 use kiva_proto::kvrpcpb::{
     BroadcastTxnStatusRequest, BroadcastTxnStatusResponse, BufferBatchGetRequest,
     BufferBatchGetResponse, FlushRequest, FlushResponse,
@@ -20,7 +20,7 @@ impl Methods {
     ) -> Result<FlushResponse, Error> {
         let target = self.target(&request.context);
         Ok(FlushResponse::from_reply(match Prewrite::decode_flush(request) {
-            Ok(command) => self.write(&target, command).await?,
+            Ok(command) => self.dispatch(&target, command).await?,
             Err(error) => Err(vec![error]),
         }))
     }
@@ -31,7 +31,7 @@ impl Methods {
     ) -> Result<BufferBatchGetResponse, Error> {
         let target = self.target(&request.context);
         let command = BufferBatchGet::decode(request);
-        Ok(BufferBatchGetResponse::from_reply(self.executor.read(&target, command).await?))
+        Ok(BufferBatchGetResponse::from_reply(command.dispatch(&self.executor, &target).await?))
     }
 
     pub(super) async fn broadcast_txn_status(

@@ -13,7 +13,7 @@ use kiva_api::store::{
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::{KeyRange, Timestamp};
 use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{DeleteVersions, Error};
+use kiva_kv::{DeleteVersions, Dispatch, Error};
 use kiva_proto::kvrpcpb::*;
 use kiva_txn::{FindLocks, Resolve};
 
@@ -30,7 +30,7 @@ impl Methods {
         let target = self.read_target(&request.context, Timestamp(request.version));
         let command = Get::decode(request);
         Either::Right(async move {
-            Ok(GetResponse::from_reply(self.executor.read(&target, command).await?))
+            Ok(GetResponse::from_reply(command.dispatch(&self.executor, &target).await?))
         })
     }
 
@@ -65,7 +65,7 @@ impl Methods {
             target.rules.committed_locks.clear();
         }
         let command = BatchGet::decode(request);
-        let reply = self.executor.read(&target, command).await?;
+        let reply = command.dispatch(&self.executor, &target).await?;
         let mut response = BatchGetResponse::from_reply(reply);
         if !needs_commit_ts {
             response.pairs.iter_mut().for_each(|pair| pair.commit_ts = 0);
@@ -79,10 +79,7 @@ impl Methods {
     ) -> Result<ScanResponse, Error> {
         let target = self.read_target(&request.context, Timestamp(request.version));
         let command = Scan::decode(request);
-        if self.executor.txn_range(&command.start, &command.end).is_none() {
-            return Ok(ScanResponse::default());
-        }
-        Ok(ScanResponse::from_reply(self.executor.read(&target, command).await?))
+        Ok(ScanResponse::from_reply(command.dispatch(&self.executor, &target).await?))
     }
 
     pub(super) fn kv_prewrite(
@@ -93,7 +90,7 @@ impl Methods {
         let command = Prewrite::decode(request);
         async move {
             Ok(PrewriteResponse::from_reply(match command {
-                Ok(command) => self.write(&target, command).await?,
+                Ok(command) => self.dispatch(&target, command).await?,
                 Err(error) => Err(vec![error]),
             }))
         }
@@ -105,7 +102,7 @@ impl Methods {
     ) -> impl MethodFuture<CommitResponse> {
         let target = self.target(&request.context);
         let command = Commit::decode(request);
-        async move { Ok(CommitResponse::from_reply(self.write(&target, command).await?)) }
+        async move { Ok(CommitResponse::from_reply(self.dispatch(&target, command).await?)) }
     }
 
     pub(super) async fn kv_batch_rollback(
@@ -114,7 +111,7 @@ impl Methods {
     ) -> Result<BatchRollbackResponse, Error> {
         let target = self.target(&request.context);
         let command = Rollback::decode(request);
-        Ok(BatchRollbackResponse::from_reply(self.write(&target, command).await?))
+        Ok(BatchRollbackResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_check_txn_status(
@@ -123,8 +120,7 @@ impl Methods {
     ) -> Result<CheckTxnStatusResponse, Error> {
         let target = self.target(&request.context);
         let command = CheckStatus::decode(request);
-        let checked = pin!(self.executor.check_status(&target, command));
-        Ok(CheckTxnStatusResponse::from_reply(self.wakeups.wait_for(checked).await?))
+        Ok(CheckTxnStatusResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_txn_heart_beat(
@@ -133,7 +129,7 @@ impl Methods {
     ) -> Result<TxnHeartBeatResponse, Error> {
         let target = self.target(&request.context);
         let command = Heartbeat::decode(request);
-        Ok(TxnHeartBeatResponse::from_reply(self.write(&target, command).await?))
+        Ok(TxnHeartBeatResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_scan_lock(
@@ -142,10 +138,7 @@ impl Methods {
     ) -> Result<ScanLockResponse, Error> {
         let target = self.target(&request.context);
         let command = ScanLock::decode(request);
-        if self.executor.txn_range(&command.start, &command.end).is_none() {
-            return Ok(ScanLockResponse::default());
-        }
-        Ok(ScanLockResponse::from_reply(Ok(self.executor.read(&target, command).await?)))
+        Ok(ScanLockResponse::from_reply(Ok(command.dispatch(&self.executor, &target).await?)))
     }
 
     pub(super) async fn kv_resolve_lock(
@@ -153,16 +146,8 @@ impl Methods {
         request: ResolveLockRequest,
     ) -> Result<ResolveLockResponse, Error> {
         let target = self.target(&request.context);
-        let ResolveLocks { decisions, keys } = ResolveLocks::decode(request);
-        Ok(ResolveLockResponse::from_reply(match decisions.first_key_value() {
-            Some((start_ts, decision)) if !keys.is_empty() => {
-                self.write(&target, Resolve::for_txn(*start_ts, *decision, keys)).await?
-            }
-            _ => {
-                let find = FindLocks { decisions, range: KeyRange::ALL };
-                self.executor.resolve_region(&target, find).await?
-            }
-        }))
+        let command = ResolveLocks::decode(request);
+        Ok(ResolveLockResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_cleanup(
@@ -171,7 +156,7 @@ impl Methods {
     ) -> Result<CleanupResponse, Error> {
         let target = self.target(&request.context);
         let command = Cleanup::decode(request);
-        Ok(CleanupResponse::from_reply(self.write(&target, command).await?))
+        Ok(CleanupResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_delete_range(
@@ -212,13 +197,7 @@ impl Methods {
     ) -> Result<PessimisticRollbackResponse, Error> {
         let target = self.target(&request.context);
         let command = PessimisticRollback::decode(request);
-        Ok(PessimisticRollbackResponse::from_reply(match command.keys.is_empty() {
-            true => {
-                let PessimisticRollback { start_ts, for_update_ts, .. } = command;
-                self.executor.roll_back_pessimistic_locks(&target, start_ts, for_update_ts).await?
-            }
-            false => self.write(&target, command).await?,
-        }))
+        Ok(PessimisticRollbackResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_check_secondary_locks(
@@ -227,7 +206,7 @@ impl Methods {
     ) -> Result<CheckSecondaryLocksResponse, Error> {
         let target = self.target(&request.context);
         let command = CheckSecondaries::decode(request);
-        Ok(CheckSecondaryLocksResponse::from_reply(self.write(&target, command).await?))
+        Ok(CheckSecondaryLocksResponse::from_reply(self.dispatch(&target, command).await?))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{
-    ChangePage, KeyResult, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
+    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
     ScanChanges,
 };
 use kiva_base::clock::BoxFuture;
@@ -14,14 +14,14 @@ use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
     StorePort, StoreStatus,
 };
-use kiva_client::{Client, Options, Ports};
-use kiva_kv::{CommandContext, Error, Executor};
+use kiva_client::{Client, Options, Ports, ReadFrom};
+use kiva_kv::limits::LOCK_WAIT_MAX;
+use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 
 use super::client::RegionDirectory;
 use super::gc::SharedSafePoint;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::tso::SimTso;
-use crate::rpc::{StoreExecutor, execute, target};
 use crate::sim::calls::{CallId, RpcCalls, with_timeout};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::workload::manual_large_txn::LargeTxnRequest;
@@ -146,7 +146,7 @@ impl StorePort for SimPorts {
         context: &Context,
         command: &KvRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<kiva_client::rpc::KvReply, CallError>> {
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let body = RequestBody::ClientCommand(Box::new((context.clone(), command.clone())));
         let reply = self.call_store(store, StoreRequest { target: target(context), body }, timeout);
         Box::pin(async move {
@@ -230,9 +230,73 @@ pub(super) async fn execute_command(
     }
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;
-    let on = StoreExecutor { executor, target: &request.target };
-    let reply = execute(&on, context, command.clone()).await;
+    let reply = execute(executor, context, command.clone()).await;
     Some(StoreReply::ClientCommand(Box::new(reply.map_err(call_error))))
+}
+
+/// Converts the client's context into the executor's target.
+fn target(context: &Context) -> CommandContext {
+    CommandContext {
+        region: context.region.get(),
+        epoch: Some(context.epoch),
+        peer: context.peer.id.get(),
+        store: context.peer.store.get(),
+        api: context.api_version,
+        replica_read: context.read_from == ReadFrom::AnyReplica,
+        stale_read: context.read_from == ReadFrom::StaleReplica,
+        ..CommandContext::default()
+    }
+}
+
+/// Takes the place of the gRPC service, without protobuf.
+async fn execute(
+    executor: &Executor,
+    context: &Context,
+    command: KvRequest,
+) -> Result<KvReply, Error> {
+    let target = &target(context);
+    let at = |version| {
+        let mut target = target.clone();
+        target.rules.resolved_locks.extend(&context.resolved_locks);
+        executor.concurrency_manager().txn_status_cache().skip_locks(version, &mut target.rules);
+        target
+    };
+    Ok(match command {
+        KvRequest::Get(it) => {
+            let target = &at(it.version);
+            KvReply::Get(it.dispatch(executor, target).await?)
+        }
+        KvRequest::BatchGet(it) => {
+            let target = &at(it.version);
+            KvReply::Pairs(it.dispatch(executor, target).await?)
+        }
+        KvRequest::Scan(it) => {
+            let target = &at(it.version);
+            KvReply::Pairs(it.dispatch(executor, target).await?)
+        }
+        KvRequest::Prewrite(it) => KvReply::Prewrite(it.dispatch(executor, target).await?),
+        KvRequest::PessimisticRollback(it) => {
+            KvReply::Rollback(it.dispatch(executor, target).await?)
+        }
+        KvRequest::Commit(it) => KvReply::Commit(it.dispatch(executor, target).await?),
+        KvRequest::Rollback(it) => KvReply::Rollback(it.dispatch(executor, target).await?),
+        KvRequest::CheckStatus(it) => KvReply::CheckStatus(it.dispatch(executor, target).await?),
+        KvRequest::CheckSecondaries(it) => {
+            KvReply::CheckSecondaries(it.dispatch(executor, target).await?)
+        }
+        KvRequest::Heartbeat(it) => KvReply::Heartbeat(it.dispatch(executor, target).await?),
+        KvRequest::ResolveLocks(it) => KvReply::ResolveLocks(it.dispatch(executor, target).await?),
+        KvRequest::BufferBatchGet(it) => {
+            KvReply::BufferBatchGet(it.dispatch(executor, target).await?)
+        }
+        KvRequest::ScanLock(it) => KvReply::ScanLock(Ok(it.dispatch(executor, target).await?)),
+        KvRequest::PessimisticLock(it) => {
+            // The product's client requests the same.
+            let wait = if it.is_forced { LOCK_WAIT_MAX } else { Duration::ZERO };
+            KvReply::PessimisticLock(executor.lock(target, it, wait).await?)
+        }
+        raw => panic!("{} is not a transactional command", raw.name()),
+    })
 }
 
 pub(super) fn call_error(error: Error) -> CallError {

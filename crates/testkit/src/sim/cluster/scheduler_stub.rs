@@ -505,8 +505,6 @@ impl SchedulerStub {
             let owner = self.records().find(|known| known.region.range.contains(start))?;
             return PlacementCommand::for_replaced_region(record, peer, owner.region.epoch.version);
         };
-        let is_gone = known.epoch.conf_ver >= record.region.epoch.conf_ver
-            && known.peers.iter().all(|listed| listed.id != peer.id);
-        is_gone.then_some(PlacementCommand::PeerRemoved { region, peer, epoch: known.epoch })
+        PlacementCommand::for_known_region(known, peer)
     }
 }
