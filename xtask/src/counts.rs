@@ -101,7 +101,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
     let counted = |folder: &Path| count(root, &binary, folder);
     let rows = servers::in_folder(&std::env::temp_dir(), "counts", counted)?;
-    let test = ["test", "--package", "kiva-raftstore", "--locked", "--test", "message_count"];
+    let test =
+        ["test", "--package", "kiva-raftstore", "--locked", "--test", "stores", "message_count::"];
     let passed = ci::cargo(root, &[&test[..], &["--", "--nocapture"]].concat(), &[])?;
     println!("\n{:<44}{:>10}{:>10}  ", "count", "is", "at most");
     rows.iter().for_each(|row| println!("{row}"));

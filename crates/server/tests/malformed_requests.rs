@@ -2,6 +2,8 @@
 
 #![expect(clippy::needless_update, reason = "some requests have no field that is left out")]
 
+// A program of its own, because it counts the panics of the whole process.
+#[path = "services/cluster/mod.rs"]
 mod cluster;
 
 use std::panic;

@@ -1,0 +1,14 @@
+//! Commands on a store in memory.
+
+mod async_commit;
+mod locks;
+mod orphans;
+mod overload;
+mod raw;
+mod raw_and_txn;
+mod raw_snapshot;
+mod request_checks;
+mod stale_read;
+mod support;
+mod txn;
+mod write_stall;

@@ -1,0 +1,169 @@
+//! Orphans: selection and timing of the expired locks that a store reports.
+
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::poll;
+use kiva_base::error::KeyError;
+use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
+use kiva_kv::Error;
+use kiva_kv::limits::PRIMARY_WAIT_MAX;
+use kiva_txn::outcome::KeyResult;
+use kiva_txn::{CheckStatus, Get, MutationOp, Prewrite, Rollback, TxnStatus};
+
+use crate::support::{self, Store, block_on, lock_request, prewrite};
+
+/// Start of the transactions and TTL of their locks, in milliseconds.
+const START_MS: u64 = 10_000;
+const TTL_MS: u64 = 3_000;
+
+const START: Timestamp = Timestamp::new(START_MS, 0);
+
+fn at(ms: u64) -> Timestamp {
+    Timestamp::new(ms, 0)
+}
+
+/// Locks a secondary key of a transaction whose primary was never written.
+fn lock_secondary(store: &Store, key: &'static str) {
+    let prewrite = Prewrite {
+        primary: "primary".into(),
+        txn_size: 2,
+        ..prewrite(&[(key, MutationOp::Put("new".into()))], START.0)
+    };
+    let reply = block_on(store.executor.write(&store.ctx, prewrite));
+    reply.expect("the store works").expect("no conflict");
+}
+
+fn roll_back(store: &Store, key: &'static str, start_ts: Timestamp) {
+    let command = Rollback { keys: vec![key.into()], start_ts };
+    let reply = block_on(store.executor.write(&store.ctx, command));
+    reply.expect("the store works").expect("it is not committed");
+}
+
+fn read(store: &Store, key: &'static str, version: Timestamp) -> KeyResult<Option<Bytes>> {
+    let get = Get { key: key.into(), version };
+    block_on(store.executor.read(&store.ctx, get)).expect("the store works")
+}
+
+/// Returns the keys of the orphans at this time.
+fn orphans(store: &Store, now_ms: u64) -> Vec<Vec<Key>> {
+    let found = store.executor.orphans(at(now_ms)).expect("it is in memory");
+    let keys = |locks: Vec<LockInfo>| locks.into_iter().map(|lock| lock.key).collect();
+    found.into_iter().map(keys).collect()
+}
+
+#[test]
+fn a_met_lock_is_reported_once_it_has_expired() {
+    let store = Store::new();
+    assert!(!store.executor.may_have_orphans());
+    lock_secondary(&store, "a");
+    lock_secondary(&store, "b");
+    for key in ["a", "b"] {
+        let refused = read(&store, key, at(START_MS + 1));
+        assert!(matches!(refused, Err(KeyError::Locked(_))), "{refused:?}");
+    }
+    assert!(store.executor.may_have_orphans());
+    assert_eq!(orphans(&store, START_MS + TTL_MS), [[] as [Key; 0]; 0]);
+    let both: Vec<Key> = vec!["a".into(), "b".into()];
+    assert_eq!(orphans(&store, START_MS + TTL_MS + 1), std::slice::from_ref(&both));
+    // Reported locks are being resolved, so they are not reported again at once.
+    assert_eq!(orphans(&store, START_MS + TTL_MS + 2), [[] as [Key; 0]; 0]);
+    // Only `a` was resolved.
+    roll_back(&store, "a", START);
+    assert_eq!(orphans(&store, 2 * (START_MS + TTL_MS)), [[Key::from("b")]]);
+    roll_back(&store, "b", START);
+    assert_eq!(orphans(&store, 3 * (START_MS + TTL_MS)), [[] as [Key; 0]; 0]);
+    assert!(!store.executor.may_have_orphans());
+}
+
+/// The lock limits the safe timestamp and so blocks stale reads.
+#[test]
+fn an_unmet_lock_is_reported_if_it_limits_the_safe_timestamp() {
+    let store = Store::new();
+    let router = store.executor.router();
+    let region = RegionId::new(2).expect("not zero");
+    lock_secondary(&store, "k");
+    // The locks of the region are scanned after it has a timestamp of its term.
+    while !store.executor.may_have_orphans() {
+        store.clock.advance(Duration::from_secs(1));
+        block_on(router.inspect(region));
+        router.on_timestamp(store.clock.now(), at(START_MS + 1));
+        thread::yield_now();
+    }
+    assert_eq!(orphans(&store, START_MS + TTL_MS), [[] as [Key; 0]; 0]);
+    assert_eq!(orphans(&store, START_MS + TTL_MS + 1), [[Key::from("k")]]);
+}
+
+/// Pessimistic locks are kept in memory only, and reads ignore them.
+#[test]
+fn an_expired_pessimistic_lock_met_by_a_writer_is_reported() {
+    let store = Store::new();
+    let lock = |start_ts: Timestamp| {
+        let future = store.executor.lock(&store.ctx, lock_request("k", start_ts.0), Duration::ZERO);
+        block_on(future).expect("the store works")
+    };
+    lock(START).expect("the key is unlocked");
+    assert_eq!(orphans(&store, 2 * START_MS), [[] as [Key; 0]; 0]);
+    lock(START.next()).expect_err("the key is locked");
+    assert_eq!(orphans(&store, 2 * START_MS), [[Key::from("k")]]);
+}
+
+#[test]
+fn a_command_that_meets_an_expired_lock_makes_it_urgent() {
+    let store = Store::new();
+    lock_secondary(&store, "a");
+    let orphans = store.executor.concurrency_manager().orphans();
+    let is_urgent = || block_on(async { poll!(Box::pin(orphans.urgent())) }).is_ready();
+    read(&store, "a", at(START_MS + TTL_MS)).expect_err("it is locked");
+    assert!(!is_urgent(), "the lock has not expired");
+    read(&store, "a", at(START_MS + TTL_MS + 1)).expect_err("it is locked");
+    assert!(is_urgent());
+    assert!(!is_urgent(), "the signal is sent once");
+}
+
+fn check(store: &Store) -> Result<KeyResult<TxnStatus>, Error> {
+    let command = CheckStatus {
+        primary: "primary".into(),
+        lock_ts: START,
+        caller_start_ts: START.next(),
+        current_ts: START.next(),
+        rollback_if_not_exist: false,
+        force_sync_commit: false,
+        resolving_pessimistic_lock: false,
+        verify_is_primary: true,
+    };
+    block_on(store.executor.check_status(&store.ctx, command))
+}
+
+/// Clients lock their keys in any order, and some fail if the primary is not found.
+#[test]
+fn a_status_check_waits_for_a_missing_primary() {
+    let store = Store::new();
+    thread::scope(|threads| {
+        let status_check = threads.spawn(|| check(&store));
+        let prewrite = prewrite(&[("primary", MutationOp::Put("new".into()))], START.0);
+        let reply = block_on(store.executor.write(&store.ctx, prewrite));
+        reply.expect("the store works").expect("no conflict");
+        while !status_check.is_finished() {
+            store.clock.advance(PRIMARY_WAIT_MAX / 100);
+            thread::yield_now();
+        }
+        let status = status_check.join().expect("no panic").expect("the store works");
+        assert!(matches!(status, Ok(TxnStatus::Alive { .. })), "{status:?}");
+    });
+}
+
+#[test]
+fn a_status_check_reports_a_primary_that_never_appears() {
+    let store = Store::new();
+    thread::scope(|threads| {
+        let status_check = threads.spawn(|| check(&store));
+        while !status_check.is_finished() {
+            store.clock.advance(PRIMARY_WAIT_MAX);
+            thread::yield_now();
+        }
+        let status = status_check.join().expect("no panic").expect("the store works");
+        assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
+    });
+}

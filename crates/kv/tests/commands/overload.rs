@@ -1,0 +1,348 @@
+//! Overload: admission control, response limits, and cancellation of long reads.
+
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
+use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
+use kiva_base::{Clock, Key, RegionError, Timestamp};
+use kiva_kv::limits::LONG_READS_MAX;
+use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor, Options};
+use kiva_raftstore::observer::{RegionEvent, RegionObserver};
+use kiva_txn::{
+    BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
+};
+
+use crate::support::{self, InlinePool, SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
+
+/// Pool that holds its jobs until the test releases them.
+#[derive(Default)]
+struct ManualPool(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+
+impl BlockingPool for ManualPool {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        self.0.lock().expect("no panic").push(job);
+    }
+}
+
+impl ManualPool {
+    fn release(&self) {
+        let jobs = std::mem::take(&mut *self.0.lock().expect("no panic"));
+        jobs.into_iter().for_each(|job| job());
+    }
+}
+
+/// Returns a second executor for the replicas of a store, and its pool.
+fn executor_with_manual_pool(store: &Store, options: Options) -> (Executor, Arc<ManualPool>) {
+    let (router, pool) = (store.executor.router().clone(), Arc::new(ManualPool::default()));
+    let executor =
+        Executor::new(ApiVersion::V1, router, store.clock.clone(), pool.clone(), options);
+    (executor, pool)
+}
+
+fn poll<T>(future: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+    match future.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+fn busy_reason<T>(result: Result<T, Error>) -> String {
+    match result.map(drop) {
+        Err(Error::Region(RegionError::ServerIsBusy { reason })) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn put(value: &str) -> RawBatchPut {
+    let value = value.to_owned().into();
+    RawBatchPut {
+        cf: String::new(),
+        for_cas: false,
+        pairs: vec![PutPair { key: "k".into(), value, ttl_s: 0 }],
+    }
+}
+
+fn ctx_with_deadline(store: &Store) -> CommandContext {
+    let deadline = Some(store.clock.now() + Duration::from_secs(1));
+    CommandContext { deadline, ..store.ctx.clone() }
+}
+
+#[test]
+fn long_reads_above_the_limit_are_rejected_and_others_are_not() {
+    let store = Store::new();
+    store.put("k", "value");
+    let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
+    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    let mut waiting: Vec<_> = (0..LONG_READS_MAX).map(|_| read()).collect();
+    assert!(waiting.iter_mut().all(|read| poll(read.as_mut()).is_none()));
+
+    let refused = poll(read().as_mut()).expect("rejected without waiting");
+    assert_eq!(busy_reason(refused), format!("{LONG_READS_MAX} long reads are in flight"));
+    let get = RawGet { cf: String::new(), key: "k".into() };
+    assert!(block_on(executor.read(&store.ctx, get)).expect("a read").is_some());
+    block_on(executor.write(&store.ctx, put("new"))).expect("a write");
+    assert_eq!(executor.stats().rejected, 1);
+
+    pool.release();
+    for read in waiting {
+        assert_eq!(block_on(read).expect("admitted").len(), 1);
+    }
+    assert_eq!(executor.stats().in_flight, 0);
+}
+
+/// A response is complete, or the request fails.
+#[test]
+fn unsent_results_block_further_long_reads() {
+    let store = Store::new();
+    store.put("k", "value");
+    let (executor, pool) =
+        executor_with_manual_pool(&store, Options { read_memory_max: 6, ..Options::new(7) });
+    let read = || executor.read(&store.ctx, scan("", "", 10));
+    let (mut first, mut second) = (pin!(read()), pin!(read()));
+    assert!(poll(first.as_mut()).is_none() && poll(second.as_mut()).is_none());
+    pool.release();
+    assert_eq!(busy_reason(block_on(second)), "long reads take 128 bytes");
+    assert_eq!(busy_reason(block_on(read())), "long reads take 128 bytes");
+    assert_eq!(block_on(first).expect("the first read is complete").len(), 1);
+    let mut third = pin!(read());
+    assert!(poll(third.as_mut()).is_none());
+    pool.release();
+    assert_eq!(block_on(third).expect("memory is available again").len(), 1);
+}
+
+/// Returns forty keys and a value of one kilobyte.
+fn pairs() -> (Vec<String>, String) {
+    ((0..40).map(|number| format!("k{number:02}")).collect(), "v".repeat(1_000))
+}
+
+/// Returns a second executor for the replicas of a store, whose responses fit ten such pairs.
+fn executor_with_small_responses(store: &Store) -> Executor {
+    let (router, clock) = (store.executor.router().clone(), store.clock.clone());
+    let options = Options { response_size_max: 10_500, ..Options::new(7) };
+    Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options)
+}
+
+fn is_too_large<T>(result: Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Region(RegionError::ResponseTooLarge { limit: 10_500 })))
+}
+
+#[test]
+fn a_response_is_complete_or_refused() {
+    let store = Store::new();
+    let (keys, value) = pairs();
+    keys.iter().for_each(|key| store.put(key, &value));
+    let executor = executor_with_small_responses(&store);
+    let scan = |limit| block_on(executor.read(&store.ctx, scan("", "", limit)));
+    assert_eq!(scan(10).expect("it fits").len(), 10);
+    assert!(is_too_large(scan(11)));
+    let get = |count| {
+        let keys = keys.iter().take(count).map(|key| key.clone().into()).collect();
+        block_on(executor.read(&store.ctx, RawBatchGet { cf: String::new(), keys }))
+    };
+    assert_eq!(get(10).expect("it fits").len(), 10);
+    assert!(is_too_large(get(11)));
+}
+
+#[test]
+fn a_transactional_response_is_complete_or_refused() {
+    let store = Store::new();
+    let (keys, value) = pairs();
+    let put = |key: &String| (key.clone(), MutationOp::Put(value.clone().into()));
+    let puts: Vec<_> = keys.iter().map(put).collect();
+    let puts: Vec<_> = puts.iter().map(|(key, op)| (key.as_str(), op.clone())).collect();
+    let written = block_on(store.executor.write(&store.ctx, prewrite(&puts, 10)));
+    written.expect("a write").expect("no conflict");
+    let keys: Vec<Key> = keys.into_iter().map(Key::from).collect();
+    let executor = executor_with_small_responses(&store);
+    let own = |count| {
+        // A key may be requested several times, and its value counts each time.
+        let keys = vec![keys[0].clone(); count];
+        let own = BufferBatchGet { keys, start_ts: Timestamp(10) };
+        block_on(executor.read(&store.ctx, own)).map(|found| found.expect("its own").len())
+    };
+    assert_eq!(own(10).ok(), Some(10));
+    assert!(is_too_large(own(11)));
+    let commit = Commit { keys: keys.clone(), start_ts: Timestamp(10), commit_ts: Timestamp(11) };
+    block_on(store.executor.write(&store.ctx, commit)).expect("a write").expect("its locks");
+
+    let lock = |count| {
+        let keys = vec![(keys[0].clone(), Assertion::None); count];
+        let lock = PessimisticLock { keys, ..lock_request("k00", 30) };
+        block_on(executor.lock(&store.ctx, lock, Duration::ZERO)).map(|locked| locked.is_ok())
+    };
+    assert!(is_too_large(lock(11)));
+    assert_eq!(lock(10).ok(), Some(true));
+
+    let version = Timestamp(20);
+    let scan = |limit, key_only| {
+        let scan = Scan { limit, version, key_only, ..Scan::default() };
+        block_on(executor.read(&store.ctx, scan)).map(|found| found.expect("no lock").len())
+    };
+    assert_eq!((scan(10, false).ok(), scan(40, true).ok()), (Some(10), Some(40)));
+    assert!(is_too_large(scan(11, false)));
+    let get = |count| {
+        let get = kiva_txn::BatchGet { keys: keys[..count].to_vec(), version };
+        block_on(executor.read(&store.ctx, get)).map(|found| found.expect("no lock").len())
+    };
+    assert_eq!(get(10).ok(), Some(10));
+    assert!(is_too_large(get(11)));
+}
+
+/// The limit of 10,500 bytes has room for 82 pairs, however small they are.
+#[test]
+fn pairs_count_as_well_as_bytes() {
+    let store = Store::new();
+    store.put("k", "v");
+    let executor = executor_with_small_responses(&store);
+    let scan = |count| {
+        let ranges = vec![("k".into(), "l".into()); count];
+        let order = kiva_engine::Order::Forward;
+        let scan = RawBatchScan { cf: String::new(), ranges, limit: 9, key_only: true, order };
+        block_on(executor.read(&store.ctx, scan))
+    };
+    assert_eq!(scan(82).expect("they fit").len(), 82);
+    assert!(is_too_large(scan(83)));
+    let keys = vec![Key::from("k"); 83];
+    assert!(is_too_large(block_on(
+        executor.read(&store.ctx, RawBatchGet { cf: String::new(), keys })
+    )));
+}
+
+#[test]
+fn locks_count_in_a_response() {
+    let store = Store::new();
+    let (keys, _) = pairs();
+    let keys: Vec<_> = keys.iter().map(|key| key.repeat(100)).collect();
+    let deletes: Vec<_> = keys.iter().map(|key| (key.as_str(), MutationOp::Delete)).collect();
+    let written = block_on(store.executor.write(&store.ctx, prewrite(&deletes, 10)));
+    written.expect("a write").expect("no conflict");
+    let (executor, version) = (executor_with_small_responses(&store), Timestamp(20));
+    let get = |count| {
+        let get = kiva_txn::BatchGet { keys: vec![keys[0].clone().into(); count], version };
+        block_on(executor.read(&store.ctx, get))
+    };
+    assert!(get(10).is_ok() && is_too_large(get(20)));
+    let scan = Scan { limit: 40, version, ..Scan::default() };
+    assert!(is_too_large(block_on(executor.read(&store.ctx, scan))));
+    let (start, end) = (Key::default(), Key::default());
+    let locks = kiva_txn::ScanLock { start, end, max_version: version, limit: usize::MAX };
+    assert!(is_too_large(block_on(executor.read(&store.ctx, locks))));
+}
+
+#[test]
+fn mvcc_info_ends_before_it_is_too_large() {
+    let store = Store::new();
+    for start in (10..).step_by(10).take(12) {
+        let put = prewrite(&[("k", MutationOp::Put("v".repeat(1_000).into()))], start);
+        block_on(store.executor.write(&store.ctx, put)).expect("a write").expect("no lock");
+        let (start_ts, commit_ts) = (Timestamp(start), Timestamp(start + 1));
+        let commit = Commit { keys: vec!["k".into()], start_ts, commit_ts };
+        block_on(store.executor.write(&store.ctx, commit)).expect("a write").expect("its lock");
+    }
+    let info_request = || MvccByKey { key: "k".into() };
+    let records = |executor: &Executor| {
+        let found = block_on(executor.read(&store.ctx, info_request())).expect("a read");
+        found.expect("it may be a key").records.len()
+    };
+    assert_eq!(
+        (records(&store.executor), records(&executor_with_small_responses(&store))),
+        (12, 10)
+    );
+}
+
+/// Transactions can still be committed, which releases their locks for others.
+#[test]
+fn commits_are_admitted_while_writes_are_at_their_limit() {
+    let store = Store::new();
+    let (executor, _) =
+        executor_with_manual_pool(&store, Options { write_memory_max: 1, ..Options::new(7) });
+    let write = prewrite(&[("t", MutationOp::Put("value".into()))], 10);
+    block_on(executor.write(&store.ctx, write)).expect("a write").expect("the key is unlocked");
+
+    // This leader gets no timestamp, so a calculated commit waits.
+    let status = store.executor.router().regions().remove(0);
+    let (region, term) = (status.region.id, status.term);
+    executor.concurrency_manager().on_event(&RegionEvent::BecameLeader { region, term });
+    let large = prewrite(&[("k", MutationOp::Put("large".into()))], 20);
+    let large = Prewrite { mode: CommitMode::OnePhase, ..large };
+    let mut large_write = Box::pin(executor.write(&store.ctx, large));
+    assert!(poll(large_write.as_mut()).is_none());
+    assert_eq!(
+        busy_reason(block_on(executor.write(&store.ctx, put("more")))),
+        "writes take 6 bytes"
+    );
+    let commit =
+        Commit { keys: vec!["t".into()], start_ts: Timestamp(10), commit_ts: Timestamp(11) };
+    block_on(executor.write(&store.ctx, commit)).expect("a commit").expect("it is locked");
+    drop(large_write);
+    block_on(executor.write(&store.ctx, put("more"))).expect("memory is available again");
+}
+
+#[test]
+fn a_queued_long_read_is_cancelled_by_its_deadline_or_a_disconnect() {
+    let store = Store::new();
+    store.put("k", "value");
+    let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
+    let ctx = ctx_with_deadline(&store);
+    let mut expired = pin!(executor.read(&ctx, scan("", "", 10)));
+    let mut disconnected = Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    assert!(poll(expired.as_mut()).is_none() && poll(disconnected.as_mut()).is_none());
+    drop(disconnected);
+    store.clock.advance(Duration::from_secs(2));
+    pool.release();
+    assert_eq!(busy_reason(block_on(expired)), DEADLINE_EXCEEDED);
+    assert_eq!(executor.stats().in_flight, 0);
+}
+
+#[test]
+fn slow_commands_are_counted() {
+    let store = Store::new();
+    store.put("k", "value");
+    let options = Options { slow_query_threshold: Some(SLOW_FROM), ..Options::new(7) };
+    let (executor, pool) = executor_with_manual_pool(&store, options);
+    let mut slow = [(); 2].map(|()| Box::pin(executor.read(&store.ctx, scan("", "", 10))));
+    assert!(slow.iter_mut().all(|read| poll(read.as_mut()).is_none()));
+    store.clock.advance(Duration::from_secs(2));
+    let mut quick = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    assert!(poll(quick.as_mut()).is_none());
+    pool.release();
+    slow.into_iter().for_each(|read| drop(block_on(read).expect("a read")));
+    block_on(quick).expect("a read");
+    assert_eq!(executor.stats().slow, 2);
+}
+
+#[test]
+fn totals_have_the_stages_and_refusals_of_all_threads() {
+    use kiva_kv::{CommandKind, CommandStage, RefusalReason};
+    let store = Store::new();
+    let before = store.executor.totals();
+    std::thread::scope(|scope| {
+        for key in ["a", "b", "c"] {
+            let store = &store;
+            scope.spawn(move || store.put(key, "value"));
+        }
+    });
+    let written = store.executor.totals().since(&before);
+    let visits = |stage| written.of(CommandKind::RawPut).stage(stage).count();
+    assert_eq!(CommandStage::ALL.map(visits), [3, 0, 3, 0, 3, 3]);
+    assert!(store.executor.router().timings().log_sync.snapshot().count() > 0);
+
+    let (executor, pool) = executor_with_manual_pool(&store, Options::new(7));
+    let mut queued = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    assert!(poll(queued.as_mut()).is_none());
+    let misrouted = kiva_kv::CommandContext { region: 99, ..store.ctx.clone() };
+    assert!(block_on(executor.read(&misrouted, scan("", "", 10))).is_err());
+    store.clock.advance(Duration::from_millis(30));
+    pool.release();
+    block_on(queued).expect("a read");
+    let totals = executor.totals();
+    let scans = totals.of(CommandKind::RawScan);
+    assert_eq!(totals.all(), *scans);
+    assert_eq!((scans.took.count(), scans.took.sum, scans.found_bytes), (2, 30_000, 18));
+    assert_eq!(scans.stages.map(|stage| stage.sum), [0, 0, 0, 30_000, 0, 0]);
+    let refused = RefusalReason::ALL.into_iter().filter(|reason| totals.refused(*reason) > 0);
+    assert_eq!(Vec::from_iter(refused), [RefusalReason::RegionNotFound]);
+}

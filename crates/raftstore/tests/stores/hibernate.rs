@@ -1,0 +1,305 @@
+//! Hibernation: idle regions cause no load, and fail over as fast as busy ones.
+
+use kiva_base::{Epoch, KeyRange, Region, Timestamp};
+use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::limits::CONCURRENT_ELECTIONS_MAX;
+use kiva_raftstore::message::AdminCommand;
+use kiva_raftstore::options::Options;
+use kiva_raftstore::router::RequestContext;
+use kiva_raftstore::transport::Content;
+
+use crate::cluster::machine::Machine;
+use crate::cluster::{self, TestCluster, full_region, peer, region_id};
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Creates three stores with this many hibernating regions; the peers on store 1 lead.
+fn hibernating(regions: usize) -> TestCluster {
+    hibernating_with(Options { hibernate_ticks: 20, ..Options::new(7) }, regions)
+}
+
+fn hibernating_with(options: Options, regions: usize) -> TestCluster {
+    let mut cluster =
+        TestCluster::of(options, (1..=3).map(|number| (number, vec![full_region(3)])));
+    cluster.elect(1);
+    if regions > 1 {
+        cluster.split(1, &full_region(3), &KEYS[..regions - 1]).expect("the region can be split");
+    }
+    cluster.tick(60);
+    assert_eq!(awake(&cluster), 0, "awake peers");
+    cluster
+}
+
+/// Returns the number of awake peers.
+fn awake(cluster: &TestCluster) -> usize {
+    let statuses = cluster.stores.values().flat_map(|store| store.opened.loops[0].store.statuses());
+    statuses.filter(|status| !status.raft.is_quiescent).count()
+}
+
+/// Returns the number of messages sent during this many ticks.
+fn sent(cluster: &mut TestCluster, ticks: u32) -> usize {
+    cluster.sent.clear();
+    cluster.tick(ticks);
+    cluster.sent.len()
+}
+
+#[test]
+fn many_idle_regions_cost_as_many_messages_as_one() {
+    let (mut one, mut many) = (hibernating(1), hibernating(5));
+    // Every other tick, each store sends a heartbeat to the stores with which it shares leaders or
+    // followers.
+    assert_eq!(sent(&mut one, 40), 4 * 20);
+    assert_eq!(sent(&mut many, 40), 4 * 20);
+    assert!(many.sent.iter().all(|envelope| envelope.content == Content::StoreAlive));
+}
+
+#[test]
+fn the_first_request_wakes_a_hibernating_region() {
+    let mut cluster = hibernating(5);
+    assert_eq!(
+        cluster.replica(1, "b").map(|it| it.region().id),
+        Ok(cluster.peer_for_key(2, "b").region.id)
+    );
+    cluster::put(&mut cluster, 1, "b").unwrap();
+    assert_eq!(
+        cluster.stored_value(3, "b").as_deref(),
+        None,
+        "a follower hears of the commit later"
+    );
+    assert_eq!(awake(&cluster), 3, "the other regions still hibernate");
+    cluster.tick(2);
+    assert_eq!(cluster.stored_value(3, "b").as_deref(), Some("value"));
+    // Reads keep the region awake, although the lease saves them any message.
+    for _ in 0..40 {
+        let replica = cluster.replica(1, "c").unwrap();
+        cluster.run(replica.read_view()).unwrap();
+        cluster.tick(1);
+    }
+    assert_eq!(awake(&cluster), 3);
+    cluster.tick(60);
+    assert_eq!(awake(&cluster), 0);
+}
+
+#[test]
+fn hibernating_regions_of_a_dead_store_elect_new_leaders_in_time() {
+    let mut cluster = hibernating(5);
+    let dead = cluster.stores.remove(&1).unwrap();
+    // The longest election timeout is twice the shortest one, and an election ends in the tick in
+    // which it begins. One more tick each for the last heartbeat and for split votes.
+    let leaders = |cluster: &TestCluster| {
+        cluster.regions(2).iter().filter(|it| it.2.is_some_and(|it| it != 1)).count()
+    };
+    let mut ticks = 0;
+    while leaders(&cluster) < 5 {
+        cluster.tick(1);
+        ticks += 1;
+        assert!(ticks <= 2 * 20, "{} of 5 regions are led", leaders(&cluster));
+    }
+    // The remaining peers hibernate again, and wake when the store returns.
+    cluster.tick(60);
+    assert_eq!(awake(&cluster), 0);
+    cluster.start(1, dead.machine).unwrap();
+    cluster.tick(30);
+    assert!(cluster.regions(1).iter().all(|region| region.2.is_some_and(|it| it != 1)));
+    cluster.tick(60);
+    assert_eq!(awake(&cluster), 0);
+}
+
+/// The first of five stores fails. It has a peer of one region. The other region shares a store
+/// with that one, and stays in hibernation.
+#[test]
+fn a_dead_store_wakes_only_regions_with_a_peer_there() {
+    let region = |id, start: &'static str, end: &'static str, stores: [u64; 3]| Region {
+        id: region_id(id),
+        range: KeyRange::new(start, end).unwrap(),
+        epoch: Epoch::FIRST,
+        peers: stores.map(peer).to_vec(),
+    };
+    let regions = [region(2, "", "m", [1, 2, 3]), region(3, "m", "", [3, 4, 5])];
+    let options = Options { hibernate_ticks: 20, ..Options::new(7) };
+    let mut cluster = TestCluster::of(options, (1..=5).map(|number| (number, regions.to_vec())));
+    cluster.tick(60);
+    let leader = |cluster: &TestCluster, on, key| {
+        cluster.peer_for_key(on, key).leader.map(|leader| leader.store.get())
+    };
+    let from = leader(&cluster, 2, "a").expect("there is a leader");
+    if from != 1 {
+        let transfer = AdminCommand::TransferLeader(peer(1));
+        cluster.run(cluster.router(from).admin(regions[0].id, regions[0].epoch, transfer)).unwrap();
+    }
+    cluster.tick(60);
+    assert_eq!((awake(&cluster), leader(&cluster, 2, "a")), (0, Some(1)));
+    cluster.stores.remove(&1);
+    let mut most = 0;
+    for _ in 0..40 {
+        cluster.tick(1);
+        most = awake(&cluster).max(most);
+    }
+    assert_eq!(most, 2, "the members that are left");
+    assert!(leader(&cluster, 2, "a").is_some_and(|leader| leader != 1));
+}
+
+#[test]
+fn a_lost_hibernate_message_causes_no_election() {
+    let mut cluster = hibernating(1);
+    let term = cluster.peer_info(1).term;
+    cluster.put(1, "k", "v").unwrap();
+    cluster.message_filter = Box::new(|envelope| {
+        !matches!(envelope.content, Content::Hibernate { .. }) || envelope.to.store.get() != 3
+    });
+    cluster.tick(200);
+    assert_eq!((cluster.leader(), cluster.peer_info(1).term), (Some(1), term));
+    cluster.heal();
+    cluster.tick(60);
+    assert_eq!(awake(&cluster), 0);
+}
+
+/// The others could not reach it, replaced it, and are alive on the same stores as before. Its next
+/// message is answered with the notice of its removal. Seed 300079 of the simulator.
+#[test]
+fn a_leader_replaced_during_hibernation_learns_of_it() {
+    replace_hibernating_leader(20);
+}
+
+/// The leader would hibernate again before it notices that it has no followers. Seed 12001433 of
+/// the simulator's `large-bank`.
+#[test]
+fn a_replaced_leader_stays_awake_for_an_election_timeout() {
+    replace_hibernating_leader(1);
+}
+
+fn replace_hibernating_leader(hibernate_ticks: u64) {
+    const REPORT_TICKS: u32 = 50;
+    let options = Options { report_ticks: REPORT_TICKS.into(), hibernate_ticks, ..Options::new(7) };
+    let mut cluster = hibernating_with(options, 2);
+    let region = Region::clone(&cluster.peer_for_key(1, "z").region);
+    let asleep = region.id;
+    cluster.message_filter = Box::new(move |it| {
+        it.region != asleep || (it.from.store.get() != 1 && it.to.store.get() != 1)
+    });
+    cluster.tick(4 * REPORT_TICKS);
+    let leader = cluster.peer_for_key(2, "z").leader.expect("there is a new leader").store.get();
+    assert_ne!(leader, 1);
+    let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(region.peers[0])]);
+    cluster.run(cluster.router(leader).admin(asleep, region.epoch, change)).expect("it leads");
+    assert_eq!(cluster.regions(1).len(), 2, "the old leader still hibernates");
+    cluster.heal();
+    cluster.tick(2 * REPORT_TICKS);
+    assert_eq!(cluster.regions(1).len(), 1);
+}
+
+/// A store that was away when the region was created has no peer to wake. Seed 300093 of the
+/// simulator.
+#[test]
+fn a_hibernating_leader_creates_a_missing_peer() {
+    let options = Options { report_ticks: 50, hibernate_ticks: 20, ..Options::new(7) };
+    let mut cluster =
+        TestCluster::of(options, (1..=2).map(|number| (number, vec![full_region(3)])));
+    cluster.elect(1);
+    cluster.tick(100);
+    assert_eq!(awake(&cluster), 0, "the others hibernate without it");
+    cluster.start(3, Machine::default()).unwrap();
+    cluster.tick(100);
+    assert_eq!(cluster.regions(3), cluster.regions(1));
+}
+
+#[test]
+fn a_stale_read_wakes_a_hibernating_replica() {
+    let mut cluster = hibernating(1);
+    let header = RequestContext { replica_read: true, ..cluster.request_context(2) };
+    let replica = cluster.router(2).replica(&header).unwrap();
+    assert!(replica.stale_read_view(Timestamp(9)).is_err(), "the timestamp is not safe yet");
+    cluster.run_until_idle();
+    assert!(!cluster.status(1).raft.is_quiescent, "the leader has to update the safe timestamp");
+}
+
+#[test]
+fn peers_of_a_starting_store_wake_gradually() {
+    let mut cluster = hibernating(5);
+    cluster.crash(1);
+    assert_eq!(cluster.regions(1).len(), 5);
+    cluster.tick(1);
+    assert!(awake(&cluster) >= 5);
+    cluster.tick(100);
+    let is_led = |cluster: &TestCluster| cluster.regions(1).iter().all(|region| region.2.is_some());
+    assert!(is_led(&cluster));
+    assert_eq!(awake(&cluster), 0);
+}
+
+/// An iteration takes longer than many ticks. Leaders that sent heartbeats in every iteration would
+/// get replies in every iteration, and never become idle.
+#[test]
+fn regions_hibernate_on_overloaded_stores() {
+    let mut cluster = hibernating(5);
+    for key in ["A", "a", "b", "c", "d"] {
+        cluster::put(&mut cluster, 1, key).unwrap();
+    }
+    assert_eq!(awake(&cluster), 15);
+    for _ in 0..8 {
+        cluster.clock.advance(cluster.options.tick * 20);
+        cluster.run_until_idle();
+    }
+    assert_eq!(awake(&cluster), 0);
+}
+
+/// Creates three stores with 400 hibernating regions led by store 1, and returns a key of each
+/// region.
+fn many_hibernating() -> (TestCluster, Vec<String>) {
+    let mut cluster = hibernating(1);
+    let keys: Vec<_> = (0..400).map(|number| format!("k{number:03}")).collect();
+    let split_keys: Vec<_> = keys[1..].iter().map(String::as_str).collect();
+    cluster.split(1, &full_region(3), &split_keys).expect("the region can be split");
+    cluster.tick(60);
+    assert_eq!((leaderless(&cluster), awake(&cluster)), (0, 0));
+    (cluster, keys)
+}
+
+/// Returns the number of regions without a leader known to store 2.
+fn leaderless(cluster: &TestCluster) -> usize {
+    cluster.regions(2).iter().filter(|it| it.2.is_none()).count()
+}
+
+/// If all regions campaigned together, votes would arrive too late for each of them.
+#[test]
+fn concurrent_elections_are_limited() {
+    let (mut cluster, _) = many_hibernating();
+    // Without any messages, no election ends.
+    cluster.message_filter = Box::new(|_| false);
+    cluster.tick(30);
+    assert_eq!(leaderless(&cluster), CONCURRENT_ELECTIONS_MAX);
+    // Store 1 has woken all regions that it led. On the other stores, more elections would only
+    // slow each other down.
+    assert_eq!(awake(&cluster), 400 + 2 * CONCURRENT_ELECTIONS_MAX);
+    // Regions that cannot elect a leader do not block the others forever.
+    cluster.tick(80);
+    assert_eq!(leaderless(&cluster), 400);
+    cluster.heal();
+    cluster.tick(100);
+    assert_eq!(leaderless(&cluster), 0);
+}
+
+/// All stores have restarted, and most regions were not woken yet. Their election timeouts have
+/// passed like any other, so they campaign and vote at once.
+#[test]
+fn a_requested_region_elects_its_leader_first() {
+    let (mut cluster, keys) = many_hibernating();
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.message_filter = Box::new(|_| false);
+    cluster.tick(30);
+    cluster.heal();
+    assert_eq!(leaderless(&cluster), 400);
+    for key in &keys {
+        cluster::put(&mut cluster, 1, key).expect_err("the store leads no region yet");
+    }
+    cluster.tick(2);
+    // A peer that lost its election waits for another timeout.
+    let left = leaderless(&cluster);
+    assert!(left <= CONCURRENT_ELECTIONS_MAX, "{left} of 400 regions have no leader");
+}
+
+#[cfg(feature = "seeded-bugs")]
+#[test]
+fn an_unnoticed_store_failure_is_detected() {
+    let test = hibernating_regions_of_a_dead_store_elect_new_leaders_in_time;
+    assert!(cluster::detects(kiva_raftstore::flaw::StoreFlaw::DeadStoreIgnored, test));
+}

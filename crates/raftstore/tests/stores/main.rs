@@ -1,0 +1,19 @@
+//! Replication, splits, merges and crashes on a few stores.
+
+mod apply;
+mod cluster;
+mod consistency_check;
+mod crash;
+mod hibernate;
+mod leader_memory;
+mod loops;
+mod members;
+mod merges;
+mod message_count;
+mod peers;
+mod region_size;
+mod snapshots;
+mod splits;
+mod stale_read;
+mod store;
+mod threads;

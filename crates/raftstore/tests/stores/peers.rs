@@ -1,0 +1,438 @@
+//! Life cycle of a replica: creation, transfer, truncation, replacement and destruction.
+
+use std::sync::Arc;
+
+use kiva_base::{Epoch, Peer, PeerRole, RegionError};
+use kiva_engine::{Cf, Engine, WriteBatch};
+use kiva_raft::{Body, EntryId, Index, Message, NodeId, Round, Term, VoteReason};
+use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::message::AdminCommand;
+use kiva_raftstore::proposal::ProposalError;
+use kiva_raftstore::router::RequestContext;
+use kiva_raftstore::transport::{Content, Envelope};
+
+use crate::cluster::{self, REGION, TestCluster, peer, peer_id, region_id, store_id};
+
+fn change(change: PeerChange) -> AdminCommand {
+    AdminCommand::ChangePeers(vec![change])
+}
+
+fn learner(number: u64) -> Peer {
+    Peer { role: PeerRole::Learner, ..peer(number) }
+}
+
+/// Returns a message to an unknown peer of store 2.
+fn unheard(body: Body) -> Envelope {
+    let node = |number: u64| NodeId::new(number + 100).expect("not zero");
+    Envelope {
+        region: region_id(REGION),
+        from: peer(1),
+        to: peer(2),
+        epoch: Epoch { conf_ver: 2, version: 1 },
+        range: None,
+        content: Content::Raft(Message { from: node(1), to: node(2), term: Term(6), body }),
+    }
+}
+
+/// Covers 2B-initial-msg and OPT-pv-create-peer.
+#[test]
+fn only_messages_to_a_new_member_create_a_peer() {
+    let last = EntryId::new(Term(5), Index(9));
+    let (round, reason) = (Round(1), VoteReason::Timeout);
+    let cases = [
+        (Body::PreVote { last }, true),
+        (Body::Vote { last, reason }, true),
+        (Body::Heartbeat { commit: Index(0), round }, true),
+        (Body::Heartbeat { commit: Index(7), round }, false),
+        (Body::VoteReply { granted: true }, false),
+        (Body::AppendAccepted { matched: last, round }, false),
+        (Body::TimeoutNow { round }, false),
+        (Body::NewerTerm, false),
+    ];
+    for (body, creates) in cases {
+        let mut cluster = TestCluster::with(2, 1);
+        let name = body.name();
+        cluster.stores[&2].opened.inbox.deliver([unheard(body)]);
+        cluster.run_until_idle();
+        assert_eq!(cluster.router(2).regions().len(), usize::from(creates), "{name}");
+    }
+}
+
+/// Covers 2C-apply-uninitialised: a peer that never had a range deletes no data.
+#[test]
+fn an_uninitialized_peer_clears_no_data() {
+    let mut cluster = TestCluster::with(2, 1);
+    let mut foreign = WriteBatch::new();
+    foreign.put(Cf::Local, b"z", b"of the store itself");
+    cluster.store(2).engine.write(&foreign).unwrap();
+    cluster.stores[&2]
+        .opened
+        .inbox
+        .deliver([unheard(Body::PreVote { last: EntryId::new(Term(5), Index(9)) })]);
+    cluster.run_until_idle();
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.tick(10);
+    assert_eq!(cluster.stored_value(2, "k").as_deref(), Some("v"));
+    let view = cluster.store(2).engine.snapshot();
+    assert!(view.get(Cf::Local, b"z").unwrap().is_some());
+}
+
+/// Covers 2C-apply-clears-old (store side), 2C-last-below-snapshot and 2C-read-after-snapshot.
+#[test]
+fn a_snapshot_replaces_the_existing_data() {
+    let mut cluster = TestCluster::new(3);
+    cluster.options.log_entries_max = 10;
+    cluster.options.log_gc_ticks = 2;
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.elect(1);
+    cluster.put(1, "gone", "v").unwrap();
+    cluster.tick(4);
+    assert!(cluster.stored_value(3, "gone").is_some());
+    cluster.isolate(3);
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.delete(Cf::Default, b"gone");
+    let term = cluster.peer_info(1).term;
+    cluster.run(replica.propose(term, batch, Box::new(()))).unwrap();
+    for number in 0..40 {
+        cluster.put(1, &format!("k{number:02}"), "v").unwrap();
+        cluster.tick(1);
+    }
+    cluster.heal();
+    cluster.tick(30);
+    assert_eq!(cluster.stored_value(3, "gone"), None);
+    let status = cluster.status(3);
+    assert!(status.raft.first > Index(40), "the log begins behind the snapshot: {status:?}");
+    assert_eq!(status.state.applied.index, cluster.status(1).state.applied.index);
+    cluster.elect(3);
+    let replica = cluster.router(3).replica(&cluster.request_context(3)).unwrap();
+    let view = cluster.run(replica.read_view()).unwrap();
+    assert!(view.snapshot.get(Cf::Default, b"k39").unwrap().is_some());
+    assert!(view.snapshot.get(Cf::Default, b"gone").unwrap().is_none());
+}
+
+/// Covers 2C-compact-restart and 3B-log-gc-per-region: the truncation is stored in `data`, the
+/// entries are deleted after the next flush, and a crash in between loses nothing.
+#[test]
+fn a_truncation_survives_a_crash_before_the_entries_are_gone() {
+    let mut cluster = TestCluster::new(3);
+    cluster.options.log_entries_max = 10;
+    cluster.options.log_gc_ticks = 2;
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.elect(1);
+    for number in 0..60 {
+        cluster.put(1, &format!("k{number:02}"), "v").unwrap();
+        cluster.tick(1);
+    }
+    cluster.tick(10);
+    for number in 1..=3 {
+        let state = cluster.status(number).state;
+        let behind = state.applied.index.since(state.truncated.index);
+        assert!(behind <= 20, "store {number} keeps {behind} entries");
+        // The engine is flushed, but the log does not know yet.
+        cluster.store(number).engine.flush().unwrap();
+    }
+    let before = cluster.status(2).state;
+    (1..=3).for_each(|number| cluster.crash(number));
+    assert_eq!(cluster.status(2).state.truncated, before.truncated);
+    assert_eq!(cluster.status(2).raft.first, before.truncated.index.next());
+    cluster.elect(2);
+    (1..=3).for_each(|number| cluster.flush(number));
+    cluster.put(2, "late", "v").unwrap();
+    assert_eq!(cluster.stored_value(2, "k00").as_deref(), Some("v"));
+}
+
+/// Covers 3B-add-back-same-store: messages to the newer peer destroy the old one first.
+#[test]
+fn a_newer_peer_on_the_same_store_replaces_a_stale_one() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    cluster.isolate(3);
+    cluster.admin(change(PeerChange::Remove(peer(3)))).unwrap();
+    let newer = Peer { id: peer_id(900), ..peer(3) };
+    cluster.admin(change(PeerChange::Add(newer))).unwrap();
+    assert_eq!(cluster.peer_info(3).peer, peer(3), "it has not heard");
+    cluster.heal();
+    cluster.put(1, "k", "v").unwrap();
+    cluster.tick(20);
+    assert_eq!(cluster.peer_info(3).peer.id, newer.id);
+    assert_eq!(cluster.stored_value(3, "k").as_deref(), Some("v"));
+}
+
+/// Covers 3B-uninitialised-removed: a peer that never received its snapshot is notified like the
+/// others.
+#[test]
+fn an_uninitialized_peer_is_destroyed_when_removed() {
+    let mut cluster = TestCluster::with(2, 1);
+    cluster.elect(1);
+    cluster.message_filter = Box::new(|envelope| {
+        !matches!(&envelope.content, Content::Raft(message)
+            if matches!(message.body, Body::Snapshot(_)))
+    });
+    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.tick(10);
+    assert!(cluster.status(2).record.is_none(), "no snapshot has come");
+    cluster.admin(change(PeerChange::Remove(learner(2)))).unwrap();
+    cluster.heal();
+    cluster.tick(60);
+    let view = cluster.store(2).engine.snapshot();
+    let range = kiva_base::KeyRange::ALL;
+    let mut local = view.iter(Cf::Local, &range, kiva_engine::Order::Forward);
+    assert_eq!(local.next().unwrap(), None);
+}
+
+/// Returns the notice of peer 1 that peer 3 was removed.
+fn removal() -> Envelope {
+    Envelope {
+        region: region_id(REGION),
+        from: peer(1),
+        to: peer(3),
+        epoch: Epoch { conf_ver: 9, version: 1 },
+        range: None,
+        content: Content::Removed,
+    }
+}
+
+/// Covers 3B-destroy-twice: a repeated notice of its removal does a peer no harm.
+#[test]
+fn a_peer_is_destroyed_once() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    cluster.admin(change(PeerChange::Remove(peer(3)))).unwrap();
+    let notice = removal();
+    cluster.stores[&3].opened.inbox.deliver([notice.clone(), notice.clone()]);
+    cluster.run_until_idle();
+    cluster.stores[&3].opened.inbox.deliver([notice]);
+    cluster.tick(10);
+    assert!(cluster.router(3).regions().is_empty());
+    cluster.put(1, "k", "v").unwrap();
+}
+
+/// Covers 3B-self-remove-stop and 3B-router-close: waiters of a destroyed peer are answered.
+#[test]
+fn pending_writes_at_a_removed_peer_are_answered() {
+    let mut cluster = TestCluster::new(3);
+    let term = cluster.elect(1);
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    cluster.isolate(1);
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, b"k", b"v");
+    let mut waiting = Box::pin(replica.propose(term, batch, Box::new(())));
+    assert!(cluster.poll(&mut waiting).is_none());
+    cluster.tick(60);
+    let leader =
+        (2..=3).find(|number| cluster.peer_info(*number).is_serving).expect("a new leader");
+    let (router, epoch) = (cluster.router(leader), cluster.peer_info(leader).region.epoch);
+    let remove = change(PeerChange::Remove(peer(1)));
+    cluster.run(router.admin(region_id(REGION), epoch, remove)).unwrap();
+    cluster.heal();
+    cluster.tick(60);
+    assert!(cluster.router(1).regions().is_empty());
+    let answer = cluster.run(waiting).unwrap_err();
+    assert!(
+        matches!(
+            answer,
+            ProposalError::Unknown | ProposalError::Refused(RegionError::StaleCommand)
+        ),
+        "{answer}"
+    );
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, b"k", b"w");
+    let late = cluster.run(replica.propose(term, batch, Box::new(()))).unwrap_err();
+    assert!(matches!(late, ProposalError::Refused(RegionError::RegionNotFound { .. })), "{late}");
+}
+
+/// The others have elected a leader, and there are no further writes: no new entry replaces the
+/// later ones here. Their latches are released all the same.
+#[test]
+fn a_deposed_leader_releases_latches_of_replaced_entries() {
+    let mut cluster = TestCluster::new(3);
+    let term = cluster.elect(1);
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    cluster.isolate(1);
+    let latch = Arc::new(());
+    for _ in 0..8 {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Default, b"k", b"v");
+        assert!(cluster.poll(replica.propose(term, batch, Box::new(latch.clone()))).is_none());
+    }
+    cluster.tick(60);
+    assert_eq!(Arc::strong_count(&latch), 9, "they may be applied yet");
+    cluster.heal();
+    cluster.tick(60);
+    assert_eq!(Arc::strong_count(&latch), 1);
+}
+
+#[cfg(feature = "seeded-bugs")]
+#[test]
+fn latches_held_forever_are_detected() {
+    let test = a_deposed_leader_releases_latches_of_replaced_entries;
+    assert!(cluster::detects(kiva_raftstore::flaw::StoreFlaw::StaleTermProposalsWait, test));
+}
+
+/// Covers OPT-ri-destroyed: one read waits for confirmation, another until its index is applied.
+#[test]
+fn pending_reads_at_a_removed_peer_are_answered() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    cluster.tick(4);
+    cluster.store(3).is_apply_stalled = true;
+    cluster.put(1, "k", "v").unwrap();
+    let header = RequestContext { replica_read: true, ..cluster.request_context(3) };
+    let replica = cluster.router(3).replica(&header).unwrap();
+    let mut confirmed = Box::pin(replica.read_view());
+    assert!(cluster::poll_once(&mut confirmed).is_none());
+    cluster.tick(4);
+    assert!(cluster.poll(&mut confirmed).is_none(), "its index is not applied");
+    cluster.isolate(3);
+    let mut unconfirmed = Box::pin(replica.read_view());
+    assert!(cluster.poll(&mut unconfirmed).is_none(), "no message gets through");
+    let notice = removal();
+    cluster.stores[&3].opened.inbox.deliver([notice]);
+    cluster.run_until_idle();
+    for reading in [confirmed, unconfirmed] {
+        let answer = cluster.run(reading).err().expect("it is gone");
+        assert!(matches!(answer, RegionError::RegionNotFound { .. }), "{answer}");
+    }
+}
+
+/// Covers OPT-pv-pair-isolated: two peers are removed while they can reach only each other.
+#[test]
+fn two_peers_removed_during_a_partition_disturb_no_election() {
+    let mut cluster = TestCluster::new(5);
+    let term = cluster.elect(1);
+    let is_cut = |store: kiva_base::StoreId| store.get() >= 4;
+    cluster.message_filter =
+        Box::new(move |envelope| is_cut(envelope.from.store) == is_cut(envelope.to.store));
+    for number in [4, 5] {
+        cluster.admin(change(PeerChange::Remove(peer(number)))).unwrap();
+    }
+    cluster.tick(100);
+    assert_eq!(
+        [4, 5].map(|number| cluster.router(number).regions().len()),
+        [1, 1],
+        "no notice has reached them"
+    );
+    cluster.heal();
+    cluster.tick(60);
+    assert_eq!([4, 5].map(|number| cluster.router(number).regions().len()), [0, 0]);
+    assert_eq!((cluster.leader(), cluster.peer_info(1).term), (Some(1), term));
+    cluster.put(1, "k", "v").unwrap();
+}
+
+/// Covers 3B-transfer-epoch and 3B-transfer-snapshotting, and OPT-snap-no-transfer.
+#[test]
+fn leader_transfer_refuses_lagging_targets_and_stale_epochs() {
+    let mut cluster = TestCluster::with(3, 2);
+    cluster.elect(1);
+    let transfer = |to| AdminCommand::TransferLeader(to);
+    let stale = Epoch { conf_ver: 0, version: 1 };
+    let router = cluster.router(1);
+    let refused = cluster.run(router.admin(region_id(REGION), stale, transfer(peer(2))));
+    assert!(matches!(refused, Err(ProposalError::Refused(RegionError::EpochNotMatch { .. }))));
+    cluster.message_filter = Box::new(|envelope| {
+        !matches!(&envelope.content, Content::Raft(message)
+            if matches!(message.body, Body::Snapshot(_)))
+    });
+    cluster.admin(change(PeerChange::Add(peer(3)))).unwrap();
+    cluster.tick(4);
+    let refused = cluster.admin(transfer(peer(3))).unwrap_err().to_string();
+    assert_eq!(refused, "peer 103 is still receiving a snapshot");
+    let refused = cluster.admin(transfer(peer(9))).unwrap_err().to_string();
+    assert_eq!(refused, "peer 109 is not a voter of region 2");
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+/// Some clients give up when notice that a store is busy, but continue when notice the new leader.
+#[test]
+fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    for is_answered in [true, false] {
+        cluster.message_filter = Box::new(|envelope| envelope.to.store != store_id(2));
+        cluster.admin(AdminCommand::TransferLeader(peer(2))).unwrap();
+        let (replica, term) = (cluster.replica(1, "k").unwrap(), cluster.peer_info(1).term);
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Default, b"k", b"v");
+        let mut write = Box::pin(replica.propose(term, batch, Box::new(())));
+        assert_eq!(cluster.poll(&mut write), None);
+        if is_answered {
+            // The transfer fails. The same leader continues, and executes the write.
+            cluster.tick(20);
+            assert_eq!(cluster.poll(&mut write), Some(Ok(())));
+            continue;
+        }
+        cluster.heal();
+        cluster.tick(4);
+        let refused = cluster.poll(&mut write).expect("another one leads");
+        let leader = Some(peer(2));
+        let expected = RegionError::NotLeader { region: region_id(REGION), leader };
+        assert_eq!(refused, Err(expected.into()));
+    }
+}
+
+/// Covers 3B-remove-leader-general: the others elect a leader, and the old one serves no reads.
+#[test]
+fn a_leader_transfers_leadership_before_its_removal() {
+    let mut cluster = TestCluster::new(3);
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    assert!(
+        cluster.admin(change(PeerChange::Remove(peer(1)))).is_err(),
+        "the leader transfers first"
+    );
+    cluster.tick(10);
+    let leader = cluster.leader().expect("a new leader, without an election timeout");
+    assert_ne!(leader, 1);
+    cluster.admin(change(PeerChange::Remove(peer(1)))).unwrap();
+    cluster.tick(10);
+    let refused = cluster.run(replica.read_view()).err().expect("it is gone");
+    assert!(matches!(refused, RegionError::RegionNotFound { .. }), "{refused}");
+    cluster.put(leader, "k", "w").unwrap();
+}
+
+/// Covers 2C-snapshot-gc's store side: an installed snapshot is deleted.
+#[test]
+fn an_installed_snapshot_leaves_no_file() {
+    let mut cluster = TestCluster::with(2, 1);
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.tick(10);
+    assert_eq!(cluster.stored_value(2, "k").as_deref(), Some("v"));
+    let now = kiva_base::Clock::now(&cluster.clock);
+    cluster.stores[&2].snapshot_dir.gc(now).unwrap();
+    assert!(cluster.stores[&2].snapshot_dir.list().is_empty());
+}
+
+/// Covers 2B-duplicate-retry and 2B-batch-order: entries are applied in log order, and the
+/// operations of an entry in theirs.
+#[test]
+fn operations_are_applied_in_log_order() {
+    let mut cluster = TestCluster::new(3);
+    let term = cluster.elect(1);
+    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, b"k", b"1");
+    batch.delete(Cf::Default, b"k");
+    batch.put(Cf::Default, b"k", b"2");
+    batch.put(Cf::Default, b"gone", b"1");
+    batch.delete(Cf::Default, b"gone");
+    let twice = batch.clone();
+    let first = replica.propose(term, batch, Box::new(()));
+    let mut other = WriteBatch::new();
+    other.put(Cf::Default, b"k", b"3");
+    let second = replica.propose(term, other, Box::new(()));
+    let third = replica.propose(term, twice, Box::new(()));
+    let mut all = Box::pin(async { (first.await, second.await, third.await) });
+    let mut answers = cluster.poll(&mut all);
+    while answers.is_none() {
+        answers = cluster.poll(&mut all);
+    }
+    assert_eq!(answers, Some((Ok(()), Ok(()), Ok(()))));
+    assert_eq!(cluster.stored_value(1, "k").as_deref(), Some("2"));
+    assert_eq!(cluster.stored_value(1, "gone"), None);
+}

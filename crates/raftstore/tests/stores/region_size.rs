@@ -1,0 +1,111 @@
+//! Region sizes are known without reading the data, also after splits, merges and snapshots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kiva_raftstore::message::AdminCommand;
+use kiva_raftstore::options::Options;
+
+use crate::cluster::machine::{EngineCall, ObservedEngine};
+use crate::cluster::{self, TestCluster, full_region, put};
+
+const REPORT_TICKS: u32 = 20;
+
+/// Creates three stores, led by the first. Table statistics include all written data, or none.
+fn three(options: Options, tables_know: bool) -> TestCluster {
+    let options = Options { report_ticks: REPORT_TICKS.into(), ..options };
+    let mut cluster =
+        TestCluster::of(options, (1..=3).map(|number| (number, vec![full_region(3)])));
+    if !tables_know {
+        cluster.wrap_engine =
+            Box::new(|engine| Arc::new(ObservedEngine { engine, watch: |_: EngineCall<'_>| {} }));
+        (1..=3).for_each(|number| cluster.crash(number));
+    }
+    cluster.elect(1);
+    cluster
+}
+
+/// Writes twenty pairs on either side of "m".
+fn fill(cluster: &mut TestCluster) {
+    for number in 0..20 {
+        put(cluster, 1, &format!("a{number}")).expect("it leads");
+        put(cluster, 1, &format!("x{number}")).expect("it leads");
+    }
+}
+
+/// Returns the reported number of pairs of each region, in key order.
+fn reported(cluster: &mut TestCluster) -> Vec<u64> {
+    cluster.stores.values_mut().for_each(|store| store.reports.clear());
+    cluster.tick(2 * REPORT_TICKS);
+    newest(cluster)
+}
+
+fn newest(cluster: &TestCluster) -> Vec<u64> {
+    let reports = cluster.stores.values().flat_map(|store| &store.reports);
+    let newest: BTreeMap<_, _> = reports
+        .map(|report| {
+            let start = report.record.region.range.start().clone();
+            (start, report.approximate_size.keys)
+        })
+        .collect();
+    newest.into_values().collect()
+}
+
+#[test]
+fn the_number_of_pairs_is_known_after_a_split_a_restart_and_a_merge() {
+    let mut cluster = three(Options::new(7), true);
+    fill(&mut cluster);
+    assert_eq!(reported(&mut cluster), [40]);
+    let halves = cluster.split(1, &full_region(3), &["m"]).unwrap();
+    assert_eq!(reported(&mut cluster), [20, 20]);
+    (1..=3).for_each(|number| cluster.crash(number));
+    cluster.tick(60);
+    assert_eq!(reported(&mut cluster), [20, 20]);
+    let leader = cluster.peer_for_key(1, "x").leader.expect("it has one").store.get();
+    let into = AdminCommand::Merge(Box::new(halves[0].clone()));
+    let router = cluster.router(leader);
+    cluster.run(router.admin(halves[1].id, halves[1].epoch, into)).unwrap();
+    cluster.tick(20);
+    assert_eq!(reported(&mut cluster), [40]);
+}
+
+/// Recent writes are in no table.
+#[test]
+fn the_halves_of_a_region_begin_with_half_of_what_it_had() {
+    let mut cluster = three(Options::new(7), false);
+    fill(&mut cluster);
+    assert_eq!(reported(&mut cluster), [40]);
+    cluster.stores.values_mut().for_each(|store| store.reports.clear());
+    cluster.split(1, &full_region(3), &["m"]).unwrap();
+    assert_eq!(newest(&cluster), [20, 20], "they are reported at once");
+    assert_eq!(reported(&mut cluster), [20, 20]);
+}
+
+#[test]
+fn a_snapshot_brings_its_number_of_pairs() {
+    let options = Options { log_entries_max: 10, log_gc_ticks: 1, ..Options::new(7) };
+    let mut cluster = three(options, false);
+    cluster.isolate(3);
+    fill(&mut cluster);
+    cluster.tick(5);
+    cluster.heal();
+    cluster.tick(60);
+    assert_eq!(cluster.data(3).len(), 40);
+    cluster.elect(3);
+    assert_eq!(reported(&mut cluster), [40]);
+}
+
+/// An overwritten key is counted again, until the region is read for another reason.
+#[test]
+fn a_consistency_check_corrects_the_number_of_pairs() {
+    for consistency_check_ticks in [1_000_000, 50] {
+        let mut cluster = three(Options { consistency_check_ticks, ..Options::new(7) }, false);
+        cluster.tick(1);
+        for _ in 0..30 {
+            put(&mut cluster, 1, "k").unwrap();
+        }
+        cluster.tick(60);
+        let known = reported(&mut cluster);
+        assert_eq!(known, [if consistency_check_ticks == 50 { 1 } else { 30 }]);
+    }
+}

@@ -1,0 +1,376 @@
+//! A store on its own threads: its shutdown, and its end after the failure of one of them.
+
+use std::future::Future;
+use std::panic::resume_unwind;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use kiva_base::{Clock, Epoch, ManualClock, Peer, RegionError, StoreId};
+use kiva_engine::memory::MemoryEngine;
+use kiva_engine::{Cf, Engine, Op, Size, WriteBatch};
+use kiva_raft::{Body, Index, Message, NodeId, Round, Term};
+use kiva_raftlog::Log;
+use kiva_raftlog::disk::MemoryDisk;
+use kiva_raftstore::lost_peers::LostPeers;
+use kiva_raftstore::mailbox::Inbox;
+use kiva_raftstore::meta::{self, RegionRecord};
+use kiva_raftstore::open;
+use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::{Placement, PlacementCommand, RegionReport, SplitIdRequest};
+use kiva_raftstore::proposal::{Guard, ProposalError};
+use kiva_raftstore::router::{RequestContext, Router};
+use kiva_raftstore::runtime::{LoopParts, StoreThreads};
+use kiva_raftstore::split::NewRegionIds;
+use kiva_raftstore::split::check::SizeBounds;
+use kiva_raftstore::transport::{Content, Envelope, OutgoingSnapshot, Transport};
+
+use crate::cluster::machine::{EngineCall, Machine, ObservedEngine};
+use crate::cluster::{
+    self, REGION, bootstrap_region, full_region, peer, peer_id, region_id, store_id,
+};
+
+/// A cluster of a single store.
+struct Running {
+    router: Router,
+    /// Delivers messages of other stores.
+    inbox: Inbox,
+    clock: ManualClock,
+    threads: StoreThreads,
+    /// Dangling once a thread has ended.
+    is_alive: Weak<()>,
+}
+
+struct Alone;
+
+/// Scheduler that only allocates ids.
+struct IdAllocator {
+    router: Router,
+    next: u64,
+}
+
+impl Transport for Alone {
+    fn send(&mut self, _: StoreId, _: Envelope) {}
+
+    fn flush(&mut self) {}
+
+    fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
+}
+
+impl Placement for IdAllocator {
+    fn report_region(&mut self, _: RegionReport) {}
+
+    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
+
+    fn request_split_ids(&mut self, request: SplitIdRequest) {
+        let region = &request.record.region;
+        let mut ids = Vec::new();
+        for _ in 0..request.count {
+            ids.push(NewRegionIds {
+                region: region_id(self.next),
+                peers: vec![peer_id(self.next)],
+            });
+            self.next += 1;
+        }
+        self.router.on_placement_command(PlacementCommand::SplitIds {
+            region: region.id,
+            epoch: region.epoch,
+            ids,
+        });
+    }
+
+    fn request_timestamp(&mut self, _: kiva_base::Moment) {}
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread::park(),
+        }
+    }
+}
+
+/// Returns an engine with a new region of all keys.
+fn new_engine() -> MemoryEngine {
+    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
+    meta::save_initial_region(full_region(1), &mut batch);
+    engine.write(&batch).expect("memory");
+    engine.flush().expect("memory");
+    engine
+}
+
+fn start(engine: &MemoryEngine, disk: &MemoryDisk) -> Running {
+    start_with(Options::new(1), Arc::new(engine.clone()), disk)
+}
+
+fn start_with(options: Options, port: Arc<dyn Engine>, disk: &MemoryDisk) -> Running {
+    let (clock, alive) = (ManualClock::default(), Arc::new(()));
+    let is_alive = Arc::downgrade(&alive);
+    let log_options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
+    let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
+    let shared: Arc<dyn Clock> = Arc::new(clock.clone());
+    let opened =
+        open::open(store_id(1), &options, &port, opened, shared.clone(), 1, &LostPeers::NONE)
+            .expect("memory");
+    let (router, inbox) = (opened.router, opened.inbox);
+    let loops = opened.loops.into_iter().map(|core| LoopParts {
+        store: core.store,
+        apply: core.apply,
+        mailbox: core.mailbox,
+        transport: Box::new(Alone),
+        placement: Box::new(IdAllocator { router: router.clone(), next: 1_000 }),
+    });
+    let threads =
+        StoreThreads::start(loops.collect(), port, opened.log, shared, alive).expect("memory");
+    while !router.regions()[0].is_serving {
+        // After a restart the store waits until all leases granted before have expired.
+        clock.advance(Duration::from_secs(1));
+        block_on(router.inspect(region_id(REGION)));
+    }
+    Running { router, inbox, clock, threads, is_alive }
+}
+
+type Proposed = Pin<Box<dyn Future<Output = Result<(), ProposalError>> + Send>>;
+
+fn propose(router: &Router, key: &str, guard: Guard) -> Proposed {
+    let header = RequestContext {
+        store: 1,
+        region: REGION,
+        peer: peer(1).id.get(),
+        term: 0,
+        epoch: Some(Epoch::FIRST),
+        replica_read: false,
+    };
+    let replica = router.replica(&header).expect("it leads");
+    let term = router.regions()[0].term;
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, key.as_bytes(), b"v");
+    Box::pin(async move { replica.propose(term, batch, guard).await })
+}
+
+fn has(engine: &MemoryEngine, key: &str) -> bool {
+    engine.snapshot().get(Cf::Default, key.as_bytes()).expect("memory").is_some()
+}
+
+/// Writes keys until one is refused, and returns all results.
+fn write(router: &Router, writer: usize, done: &AtomicUsize) -> Vec<Result<(), ProposalError>> {
+    let mut answers = Vec::new();
+    while answers.last().is_none_or(Result::is_ok) {
+        let key = format!("{writer} {}", answers.len());
+        answers.push(block_on(propose(router, &key, Box::new(()))));
+        done.fetch_add(1, Ordering::Relaxed);
+    }
+    answers
+}
+
+/// Covers OPT-bs-shutdown. A request without a response would block this test forever.
+#[test]
+fn a_shutdown_under_load_answers_every_request_and_joins_its_threads() {
+    let (engine, disk) = (new_engine(), MemoryDisk::new());
+    let Running { router, threads, is_alive, .. } = start(&engine, &disk);
+    let done = AtomicUsize::new(0);
+    let answers: Vec<_> = thread::scope(|scope| {
+        let (router, done) = (&router, &done);
+        let writers: Vec<_> =
+            (0..8).map(|writer| scope.spawn(move || write(router, writer, done))).collect();
+        while done.load(Ordering::Relaxed) < 500 {
+            thread::yield_now();
+        }
+        drop(threads);
+        assert!(is_alive.upgrade().is_none());
+        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+    });
+    let closed = RegionError::Other("store is shutting down".into());
+    let late = block_on(propose(&router, "late", Box::new(())));
+    assert_eq!(late, Err(closed.clone().into()));
+    for (writer, answers) in answers.iter().enumerate() {
+        for (number, answer) in answers.iter().enumerate() {
+            let is_there = has(&engine, &format!("{writer} {number}"));
+            match answer {
+                Ok(()) => assert!(is_there),
+                Err(ProposalError::Refused(refusal)) => {
+                    assert_eq!((refusal, is_there), (&closed, false));
+                }
+                Err(ProposalError::Unknown) => {}
+                Err(error @ ProposalError::CommitTsTooSmall { .. }) => panic!("{error}"),
+            }
+        }
+    }
+    assert_eq!(engine.unsynced(), 0, "the engine was flushed in the end");
+}
+
+/// A guard whose release panics on the thread that does it.
+struct Bomb {
+    router: Router,
+    /// A proposal made at that moment, which no loop will handle.
+    late: Arc<Mutex<Option<Proposed>>>,
+}
+
+impl Drop for Bomb {
+    fn drop(&mut self) {
+        let mut late = propose(&self.router, "late", Box::new(()));
+        assert!(cluster::poll_once(&mut late).is_none());
+        *self.late.lock().expect("nothing panics under it") = Some(late);
+        // Without a panic message: the failure is intended.
+        resume_unwind(Box::new("planned"));
+    }
+}
+
+/// Covers OPT-bs-panic.
+#[test]
+fn a_panicking_loop_stops_the_store_and_answers_every_request() {
+    let (engine, disk) = (new_engine(), MemoryDisk::new());
+    let Running { router, threads, is_alive, .. } = start(&engine, &disk);
+    for number in 0..100 {
+        block_on(propose(&router, &format!("k{number}"), Box::new(()))).unwrap();
+    }
+    let late = Arc::new(Mutex::new(None));
+    let bomb = Bomb { router: router.clone(), late: late.clone() };
+    let last = block_on(propose(&router, "last", Box::new(bomb)));
+    assert_eq!(last, Err(ProposalError::Unknown));
+    let late = late.lock().unwrap().take().expect("created by the guard's release");
+    assert_eq!(block_on(late), Err(ProposalError::Unknown));
+    drop(threads);
+    assert!(is_alive.upgrade().is_none());
+
+    // Power is lost, too: acknowledged writes are in the log, and the others are there or not.
+    let (engine, disk) = (engine.crash(0), disk.crash(&mut |_| 0));
+    let Running { router, threads, .. } = start(&engine, &disk);
+    assert!((0..100).all(|number| has(&engine, &format!("k{number}"))));
+    assert!(!has(&engine, "late"));
+    block_on(propose(&router, "later", Box::new(()))).unwrap();
+    drop(threads);
+}
+
+/// Blocks the readers of the data while closed.
+#[derive(Default)]
+struct Gate {
+    /// True while closed, and the number of arrivals since.
+    state: Mutex<(bool, usize)>,
+    moved: Condvar,
+}
+
+const ALIVE: &str = "nothing panics under it";
+
+impl Gate {
+    fn close(&self) {
+        *self.state.lock().expect(ALIVE) = (true, 0);
+    }
+
+    fn pass(&self) {
+        let mut state = self.state.lock().expect(ALIVE);
+        state.1 += 1;
+        self.moved.notify_all();
+        drop(self.moved.wait_while(state, |(is_closed, _)| *is_closed).expect(ALIVE));
+    }
+
+    fn is_reached(&self) -> bool {
+        self.state.lock().expect(ALIVE).1 > 0
+    }
+}
+
+/// Opens the gate when dropped, even after a failed test: otherwise the store could not stop.
+struct Opening<'a>(&'a Gate);
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().expect(ALIVE).0 = false;
+        self.0.moved.notify_all();
+    }
+}
+
+/// Starts a store whose engine waits at the gate for every operation that `is_held`.
+fn start_behind(
+    gate: &Arc<Gate>,
+    options: Options,
+    is_held: impl Fn(EngineCall<'_>) -> bool + Send + Sync + 'static,
+) -> Running {
+    let machine = Machine::default();
+    bootstrap_region(&machine, full_region(1)).expect("memory");
+    let (engine, gate) = (machine.engine, gate.clone());
+    let watch = move |touch: EngineCall<'_>| {
+        if is_held(touch) {
+            gate.pass();
+        }
+    };
+    start_with(options, Arc::new(ObservedEngine { engine, watch }), &MemoryDisk::new())
+}
+
+/// Covers OPT-bs-priority: a split check reads a region and does not finish.
+#[test]
+fn a_slow_region_scan_delays_no_split() {
+    let gate = Arc::new(Gate::default());
+    // A region of one pair is too large already.
+    let little = Size { bytes: 1, keys: 1 };
+    let region_bounds = SizeBounds { max: little, piece: little };
+    let options = Options { region_bounds, ..Options::new(1) };
+    let Running { router, clock, threads, .. } =
+        start_behind(&gate, options, |touch| matches!(touch, EngineCall::BeforeSnapshot));
+    let opening = Opening(&gate);
+    gate.close();
+    block_on(propose(&router, "a", Box::new(()))).unwrap();
+    while !gate.is_reached() {
+        clock.advance(Duration::from_millis(50));
+        block_on(router.inspect(region_id(REGION)));
+    }
+    // A split has to be durable before the new region serves, which takes long as well.
+    split(&router, Epoch::FIRST.version, "m");
+    drop(opening);
+    drop(threads);
+}
+
+/// Splits the first region, and returns when both parts serve.
+fn split(router: &Router, version: u64, key: &'static str) {
+    let pieces = block_on(router.split(region_id(REGION), version, vec![key.into()]));
+    let pieces = pieces.expect("no other split is in progress");
+    assert_eq!(pieces.len(), 2);
+    let serves = |id| router.regions().iter().any(|it| it.region.id == id && it.is_serving);
+    while !pieces.iter().all(|piece| serves(piece.id)) {
+        thread::yield_now();
+    }
+}
+
+/// Covers OPT-bs-priority: deleting the data of a replaced peer does not finish. On an engine busy
+/// with compactions, a snapshot is as slow.
+#[test]
+fn clearing_data_delays_no_split() {
+    let gate = Arc::new(Gate::default());
+    let clears = |op: Op<'_>| matches!(op, Op::Delete { cf: Cf::Default, .. });
+    let Running { router, inbox, threads, .. } = start_behind(
+        &gate,
+        Options::new(1),
+        move |touch| matches!(touch, EngineCall::Write(batch) if batch.ops().any(clears)),
+    );
+    let opening = Opening(&gate);
+    block_on(propose(&router, "x", Box::new(()))).unwrap();
+    split(&router, Epoch::FIRST.version, "m");
+
+    gate.close();
+    let (from, to) = (peer(2), Peer { id: peer_id(2_000), ..peer(1) });
+    let node = |peer: Peer| NodeId::new(peer.id.get()).expect("not zero");
+    let body = Body::Heartbeat { commit: Index(0), round: Round(1) };
+    let message = Message { from: node(from), to: node(to), term: Term(9), body };
+    let epoch = Epoch { conf_ver: 3, version: 2 };
+    let content = Content::Raft(message);
+    inbox.deliver([Envelope { region: region_id(1_000), from, to, epoch, range: None, content }]);
+    while !gate.is_reached() {
+        thread::yield_now();
+    }
+    split(&router, Epoch::FIRST.version + 1, "c");
+    drop(opening);
+    drop(threads);
+}

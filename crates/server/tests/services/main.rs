@@ -1,0 +1,15 @@
+//! Requests to servers in this process, over real connections.
+
+mod bootstrap;
+mod clients;
+mod cluster;
+mod context;
+mod fields;
+mod http;
+mod large;
+mod members;
+mod memory;
+mod placement;
+mod runtime;
+mod scheduler;
+mod store;
