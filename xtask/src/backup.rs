@@ -33,7 +33,7 @@ const KILLED_SECONDS: u64 = 20;
 /// Longest wait for a process to get to work.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     mib: u64,
     /// Transfers per second.

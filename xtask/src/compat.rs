@@ -1,7 +1,7 @@
 //! The official clients against the binary built here.
 //!
 //! `compat/` is a workspace of its own, because the clients bring old versions of crates that no
-//! other build should need. `compat/run` says how it is run; this chore hands over the path of the
+//! other build should need. `compat/run` says how it is run; this task hands over the path of the
 //! binary that our own tests use.
 
 use std::path::{Path, PathBuf};

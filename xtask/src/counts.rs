@@ -79,7 +79,7 @@ struct Cost {
     allocations: u64,
 }
 
-/// Options of the chore.
+/// Options of the task.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// A binary that was built before; built here when there is none.

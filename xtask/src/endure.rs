@@ -27,7 +27,7 @@ const SMALL_REGIONS: &str = "region-max-bytes = 201326592\nregion-piece-bytes = 
 const LOOKS_MAX: usize = 120;
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     keys: u64,
     value_bytes: u64,

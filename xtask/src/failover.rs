@@ -1,7 +1,7 @@
 //! Unavailability after faults of stores and of whole hosts, as a table.
 //!
 //! The rounds are played by a test of `cli`, `tests/failover`, which describes them; its short form
-//! runs with all other tests. This chore builds the binary and plays the long form against it.
+//! runs with all other tests. This task builds the binary and plays the long form against it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{ci, compat, dist};
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     rounds: usize,
     /// Separated by commas; all of them when empty.

@@ -40,7 +40,7 @@ const ROWS: [(&str, &str, u32); 14] = [
 /// Measurement that prints a table, in a new folder.
 type Table = fn(&Path, &Plan, &Path) -> Result<()>;
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     table: Table,
     /// A binary that was built before; built here when there is none.

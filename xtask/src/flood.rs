@@ -20,7 +20,7 @@ const KEYS: &str = "1000";
 /// The program itself, in MiB, which no budget is for.
 const PROGRAM: u64 = 16;
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     /// In MiB.
     budget: u64,

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{ci, dist};
 
-/// Options of the chore.
+/// Options of the task.
 #[derive(Default)]
 pub(crate) struct Plan {
     binary: Option<PathBuf>,

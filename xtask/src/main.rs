@@ -1,6 +1,6 @@
-//! Chores of the repository, run as `cargo xtask CHORE`.
+//! Tasks of the repository, run as `cargo xtask TASK`.
 //!
-//! | chore | does |
+//! | task | does |
 //! |---|---|
 //! | [`ci`] | runs all checks that a change has to pass, in order |
 //! | [`tidy`] | checks manifests, sources and documents against the house rules |
@@ -16,7 +16,7 @@
 //! | [`backup`] | backs up and restores much data under load, while processes are killed |
 //! | [`failover`] | takes the leader's store away in every way, and prints the unavailability |
 //!
-//! Each chore prints its steps and their duration, and ends with exit status 1 when a check fails.
+//! Each task prints its steps and their duration, and ends with exit status 1 when a check fails.
 //! They need git and cargo; [`counts`] also uses strace and valgrind where they are installed.
 #![expect(clippy::print_stdout, reason = "its answers are for a person at a terminal")]
 
@@ -42,7 +42,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 
 const HELP: &str = "\
-Chores of the repository.
+Tasks of the repository.
 
 cargo xtask ci [--only STEP,...] [--skip STEP,...] [--keep-going]
     all of: fmt, tidy, clippy, doc, test, licenses, in this order
@@ -71,7 +71,7 @@ cargo xtask counts [--binary FILE]
     --binary: one built before
 cargo xtask scale [--regions N,...] [--replicated N] [--busy N,...] [--data-dir DIR]
     memory, processor and restart of a store with 1,000, 10,000 and 100,000
-    regions at rest, and how soon 10,000 on three stores have leaders again when
+    idle regions, and how soon 10,000 on three stores have leaders again when
     one dies; --replicated 0 leaves that out; then writes to 1, 16, 256 and
     4,096 regions; Linux only
 cargo xtask flood [--memory-mib N] [--connections N,...] [--data-dir DIR]
@@ -118,25 +118,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Chore with its options. Runs in the folder of the workspace, and returns false when it found
+/// Task with its options. Runs in the folder of the workspace, and returns false when it found
 /// something wrong.
-type Chore = Box<dyn FnOnce(&Path) -> Result<bool>>;
+type ParsedTask = Box<dyn FnOnce(&Path) -> Result<bool>>;
 
 /// Reads the arguments of `cargo xtask`.
-fn parse(arguments: &[String]) -> Result<Chore> {
-    let (chore, flags) = match arguments.split_first() {
-        Some((chore, flags)) => (chore.as_str(), flags),
+fn parse(arguments: &[String]) -> Result<ParsedTask> {
+    let (task, flags) = match arguments.split_first() {
+        Some((task, flags)) => (task.as_str(), flags),
         None => ("--help", [].as_slice()),
     };
-    /// Reads the options of a chore in its module.
-    macro_rules! chore {
+    /// Reads the options of a task in its module.
+    macro_rules! task {
         ($module:ident) => {{
             let plan = $module::Plan::parse(flags)?;
             Box::new(move |root| $module::run(root, &plan))
         }};
     }
-    Ok(match chore {
-        "ci" => chore!(ci),
+    Ok(match task {
+        "ci" => task!(ci),
         "tidy" => {
             let strictness = tidy::Strictness::parse(flags)?;
             Box::new(move |root| tidy::run(root, strictness))
@@ -149,20 +149,20 @@ fn parse(arguments: &[String]) -> Result<Chore> {
             no_flags(flags)?;
             Box::new(compat::run)
         }
-        "package" => chore!(package),
-        "backup" => chore!(backup),
-        "counts" => chore!(counts),
-        "failover" => chore!(failover),
-        "endure" => chore!(endure),
-        "flood" => chore!(flood),
-        "limits" => chore!(limits),
-        "scale" => chore!(scale),
-        "figures" => chore!(figures),
+        "package" => task!(package),
+        "backup" => task!(backup),
+        "counts" => task!(counts),
+        "failover" => task!(failover),
+        "endure" => task!(endure),
+        "flood" => task!(flood),
+        "limits" => task!(limits),
+        "scale" => task!(scale),
+        "figures" => task!(figures),
         "--help" | "-h" | "help" => Box::new(|_| {
             print!("{HELP}");
             Ok(true)
         }),
-        other => bail!("no chore is called `{other}`; `cargo xtask --help` lists them"),
+        other => bail!("no task is called `{other}`; `cargo xtask --help` lists them"),
     })
 }
 

@@ -32,7 +32,7 @@ const WATCHED: u32 = 20;
 /// Looks at a store that is to come to rest, each five seconds.
 const LOOKS_MAX: usize = 24;
 
-/// Options of the chore.
+/// Options of the task.
 pub(crate) struct Plan {
     regions: Vec<usize>,
     /// Of three stores; 0 leaves that out.

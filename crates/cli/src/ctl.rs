@@ -98,14 +98,14 @@ enum CtlCommand {
     /// Show, add and remove roles, and give them permissions on keys
     #[command(subcommand)]
     Role(auth::RoleCommand),
-    /// Enable, disable and try users and roles
+    /// Enable and disable authorization, and test permissions
     #[command(subcommand)]
     Auth(auth::AuthCommand),
     /// Get timestamps from the timestamp oracle
     Tso(tso::TsoArgs),
     /// Import keys and values from a CSV, JSON lines or text file
     Import(import::ImportArgs),
-    /// Export keys and values to such a file
+    /// Export keys and values to a CSV, JSON lines or text file
     Export(export::ExportArgs),
     /// Back up to a folder or to S3; show, verify and remove backups
     Backup(backup::BackupArgs),

@@ -320,10 +320,10 @@ pub enum CallError {
     #[error("the store does not serve {0}")]
     Unserved(&'static str),
     /// Call rejected as a whole, for example because it names another cluster: not executed.
-    #[error("the store turns the call away: {0}")]
+    #[error("request rejected by store: {0}")]
     TurnedAway(String),
     /// Malformed answer: may have been executed.
-    #[error("the answer makes no sense: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(#[from] DecodeError),
 }
 
@@ -337,7 +337,7 @@ pub enum SchedulerCallError {
     #[error("the scheduler refuses: {0}")]
     Refused(String),
     /// Malformed answer.
-    #[error("the scheduler's answer makes no sense: {0}")]
+    #[error("malformed scheduler response: {0}")]
     Malformed(#[from] DecodeError),
 }
 

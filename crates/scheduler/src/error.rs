@@ -68,10 +68,11 @@ pub enum RequestError {
     },
     /// A store without data has the address of one that regions cannot do without.
     #[error(
-        "address {address} is that of store {other}, but this directory does not have its data, \
-         without which {regions} of its regions have no majority. Is the disk mounted, and is \
-         --data-dir right? Start store {other} with its own directory, or the other stores of its \
-         regions first. If the data of these stores is lost for good, see `kiva ctl recover`"
+        "address {address} is already used by store {other}, but this directory does not have \
+         its data, without which {regions} of its regions have no majority. Is the disk mounted, \
+         and is --data-dir right? Start store {other} with its own directory, or the other stores \
+         of its regions first. If the data of these stores is lost for good, see `kiva ctl \
+         recover`"
     )]
     AddressOfNeededStore {
         /// Requested address.
@@ -83,9 +84,10 @@ pub enum RequestError {
     },
     /// A connected store already has this address.
     #[error(
-        "address {address} is that of store {other}, which was running in the last {} seconds. If \
-         this is meant to be store {other}, check that its disk is mounted and --data-dir is \
-         right. Otherwise choose another address, or try again when store {other} is disconnected",
+        "address {address} is already used by store {other}, which was running in the last {} \
+         seconds. If this is meant to be store {other}, check that its disk is mounted and \
+         --data-dir is right. Otherwise choose another address, or try again when store {other} \
+         is disconnected",
         STORE_DISCONNECTED.as_secs()
     )]
     AddressTaken {

@@ -70,7 +70,7 @@ pub enum AccessDenied {
     #[error("only stores and schedulers may make this call, and {0} is not in `node-cert-cn`")]
     NotNode(Identity),
     /// Users are enabled, and the certificate's name is none.
-    #[error("{0} is no user: an administrator can add it with `kiva ctl user add`")]
+    #[error("unknown user {0}: an administrator can add it with `kiva ctl user add`")]
     NoUser(Identity),
     /// The roles of a user do not allow an action.
     #[error("user {0} may not {1}")]

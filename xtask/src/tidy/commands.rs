@@ -1,5 +1,5 @@
 //! Commands of cargo that documents name work: their packages, targets, features, profiles and
-//! chores exist, and lock files are up to date.
+//! tasks exist, and lock files are up to date.
 //!
 //! Documents are Markdown files and comments of sources. A command is a line of a code block, or
 //! code within a sentence. Those of `kiva` are checked by a test of `cli`, which has its parser.
@@ -213,7 +213,7 @@ fn check_command(repo: &Repo, members: &[&Package<'_>], words: &[String]) -> Res
     let words = words.strip_prefix(&["+nightly"]).unwrap_or(&words);
     let words = words.split(|word| *word == "--").next().unwrap_or_default();
     let Some((command, arguments)) = words.split_first() else { return Ok(()) };
-    if *command == "xtask" && arguments.first().is_none_or(|chore| !is_placeholder(chore)) {
+    if *command == "xtask" && arguments.first().is_none_or(|task| !is_placeholder(task)) {
         let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
         return crate::parse(&arguments).map(drop).map_err(|error| error.to_string());
     }

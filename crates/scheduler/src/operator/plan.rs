@@ -85,7 +85,7 @@ pub enum InvalidOperator {
     #[error("region {0} is unknown, or its leader has not sent a heartbeat yet")]
     RegionNotFound(u64),
     /// Another manual operator is running.
-    #[error("region {0} has an operator already: wait for its end")]
+    #[error("region {0} already has a running operator")]
     AlreadyRunning(u64),
     /// The store already has a peer of the region, and two would fail together.
     #[error("store {store} has a peer of region {region} already")]

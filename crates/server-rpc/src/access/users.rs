@@ -25,7 +25,7 @@ struct EnforcedPolicy {
     users: Option<BTreeMap<String, UserRights>>,
 }
 
-/// Sender of a request, who is no node.
+/// Client, as opposed to a cluster node.
 #[derive(Clone)]
 pub struct Caller {
     identity: Identity,

@@ -290,7 +290,7 @@ async fn a_manual_operator_reaches_the_stream_of_the_leader() {
     let mut begun = world.ours.add_operator(peer.clone()).await.unwrap().into_inner();
     while begun.operator.is_none() {
         // The transfer runs until the heartbeat has been processed.
-        assert!(refused(begun.header).1.contains("has an operator already"));
+        assert!(refused(begun.header).1.contains("already has a running operator"));
         begun = world.ours.add_operator(peer.clone()).await.unwrap().into_inner();
     }
     let (kind, gone) = change(&other.instruction(3).await);

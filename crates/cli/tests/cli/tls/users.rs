@@ -75,11 +75,11 @@ fn a_user_reaches_only_the_keys_and_calls_of_its_roles() {
     assert_eq!(it.ctl("ann", "txn get inv/1").done().trim_end(), "a");
     assert_eq!(it.ctl("ann", "user list").done(), "user  roles\nann   billing\n");
     assert_eq!(it.ctl("root", "auth can ann read pub/1").stdout, "raw: no\ntransactional: yes\n");
-    it.refused("bob", "status", "\"bob\" is no user");
+    it.refused("bob", "status", "unknown user \"bob\"");
 
     let log = it.cluster.signal(Signal::TERM).stderr;
     let audit = Vec::from_iter(log.lines().filter(|line| line.contains(" audit: ")));
-    for parts in [["\"root\"", "GrantRole"], ["ann", "GetRequest"], ["bob", "is no user"]] {
+    for parts in [["\"root\"", "GrantRole"], ["ann", "GetRequest"], ["bob", "unknown user"]] {
         assert!(
             audit.iter().any(|line| parts.iter().all(|it| line.contains(it))),
             "{parts:?}: {log}"
