@@ -28,6 +28,13 @@ const DEBIAN_FILES: [(&str, &str); 6] = [
     ("../LICENSE", "usr/share/doc/kiva/copyright"),
 ];
 
+/// Shells, and the places of their completion scripts below `share`.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/kiva"),
+    ("fish", "fish/vendor_completions.d/kiva.fish"),
+    ("zsh", "zsh/vendor-completions/_kiva"),
+];
+
 /// Options of `cargo xtask package`.
 pub(crate) struct Plan {
     binary: Option<PathBuf>,
@@ -127,6 +134,7 @@ impl Packer<'_> {
         for (source, place) in DEBIAN_FILES {
             copy(&self.root.join("packaging").join(source), &tree.join(place))?;
         }
+        self.write_manuals(&tree.join("usr/share"))?;
         let maintainer = maintainer();
         self.write_changelog(&tree.join("usr/share/doc/kiva/changelog"), &maintainer)?;
         let size = execute(Command::new("du").args(["-sk", "--apparent-size"]).arg(&tree))?;
@@ -167,6 +175,7 @@ impl Packer<'_> {
         for name in ["Containerfile", "etc", "systemd"] {
             copy(&self.root.join("packaging").join(name), &tree.join(name))?;
         }
+        self.write_manuals(&tree.join("share"))?;
         fs::create_dir(tree.join("data"))?;
         set_modes(&tree)?;
         let name = format!("{folder}.tar.gz");
@@ -175,6 +184,24 @@ impl Packer<'_> {
         let file = self.out.join(&name);
         execute(Command::new("tar").args(flags).arg(file).arg(folder).current_dir(self.stage))?;
         Ok(name)
+    }
+
+    /// Lets the binary write its manual pages and completion scripts, if it runs on this machine.
+    fn write_manuals(&self, share: &Path) -> Result<()> {
+        if self.platform.processor.0 != std::env::consts::ARCH {
+            println!("no manual pages and completion: the binary is for another processor");
+            return Ok(());
+        }
+        let kiva = || Command::new(self.stage.join("kiva"));
+        let pages = share.join("man/man1");
+        execute(kiva().arg("man").arg(&pages))?;
+        execute(Command::new("gzip").args(["-9", "-n", "-r"]).arg(pages))?;
+        for (shell, place) in COMPLETIONS {
+            let script = self.stage.join(shell);
+            fs::write(&script, execute(kiva().args(["completion", shell]))?)?;
+            copy(&script, &share.join(place))?;
+        }
+        Ok(())
     }
 
     fn copy_documents(&self, to: &Path) -> Result<()> {

@@ -11,6 +11,7 @@ mod data;
 mod delete_range;
 mod drain;
 mod export;
+pub(crate) mod help;
 mod hot;
 mod http;
 mod import;

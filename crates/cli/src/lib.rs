@@ -8,6 +8,8 @@
 //!  cert         certificates for TLS
 //!  ctl          administration, import and export
 //!  bench        benchmarks with verification of the data
+//!  completion   scripts for shells
+//!  man          manual pages
 //! ```
 //!
 //! Flags, exit statuses ([`exit::ExitStatus`]) and the `ready` line are a stable interface for
@@ -25,6 +27,7 @@ mod encoding;
 mod etcd;
 mod exit;
 mod logs;
+mod manual;
 mod output;
 mod playground;
 mod progress;
@@ -40,7 +43,7 @@ mod umask;
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::exit::{CliError, ExitStatus};
 
@@ -84,6 +87,10 @@ enum CliCommand {
     Ctl(ctl::CtlArgs),
     /// Run a benchmark and verify the data afterwards
     Bench(bench::BenchArgs),
+    /// Print a completion script for a shell
+    Completion(manual::CompletionArgs),
+    /// Write the manual pages
+    Man(manual::ManArgs),
     /// Start a server without storage, for `kiva bench --target echo`
     #[command(hide = true)]
     Echo(bench::echo::EchoArgs),
@@ -96,7 +103,8 @@ pub fn main() -> ExitCode {
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
         words.insert(1, "etcd".into());
     }
-    let kiva = Kiva::parse_from(words);
+    let kiva = Kiva::from_arg_matches(&command().get_matches_from(words));
+    let kiva = kiva.unwrap_or_else(|error| error.exit());
     match run(kiva) {
         Ok(status) => status.into(),
         Err(failure) => {
@@ -107,13 +115,17 @@ pub fn main() -> ExitCode {
     }
 }
 
+fn command() -> clap::Command {
+    Kiva::command().mut_subcommand("ctl", ctl::help::with_groups)
+}
+
 fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
     let is_server = matches!(
         kiva.command,
         CliCommand::Playground(_) | CliCommand::Scheduler(_) | CliCommand::Store(_)
     );
-    // Certificates are public, and their keys have a mode of their own.
-    if !matches!(kiva.command, CliCommand::Cert(_)) {
+    // Manual pages and certificates are public, and private keys have a mode of their own.
+    if !matches!(kiva.command, CliCommand::Cert(_) | CliCommand::Man(_)) {
         umask::make_private();
     }
     // Info messages of a client command would distract from its result.
@@ -131,6 +143,8 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Cert(args) => cert::run(args),
         CliCommand::Ctl(args) => ctl::run(args),
         CliCommand::Bench(args) => bench::run(args),
+        CliCommand::Completion(args) => manual::print_completion(&args, command()),
+        CliCommand::Man(args) => manual::write_pages(&args, command()),
         CliCommand::Echo(args) => bench::echo::run(&args),
     }
 }
@@ -149,8 +163,6 @@ fn report(failure: &CliError) {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

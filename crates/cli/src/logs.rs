@@ -20,13 +20,13 @@ use crate::output::wants_colour;
 pub(crate) struct LogArgs {
     /// Log filter: error, warn, info, debug, trace, or directives such as kiva_server=debug
     /// [env: RUST_LOG]
-    #[arg(long, value_name = "FILTER", global = true)]
+    #[arg(long, value_name = "FILTER", global = true, help_heading = "Logging")]
     log: Option<String>,
     /// Format of the log; json is one object per line [default: text]
-    #[arg(long, value_enum, value_name = "FORMAT", global = true)]
+    #[arg(long, value_enum, value_name = "FORMAT", global = true, help_heading = "Logging")]
     pub(crate) log_format: Option<LogFormat>,
     /// File to append the log to; a server opens it again at SIGHUP [default: stderr]
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true, help_heading = "Logging")]
     pub(crate) log_file: Option<PathBuf>,
 }
 

@@ -4,8 +4,17 @@ use crate::process::kiva;
 
 /// Returns the subcommands listed in a help text.
 fn commands(help: &str) -> Vec<&str> {
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let listed = listed.take_while(|line| !line.is_empty());
+    let is_list = |part: &&str| {
+        part.lines().next().is_some_and(|it| it.to_lowercase().ends_with("commands:"))
+    };
+    let listed = help
+        .split(
+            "
+
+",
+        )
+        .filter(is_list)
+        .flat_map(str::lines);
     let names = listed.filter_map(|line| {
         // Wrapped descriptions are indented further.
         let name = line.strip_prefix("  ").filter(|rest| !rest.starts_with(' '))?;
@@ -69,4 +78,22 @@ fn wrong_usage_exits_with_two_and_names_the_error() {
         assert!(result.stderr.contains(words), "{args:?}: {result:?}");
         assert_eq!(result.stdout, "", "{args:?}");
     }
+}
+
+#[test]
+fn bash_completes_nested_commands() {
+    let script = r#"source <("$0" completion bash); COMP_WORDS=(kiva ctl recover st); COMP_CWORD=3
+        _kiva kiva st recover; echo "${COMPREPLY[@]}""#;
+    let mut bash = std::process::Command::new("bash");
+    let output = bash.args(["-c", script, env!("CARGO_BIN_EXE_kiva")]).output().unwrap();
+    assert_eq!(output.stdout, b"stores\n", "{output:?}");
+}
+
+#[test]
+fn manual_pages_describe_nested_commands() {
+    let folder = tempfile::tempdir().unwrap();
+    let pages = folder.path().join("man1");
+    kiva(&["man", pages.to_str().unwrap()]).done();
+    let page = std::fs::read_to_string(pages.join("kiva-ctl-recover-stores.1")).unwrap();
+    assert!(page.contains("Stores that are lost for good"), "{page}");
 }
