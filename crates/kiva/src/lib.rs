@@ -36,6 +36,11 @@
 //! One process at a time can open a directory. Acknowledged writes are on disk, and survive a
 //! killed process. `kiva playground --data-dir` serves the same directory over the network.
 //!
+//! ## Features
+//!
+//! `default-features = false` leaves out `sql`, the coprocessor that only TiDB needs. Backups and
+//! S3 are never part of this crate.
+//!
 //! ## Limitations
 //!
 //! By default there is one store, so the data has no replicas. For a replicated cluster run the

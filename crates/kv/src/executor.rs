@@ -44,6 +44,7 @@ use crate::command::{
     WriteCommand,
 };
 use crate::concurrency_manager::ConcurrencyManager;
+#[cfg(feature = "sql")]
 use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
 use crate::flashback;
@@ -168,6 +169,7 @@ impl Executor {
     }
 
     /// Creates the command that executes a plan at a timestamp.
+    #[cfg(feature = "sql")]
     pub fn coprocess(&self, request: kiva_coprocessor::Request, version: Timestamp) -> Coprocess {
         Coprocess { request, version, clock: self.shared.clock.clone() }
     }

@@ -48,6 +48,7 @@ mod changes;
 pub mod command;
 mod compaction_filter;
 pub mod concurrency_manager;
+#[cfg(feature = "sql")]
 mod coprocessor;
 mod delete_versions;
 mod destroy;
@@ -78,6 +79,7 @@ pub use command::{
     Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
 pub use compaction_filter::GcCompactionFilter;
+#[cfg(feature = "sql")]
 pub use coprocessor::Coprocess;
 pub use delete_versions::DeleteVersions;
 pub use digest_filter::digest_filter;

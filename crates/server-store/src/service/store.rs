@@ -23,6 +23,7 @@
 mod batch;
 mod changes;
 mod context;
+#[cfg(feature = "sql")]
 mod coprocessor;
 mod debug;
 mod errors;
@@ -146,6 +147,15 @@ impl Methods {
     ) -> Result<C::Reply, Error> {
         let written = pin!(self.executor.write(target, command));
         self.wakeups.wait_for(written).await
+    }
+
+    #[cfg(not(feature = "sql"))]
+    async fn coprocessor(
+        self: Arc<Self>,
+        _: CoprocessorRequest,
+    ) -> Result<CoprocessorResponse, Error> {
+        let other_error = "this store was built without the feature `sql`".into();
+        Ok(CoprocessorResponse { other_error, ..Default::default() })
     }
 
     /// Executes a transactional command that may write, with the same wakeups.
