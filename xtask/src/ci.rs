@@ -4,6 +4,10 @@
 //! steps come first, so that a misplaced comma is reported before ten minutes of tests. There is
 //! one profile, `dev`, and one target directory: the end-to-end tests use the binary that the same
 //! build made.
+//!
+//! `--full` adds the [slow steps](full).
+
+mod full;
 
 use std::path::Path;
 use std::process::Command;
@@ -30,10 +34,14 @@ pub(crate) struct Plan {
 impl Plan {
     /// Reads the flags of `cargo xtask ci`.
     pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let mut plan = Self { steps: STEPS.to_vec(), keep_going: false };
+        let all = [&STEPS[..], &full::STEPS].concat();
+        let is_full = flags.iter().any(|flag| flag == "--full" || flag == "--only");
+        let steps = if is_full { all.clone() } else { STEPS.to_vec() };
+        let mut plan = Self { steps, keep_going: false };
         let mut flags = flags.iter().map(String::as_str);
         while let Some(flag) = flags.next() {
             match flag {
+                "--full" => {}
                 "--keep-going" => plan.keep_going = true,
                 "--only" | "--skip" => {
                     let names =
@@ -41,9 +49,9 @@ impl Plan {
                     let names: Vec<&str> = names.split(',').collect();
                     for name in &names {
                         ensure!(
-                            STEPS.contains(name),
+                            all.contains(name),
                             "no step is called `{name}`; there are {}",
-                            STEPS.join(", ")
+                            all.join(", ")
                         );
                     }
                     let only = flag == "--only";
@@ -64,7 +72,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         let (passed, elapsed) = timed(|| run_step(root, step));
         let passed = passed?;
         let word = if passed { "ok" } else { "FAILED" };
-        let line = format!("{step:<10}{word:<8}{:>7.1} s", elapsed.as_secs_f64());
+        let line = format!("{step:<13}{word:<8}{:>7.1} s", elapsed.as_secs_f64());
         println!("== {line}\n");
         report.push((passed, line));
         if !passed && !plan.keep_going {
@@ -97,7 +105,7 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
             cargo(root, &["test", "--workspace", "--locked"], &[(PROPERTY_SEED, &seed)])
         }
         "licenses" => licenses::run(root),
-        other => bail!("no step is called `{other}`"),
+        slow => full::run_step(root, slow),
     }
 }
 
@@ -153,6 +161,12 @@ mod tests {
         let plan = parse(&["--skip", "clippy,doc", "--keep-going"]).unwrap();
         assert_eq!(plan.steps, ["fmt", "tidy", "test", "licenses"]);
         assert!(plan.keep_going);
+    }
+
+    #[test]
+    fn slow_steps_run_on_request() {
+        assert_eq!(parse(&["--full"]).unwrap().steps, [&STEPS[..], &full::STEPS].concat());
+        assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps, ["fmt", "drills"]);
     }
 
     #[test]

@@ -44,8 +44,9 @@ use anyhow::{Context, Result, bail};
 const HELP: &str = "\
 Tasks of the repository.
 
-cargo xtask ci [--only STEP,...] [--skip STEP,...] [--keep-going]
-    all of: fmt, tidy, clippy, doc, test, licenses, in this order
+cargo xtask ci [--full] [--only STEP,...] [--skip STEP,...] [--keep-going]
+    all of: fmt, tidy, clippy, doc, test, licenses, in this order; --full adds
+    features, packages, compat, upgrade, drills, limits, failover, seeded-bugs
 cargo xtask tidy [--require-scenarios]
     layering, absences, layout, documents, commands; --require-scenarios: an id of
     docs/scenarios-covered.txt that no test names is an error

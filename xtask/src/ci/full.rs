@@ -1,0 +1,90 @@
+//! Slow steps of `cargo xtask ci --full`, which take hours and need more than Rust.
+//!
+//! Those with servers under load use the binary in `KIVA_BIN`, or else a release build.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::cargo;
+use crate::{compat, failover, limits};
+
+/// Names of the steps, in their order.
+pub(super) const STEPS: [&str; 8] =
+    ["features", "packages", "compat", "upgrade", "drills", "limits", "failover", "seeded-bugs"];
+
+/// Commits from which a cluster can be upgraded, the oldest first.
+const RELEASES: [&str; 2] = ["797f41b", "c654ccd2"];
+
+/// Arguments of `cargo test` that search for seeded bugs.
+const SEEDED_BUGS: [&str; 4] = [
+    "-p kiva-raft seeded_bugs",
+    "-p kiva-raftstore detected",
+    "-p kiva-txn --release --test exhaustive",
+    "-p kiva-testkit --release --test seeded_bugs",
+];
+
+/// Runs a step; false when it failed.
+pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
+    let with_binary = |flags: &[&str]| -> Result<Vec<String>> {
+        let binary = ["--binary".to_owned(), binary(root)?.display().to_string()];
+        Ok(flags.iter().map(|flag| flag.to_string()).chain(binary).collect())
+    };
+    let run_cargo = |line: &str| cargo(root, &Vec::from_iter(line.split(' ')), &[]);
+    match step {
+        "features" => run_cargo("clippy --locked -p kiva --no-default-features -- -D warnings"),
+        "packages" => passes(script(root, "packaging/check")?.arg(binary(root)?)),
+        "compat" => compat::run(root),
+        "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
+        "drills" => drills(root),
+        "limits" => limits::run(root, &limits::Plan::parse(&with_binary(&[])?)?),
+        "failover" => {
+            let flags = with_binary(&["--rounds", "3", "--client", "both"])?;
+            failover::run(root, &failover::Plan::parse(&flags)?)
+        }
+        "seeded-bugs" => all(SEEDED_BUGS, |tests| {
+            run_cargo(&format!("test --locked --features seeded-bugs {tests}"))
+        }),
+        other => bail!("no step is called `{other}`"),
+    }
+}
+
+fn drills(root: &Path) -> Result<bool> {
+    let entries = fs::read_dir(root.join("drills"))?;
+    let mut drills = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    drills
+        .retain(|path| path.extension().is_some_and(|it| it == "sh") && !path.ends_with("lib.sh"));
+    drills.sort();
+    // The step `upgrade` has left it there.
+    let old = compat::target_dir(root)?.join(format!("kiva-{}", RELEASES[0]));
+    all(drills, |drill| passes(script(root, drill)?.env("KIVA_OLD_BIN", &old)))
+}
+
+/// Runs a check for every item, also after one has failed.
+fn all<T>(items: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<bool>) -> Result<bool> {
+    items.into_iter().try_fold(true, |passed, item| Ok(check(item)? && passed))
+}
+
+fn binary(root: &Path) -> Result<PathBuf> {
+    if let Some(binary) = std::env::var_os("KIVA_BIN") {
+        return Ok(std::path::absolute(binary)?);
+    }
+    ensure!(cargo(root, &["build", "--release", "--locked"], &[])?, "the build has failed");
+    Ok(compat::target_dir(root)?.join("release/kiva"))
+}
+
+fn script(root: &Path, path: impl AsRef<Path>) -> Result<Command> {
+    let mut script = Command::new(root.join(path));
+    script.current_dir(root).env("KIVA_BIN", binary(root)?);
+    script.env("CARGO_TARGET_DIR", compat::target_dir(root)?);
+    Ok(script)
+}
+
+fn passes(script: &mut Command) -> Result<bool> {
+    let name = script.get_program().display().to_string();
+    let status = script.status().with_context(|| format!("{name} could not be started"))?;
+    println!("   {name}: {}", if status.success() { "ok" } else { "FAILED" });
+    Ok(status.success())
+}
