@@ -97,16 +97,18 @@ fn client(service: &Service, code: &mut String) {
     );
     for method in &service.methods {
         let (request, response) = (&method.input_type, &method.output_type);
-        let (request, into) = match method.client_streaming {
-            false => (format!("tonic::IntoRequest<super::{request}>"), "into_request"),
-            true => (
+        let (request, into) = if method.client_streaming {
+            (
                 format!("tonic::IntoStreamingRequest<Message = super::{request}>"),
                 "into_streaming_request",
-            ),
+            )
+        } else {
+            (format!("tonic::IntoRequest<super::{request}>"), "into_request")
         };
-        let response = match method.server_streaming {
-            false => format!("super::{response}"),
-            true => format!("tonic::Streaming<super::{response}>"),
+        let response = if method.server_streaming {
+            format!("tonic::Streaming<super::{response}>")
+        } else {
+            format!("super::{response}")
         };
         let call = match (method.client_streaming, method.server_streaming) {
             (false, false) => "unary",

@@ -94,9 +94,10 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
 
 /// A row for each number of regions: clusters of one store take turns.
 fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Result<()> {
-    let disk = match is_slow {
-        true => format!("a disk that takes {} ms longer for a sync", SYNC_US / 1_000),
-        false => "the disk of this machine".to_owned(),
+    let disk = if is_slow {
+        format!("a disk that takes {} ms longer for a sync", SYNC_US / 1_000)
+    } else {
+        "the disk of this machine".to_owned()
     };
     println!("\none store, {CLIENTS} writes of 256 bytes at a time, medians of {TURNS} turns,");
     println!("{disk}\n");

@@ -204,9 +204,10 @@ impl BackupCatalog {
             reached = window.until;
         }
         // Times are shown in milliseconds, and a time that was shown must be accepted.
-        match reached.physical_ms() == target.physical_ms() {
-            true => Ok(RestorePoint { backup, timestamp: reached, steps }),
-            false => Err(BackupError::NotCovered { at: target, reached }),
+        if reached.physical_ms() == target.physical_ms() {
+            Ok(RestorePoint { backup, timestamp: reached, steps })
+        } else {
+            Err(BackupError::NotCovered { at: target, reached })
         }
     }
 

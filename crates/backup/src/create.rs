@@ -64,9 +64,10 @@ impl BackupJob<'_> {
                 (BackupKind::Incremental, scope, Timestamp(summary.timestamp))
             }
         };
-        let raw = match scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot {
-            true => None,
-            false => self.retry(|| self.raw_snapshot()).await?,
+        let raw = if scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot {
+            None
+        } else {
+            self.retry(|| self.raw_snapshot()).await?
         };
         let now = match &raw {
             Some(raw) => raw.timestamp(),

@@ -155,9 +155,10 @@ impl BackupError {
     /// Converts an error of the client. Unknown outcomes count as temporary, because every write of
     /// this crate may be repeated.
     fn of_client(error: &impl ToString, is_temporary: bool) -> Self {
-        match is_temporary {
-            true => Self::Unavailable(error.to_string()),
-            false => Self::Refused(error.to_string()),
+        if is_temporary {
+            Self::Unavailable(error.to_string())
+        } else {
+            Self::Refused(error.to_string())
         }
     }
 }

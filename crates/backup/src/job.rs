@@ -164,9 +164,10 @@ impl<'a> BackupJob<'a> {
         ttl: Duration,
     ) -> Result<(), BackupError> {
         let scheduler = self.client.scheduler();
-        match ttl.is_zero() {
-            true => self.retry(|| scheduler.remove_gc_barrier(name)).await,
-            false => self.retry(|| scheduler.set_gc_barrier(name, ts, ttl)).await,
+        if ttl.is_zero() {
+            self.retry(|| scheduler.remove_gc_barrier(name)).await
+        } else {
+            self.retry(|| scheduler.set_gc_barrier(name, ts, ttl)).await
         }
     }
 

@@ -144,9 +144,10 @@ pub(crate) fn segment_name(series: &str, window: CommitWindow) -> String {
 /// Returns the path of the manifest of a backup or a segment. That of a segment is beside its
 /// folder, so that one listing shows all complete segments.
 pub(crate) fn manifest_path(name: &str) -> String {
-    match name.starts_with(LOG_PREFIX) {
-        true => format!("{name}{MANIFEST_ENDING}"),
-        false => format!("{name}/manifest{MANIFEST_ENDING}"),
+    if name.starts_with(LOG_PREFIX) {
+        format!("{name}{MANIFEST_ENDING}")
+    } else {
+        format!("{name}/manifest{MANIFEST_ENDING}")
     }
 }
 
@@ -209,9 +210,10 @@ pub(crate) fn decode_summary<'a>(
         return Err(BackupError::NewerFormat { file: manifest_path(name), format });
     }
     let summary: BackupSummary = serde_json::from_value(head).map_err(malformed)?;
-    match summary.name() == name {
-        true => Ok((summary, lines)),
-        false => Err(damaged(name, "it was written under another name")),
+    if summary.name() == name {
+        Ok((summary, lines))
+    } else {
+        Err(damaged(name, "it was written under another name"))
     }
 }
 

@@ -287,10 +287,7 @@ impl BenchPlan {
             txn_size: args.txn_size,
             spread: args.spread,
             commit: args.commit,
-            locking: match args.pessimistic {
-                true => Locking::Pessimistic,
-                false => Locking::Optimistic,
-            },
+            locking: if args.pessimistic { Locking::Pessimistic } else { Locking::Optimistic },
             scan_limit: args.scan_limit,
             seed: args.seed,
         };

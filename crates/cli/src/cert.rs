@@ -107,9 +107,10 @@ fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
 /// Accepts a name that fits a file and a common name.
 fn parse_name(text: &str) -> Result<String, &'static str> {
     let is_part = |letter: char| letter.is_alphanumeric() || "-_.@:".contains(letter);
-    match (1..=64).contains(&text.chars().count()) && text.chars().all(is_part) {
-        true => Ok(text.to_owned()),
-        false => Err("expected 1 to 64 letters, digits or -_.@:"),
+    if (1..=64).contains(&text.chars().count()) && text.chars().all(is_part) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected 1 to 64 letters, digits or -_.@:")
     }
 }
 
@@ -234,10 +235,11 @@ fn create_files(files: &[(PathBuf, &str, u32)]) -> Result<Vec<PathBuf>, CliError
                 // The first error is the one to report.
                 let _ = fs::remove_file(path);
             }
-            return Err(match path.exists() && error.kind() == io::ErrorKind::AlreadyExists {
-                true => CliError::refused(format!("{} exists already", path.display()))
-                    .with_hint("no file is overwritten: choose another name or directory"),
-                false => failed(path)(error),
+            return Err(if path.exists() && error.kind() == io::ErrorKind::AlreadyExists {
+                CliError::refused(format!("{} exists already", path.display()))
+                    .with_hint("no file is overwritten: choose another name or directory")
+            } else {
+                failed(path)(error)
             });
         }
     }

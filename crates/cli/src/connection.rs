@@ -103,9 +103,10 @@ impl From<ApiVersionArg> for kiva_client::ApiVersion {
 /// Parses a duration in seconds, above zero and up to a day; fractions are allowed.
 pub(crate) fn parse_seconds(argument: &str) -> Result<Duration, String> {
     let seconds: f64 = argument.parse().map_err(|_| "not a number of seconds".to_owned())?;
-    match seconds > 0.0 && seconds <= 86_400.0 {
-        true => Ok(Duration::from_secs_f64(seconds)),
-        false => Err("must be above 0 and at most 86400 seconds".to_owned()),
+    if seconds > 0.0 && seconds <= 86_400.0 {
+        Ok(Duration::from_secs_f64(seconds))
+    } else {
+        Err("must be above 0 and at most 86400 seconds".to_owned())
     }
 }
 

@@ -54,9 +54,10 @@ fn check_document(path: &Path) -> usize {
             in_block = !in_block;
             continue;
         }
-        let commands: Vec<&str> = match in_block {
-            true => vec![line.trim_start_matches("$ ")],
-            false => line.split('`').skip(1).step_by(2).collect(),
+        let commands: Vec<&str> = if in_block {
+            vec![line.trim_start_matches("$ ")]
+        } else {
+            line.split('`').skip(1).step_by(2).collect()
         };
         for command in commands {
             // Without further arguments, cargo runs this program.

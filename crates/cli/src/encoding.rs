@@ -38,10 +38,7 @@ pub(crate) struct EncodingArgs {
 impl EncodingArgs {
     /// Returns the selected encoding.
     pub(crate) fn get(&self) -> Encoding {
-        match self.hex {
-            true => Encoding::Hex,
-            false => self.encoding.unwrap_or(Encoding::Text),
-        }
+        if self.hex { Encoding::Hex } else { self.encoding.unwrap_or(Encoding::Text) }
     }
 
     /// True if the encoding was set by a flag.

@@ -34,9 +34,10 @@ impl Output {
 
     /// Writes a line of text, bold and in a colour on a terminal.
     pub(crate) fn coloured_line(&mut self, colour: Colour, line: &str) -> io::Result<()> {
-        match self.is_coloured {
-            true => self.line(&format!("\x1b[1;{}m{line}\x1b[0m", colour as u8)),
-            false => self.line(line),
+        if self.is_coloured {
+            self.line(&format!("\x1b[1;{}m{line}\x1b[0m", colour as u8))
+        } else {
+            self.line(line)
         }
     }
 
@@ -62,18 +63,16 @@ impl Output {
         object: &impl Serialize,
         line: impl FnOnce() -> String,
     ) -> io::Result<()> {
-        match self.json {
-            true => self.object(object),
-            false => self.line(&line()),
-        }
+        if self.json { self.object(object) } else { self.line(&line()) }
     }
 
     /// Writes a table, with a bold header on a terminal.
     pub(crate) fn table(&mut self, table: &Table) -> io::Result<()> {
         for (position, line) in table.lines().enumerate() {
-            match position == 0 && self.is_coloured {
-                true => self.line(&format!("\x1b[1m{line}\x1b[0m"))?,
-                false => self.line(&line)?,
+            if position == 0 && self.is_coloured {
+                self.line(&format!("\x1b[1m{line}\x1b[0m"))?
+            } else {
+                self.line(&line)?
             }
         }
         Ok(())

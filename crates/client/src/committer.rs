@@ -202,9 +202,10 @@ impl Committer {
                 .map(|item| item.key.clone())
                 .collect()
         };
-        let mode = match has_checks {
-            true => CommitMode::TwoPhases,
-            false => self.modes.choose(batches.len(), || keys(&batches)),
+        let mode = if has_checks {
+            CommitMode::TwoPhases
+        } else {
+            self.modes.choose(batches.len(), || keys(&batches))
         };
         let commits_by_prewrite = mode != CommitMode::TwoPhases;
         let prewriter = Prewriter {
@@ -215,11 +216,12 @@ impl Committer {
             for_update_ts: self.for_update_ts,
             txn_size: size,
             mode,
-            min_commit_ts: match commits_by_prewrite {
-                true => self.core.timestamp(retry).await.map_err(without_locks)?,
+            min_commit_ts: if commits_by_prewrite {
+                self.core.timestamp(retry).await.map_err(without_locks)?
+            } else {
                 // Above everything written to the keys before they were locked. Not zero, so that a
                 // reader can push it instead of waiting.
-                false => self.start_ts.max(self.for_update_ts).next(),
+                self.start_ts.max(self.for_update_ts).next()
             },
         };
         if commits_by_prewrite {
@@ -258,12 +260,10 @@ impl Committer {
     ) -> Result<Committed, CommitFailure> {
         let answered = send_batches(&self.core, prewriter, batches).await.map_err(|failure| {
             let PartialFailure { done, is_lost, are_all_lost, error } = failure;
-            let error = match are_all_lost && !proves_not_committed(&error) {
-                true => CommitError::Undetermined {
-                    start_ts: self.start_ts,
-                    last: into_retry_cause(error),
-                },
-                false => error,
+            let error = if are_all_lost && !proves_not_committed(&error) {
+                CommitError::Undetermined { start_ts: self.start_ts, last: into_retry_cause(error) }
+            } else {
+                error
             };
             CommitFailure { error, has_locks: done > 0 || is_lost }
         })?;

@@ -67,18 +67,20 @@ impl KeyCodec {
         if self.prefix.is_empty() {
             return (range.start().clone(), range.end().clone());
         }
-        let end = match range.end().is_empty() {
-            true => prefix_end(&self.prefix),
-            false => self.wire(&Key(range.end().clone())),
+        let end = if range.end().is_empty() {
+            prefix_end(&self.prefix)
+        } else {
+            self.wire(&Key(range.end().clone()))
         };
         (self.wire(&Key(range.start().clone())), end)
     }
 
     /// Converts a wire key to the user's key.
     pub(crate) fn user(&self, wire: Bytes) -> Result<Key, DecodeError> {
-        match wire.starts_with(&self.prefix) {
-            true => Ok(Key(wire.slice(self.prefix.len()..))),
-            false => Err(DecodeError::Malformed("the keyspace of a key")),
+        if wire.starts_with(&self.prefix) {
+            Ok(Key(wire.slice(self.prefix.len()..)))
+        } else {
+            Err(DecodeError::Malformed("the keyspace of a key"))
         }
     }
 
@@ -102,9 +104,10 @@ impl KeyCodec {
     /// The boundary may be a raw key even if this codec is memcomparable: under API version 1 both
     /// kinds of keys share one key space.
     pub(crate) fn first_wire(&self, boundary: &Bytes) -> Bytes {
-        match self.is_memcomparable && !boundary.is_empty() {
-            true => codec::first_key_from(boundary).into(),
-            false => boundary.clone(),
+        if self.is_memcomparable && !boundary.is_empty() {
+            codec::first_key_from(boundary).into()
+        } else {
+            boundary.clone()
         }
     }
 

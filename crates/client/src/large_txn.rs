@@ -187,9 +187,10 @@ impl LargeTransaction {
     /// effect on keys written by this transaction.
     pub async fn lock(&mut self, key: impl Into<Key>) -> Result<(), CommitError> {
         let key = key.into();
-        match self.buffer.changes().contains_key(&key) {
-            true => self.flusher.check(),
-            false => self.write(key, MutationOp::Lock).await,
+        if self.buffer.changes().contains_key(&key) {
+            self.flusher.check()
+        } else {
+            self.write(key, MutationOp::Lock).await
         }
     }
 

@@ -195,10 +195,11 @@ impl Client {
         let began = ports.clock.now();
         let scheduler = SchedulerClient::new(Arc::new(ClientCore::new(ports.clone(), &options, 0)));
         let not_found = async {
-            match is_local {
+            if is_local {
                 // There are no other kinds of servers within the process.
-                true => pending().await,
-                false => no_scheduler_found(dialer, addresses).await,
+                pending().await
+            } else {
+                no_scheduler_found(dialer, addresses).await
             }
         };
         match select(pin!(scheduler.members()), pin!(not_found)).await {

@@ -113,9 +113,10 @@ impl CommitModes {
         }
         let secondaries = secondaries();
         let bytes: usize = secondaries.iter().map(Bytes::len).sum();
-        match secondaries.len() < ASYNC_KEYS_MAX && bytes <= ASYNC_KEY_BYTES_MAX {
-            true => CommitMode::Async { secondaries: secondaries.into_iter().map(Key).collect() },
-            false => CommitMode::TwoPhases,
+        if secondaries.len() < ASYNC_KEYS_MAX && bytes <= ASYNC_KEY_BYTES_MAX {
+            CommitMode::Async { secondaries: secondaries.into_iter().map(Key).collect() }
+        } else {
+            CommitMode::TwoPhases
         }
     }
 }

@@ -27,16 +27,20 @@ pub(crate) fn prewrite_of(writes: &[PendingWrite], for_update_ts: Timestamp) -> 
         op: write.change.clone(),
         assertion: Default::default(),
     };
-    let action = |write: &PendingWrite| match write.is_locked {
-        true => PessimisticAction::PessimisticCheck,
-        false => PessimisticAction::ConstraintCheck,
+    let action = |write: &PendingWrite| {
+        if write.is_locked {
+            PessimisticAction::PessimisticCheck
+        } else {
+            PessimisticAction::ConstraintCheck
+        }
     };
     Prewrite {
         mutations: writes.iter().map(mutation).collect(),
         for_update_ts,
-        pessimistic_actions: match for_update_ts.is_zero() {
-            true => Vec::new(),
-            false => writes.iter().map(action).collect(),
+        pessimistic_actions: if for_update_ts.is_zero() {
+            Vec::new()
+        } else {
+            writes.iter().map(action).collect()
         },
         ..Prewrite::default()
     }
@@ -94,9 +98,10 @@ pub(crate) fn in_range<'c>(
 ) -> impl Iterator<Item = (&'c Key, &'c MutationOp)> {
     // `BTreeMap::range` panics on bounds in reverse order.
     let bounds = (!range.is_empty()).then(|| {
-        let upper = match range.end().is_empty() {
-            true => Bound::Unbounded,
-            false => Bound::Excluded(Key(range.end().clone())),
+        let upper = if range.end().is_empty() {
+            Bound::Unbounded
+        } else {
+            Bound::Excluded(Key(range.end().clone()))
         };
         (Bound::Included(Key(range.start().clone())), upper)
     });

@@ -213,10 +213,8 @@ impl RegionCache {
 impl RouteMap {
     fn overlapping(&self, region: &Region) -> Vec<Arc<Route>> {
         let (start, end) = (region.range.start(), region.range.end());
-        let upper = match end.is_empty() {
-            true => Bound::Unbounded,
-            false => Bound::Excluded(Boundary::new(end)),
-        };
+        let upper =
+            if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(Boundary::new(end)) };
         let mut found = Vec::new();
         for (_, CachedRoute { route, .. }) in self.by_start.range((Bound::Unbounded, upper)).rev() {
             // Cached regions do not overlap, so the first one that ends before `start` ends the

@@ -316,12 +316,10 @@ async fn resolve_txn(
     let is_lite = locks.iter().all(|lock| lock.txn_size < RESOLVE_LITE_MAX);
     let command = ResolveKeys { start_ts, commit_ts: outcome, is_lite };
     let keys = locks.into_iter().map(|lock| lock.key.0).collect();
-    let done = match is_pessimistic {
-        true => {
-            send_to_regions(core, &RollbackKeys { start_ts, is_pessimistic }, keys, retry.clone())
-                .await
-        }
-        false => send_to_regions(core, &command, keys, retry.clone()).await,
+    let done = if is_pessimistic {
+        send_to_regions(core, &RollbackKeys { start_ts, is_pessimistic }, keys, retry.clone()).await
+    } else {
+        send_to_regions(core, &command, keys, retry.clone()).await
     };
     done.map(|_| ()).map_err(|failure| failure.error)
 }

@@ -260,8 +260,5 @@ fn readable_pairs(reply: KvReply) -> Result<Vec<(Key, Bytes)>, ReplyError<TxnRea
         }
         Err(error) => refuse(error)?,
     }
-    match locks.is_empty() {
-        true => Ok(found),
-        false => Err(ReplyError::Locked(locks)),
-    }
+    if locks.is_empty() { Ok(found) } else { Err(ReplyError::Locked(locks)) }
 }

@@ -191,9 +191,10 @@ impl Sampler {
         if (1..self.rows.len()).contains(&self.size_max) {
             self.size -= self.rows.pop_first().map_or(0, |(_, row)| size(&row));
         }
-        match self.size > MEMORY_MAX {
-            true => Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX }),
-            false => Ok(()),
+        if self.size > MEMORY_MAX {
+            Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX })
+        } else {
+            Ok(())
         }
     }
 }

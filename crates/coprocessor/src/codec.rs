@@ -67,9 +67,10 @@ impl PairDecoder {
             let id = column.column_id;
             let in_handle = scan.primary_column_ids.iter().position(|it| *it == id);
             let in_handle = in_handle.filter(|_| !scan.primary_prefix_column_ids.contains(&id));
-            let default = match column.default_val.is_empty() {
-                true => field_type.is_nullable.then_some(Value::Null),
-                false => Some(datum::decode(&column.default_val, &column.default_val)?),
+            let default = if column.default_val.is_empty() {
+                field_type.is_nullable.then_some(Value::Null)
+            } else {
+                Some(datum::decode(&column.default_val, &column.default_val)?)
             };
             Ok(special_source(column)?.unwrap_or(ColumnSource::Row { id, in_handle, default }))
         };
@@ -83,10 +84,11 @@ impl PairDecoder {
         for (position, column) in scan.columns.iter().enumerate() {
             let datum = ColumnSource::Index { id: column.column_id, position };
             let is_followed = scan.columns[position + 1..].iter().any(|it| it.pk_handle);
-            sources.push(match column.pk_handle && is_followed {
+            sources.push(if column.pk_handle && is_followed {
                 // The primary key is also an indexed column.
-                true => datum,
-                false => special_source(column)?.unwrap_or(datum),
+                datum
+            } else {
+                special_source(column)?.unwrap_or(datum)
             });
         }
         let datums = sources.iter().filter(|it| matches!(it, ColumnSource::Index { .. })).count();

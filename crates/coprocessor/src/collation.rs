@@ -86,11 +86,13 @@ impl Collation {
         // Characters are compared in pairs until a text ends or their keys get out of step.
         loop {
             let rests = [one.as_str(), other.as_str()];
-            let order =
-                one.next().zip(other.next()).and_then(|(left, right)| match left == right {
-                    true => Some(Ordering::Equal),
-                    false => self.key_of(left).compare(self.key_of(right)),
-                });
+            let order = one.next().zip(other.next()).and_then(|(left, right)| {
+                if left == right {
+                    Some(Ordering::Equal)
+                } else {
+                    self.key_of(left).compare(self.key_of(right))
+                }
+            });
             match order {
                 Some(Ordering::Equal) => {}
                 Some(order) => return order,

@@ -101,9 +101,10 @@ impl Decimal {
         let is_short =
             own + others <= 3 && [self, other].iter().all(|it| it.unscaled.bit_len() < 89);
         let whole = || (self.integer_digits() + other.integer_digits()).div_ceil(WORD_DIGITS);
-        let excess = match is_short {
-            true => 0,
-            false => (own + others).saturating_sub(WORDS_MAX.checked_sub(whole())?),
+        let excess = if is_short {
+            0
+        } else {
+            (own + others).saturating_sub(WORDS_MAX.checked_sub(whole())?)
         };
         if excess == 0 {
             return Some((Cow::Borrowed(self), Cow::Borrowed(other)));
@@ -161,10 +162,7 @@ impl Decimal {
 
     /// Appends zeros, as far as they fit, if the value has fewer digits after the point.
     pub(crate) fn padded(self, scale: u8) -> Self {
-        match scale > self.scale {
-            true => self.round(scale).fit().unwrap_or(self),
-            false => self,
-        }
+        if scale > self.scale { self.round(scale).fit().unwrap_or(self) } else { self }
     }
 
     /// Returns the value that shows the hidden digits of a quotient, too.
@@ -199,9 +197,10 @@ impl Decimal {
 
     /// Returns the number of digits before the point, without leading zeros.
     pub(crate) fn integer_digits(&self) -> usize {
-        let digits = match self.is_zero() {
-            true => 0,
-            false => (&self.unscaled).unsigned_abs().ilog(&UBig::from(10_u8)) + 1,
+        let digits = if self.is_zero() {
+            0
+        } else {
+            (&self.unscaled).unsigned_abs().ilog(&UBig::from(10_u8)) + 1
         };
         digits.saturating_sub(self.scale.into())
     }

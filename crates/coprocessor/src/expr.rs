@@ -68,9 +68,10 @@ impl HeldBytes {
         if let Cow::Owned(Column::Bytes(values)) = &column {
             self.0 += values.iter().flatten().map(Bytes::len).sum::<usize>();
         }
-        match self.0 > MEMORY_MAX {
-            true => Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX }),
-            false => Ok(column),
+        if self.0 > MEMORY_MAX {
+            Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX })
+        } else {
+            Ok(column)
         }
     }
 }

@@ -356,9 +356,10 @@ fn number_at(bytes: &[u8], offset: usize) -> Option<usize> {
 }
 
 fn check_count(values: usize) -> Result<()> {
-    match values > VALUES_MAX {
-        true => Err(Error::TooLarge { what: "list of JSON values", limit: MEMORY_MAX }),
-        false => Ok(()),
+    if values > VALUES_MAX {
+        Err(Error::TooLarge { what: "list of JSON values", limit: MEMORY_MAX })
+    } else {
+        Ok(())
     }
 }
 

@@ -297,9 +297,10 @@ impl Draft {
             key: Bytes::copy_from_slice(&previous.key),
             revision: self.state.revision + 1,
             version: None,
-            previous: match is_stored && size > ENTRY_SIZE {
-                true => PreviousVersion::Stored,
-                false => PreviousVersion::Known(Some(previous)),
+            previous: if is_stored && size > ENTRY_SIZE {
+                PreviousVersion::Stored
+            } else {
+                PreviousVersion::Known(Some(previous))
             },
         }
     }

@@ -33,9 +33,10 @@ impl MvccView {
 
     /// Returns the version that a change has written; only key and revision for a delete.
     pub(crate) fn written_by(&self, change: &LoggedChange) -> EtcdResult<KeyValue> {
-        match change.is_delete {
-            true => Ok(tombstone(change.key.clone(), change.revision)),
-            false => self.get(&change.key, change.revision)?.ok_or(EtcdError::CORRUPT),
+        if change.is_delete {
+            Ok(tombstone(change.key.clone(), change.revision))
+        } else {
+            self.get(&change.key, change.revision)?.ok_or(EtcdError::CORRUPT)
         }
     }
 
@@ -45,9 +46,10 @@ impl MvccView {
         Ok(Event {
             r#type: if change.is_delete { EventType::Delete } else { EventType::Put }.into(),
             kv: Some(self.written_by(change)?),
-            prev_kv: match with_previous && has_previous {
-                true => self.replaced_at(&change.key, change.revision)?,
-                false => None,
+            prev_kv: if with_previous && has_previous {
+                self.replaced_at(&change.key, change.revision)?
+            } else {
+                None
             },
         })
     }

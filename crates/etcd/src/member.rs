@@ -284,9 +284,10 @@ impl EtcdMember {
     ) -> EtcdResult<EncodedList> {
         let view = self.view_for(caller, &Operation::RequestRange(request.clone())).await?;
         let (header, counts) = (self.header(view.state.revision), self.counts.clone());
-        match view.is_short(&request)? {
-            true => view.range_encoded(&request, &counts, header),
-            false => self.blocking(move || view.range_encoded(&request, &counts, header)).await,
+        if view.is_short(&request)? {
+            view.range_encoded(&request, &counts, header)
+        } else {
+            self.blocking(move || view.range_encoded(&request, &counts, header)).await
         }
     }
 
@@ -417,9 +418,10 @@ impl EtcdMember {
             let is_so = |range: &RangeRequest| range.serializable == serializable;
             any(operation, &mut |it| matches!(it, Operation::RequestRange(it) if is_so(it)))
         };
-        let view = match has_range(true) && !has_range(false) {
-            true => self.serializable_view().await?,
-            false => self.linearizable_view().await?,
+        let view = if has_range(true) && !has_range(false) {
+            self.serializable_view().await?
+        } else {
+            self.linearizable_view().await?
         };
         refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
         Rights::of(&*self.auth(&view)?, caller)?.check_operation(operation)?;

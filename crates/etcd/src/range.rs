@@ -55,9 +55,12 @@ impl MvccView {
     pub(crate) fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
         let (revision, RangeRequest { key, range_end, .. }) =
             (self.readable(request.revision)?, request);
-        collect(request, self.state.revision, |visit| match range_end.is_empty() {
-            true => self.get(key, revision)?.map(visit).transpose().map(drop),
-            false => self.scan(&span(key, range_end), revision, visit),
+        collect(request, self.state.revision, |visit| {
+            if range_end.is_empty() {
+                self.get(key, revision)?.map(visit).transpose().map(drop)
+            } else {
+                self.scan(&span(key, range_end), revision, visit)
+            }
         })
     }
 

@@ -47,16 +47,17 @@ pub(crate) async fn run(member: &EtcdMember) {
     let (mut leading, mut is_unannounced) = (None, false);
     loop {
         let next = member.local.next_batch(&*member.clock, member.options.gather_from);
-        let mut commands = match is_unannounced {
-            true => match select(pin!(next), member.clock.sleep(ANNOUNCE_DELAY)).await {
+        let mut commands = if is_unannounced {
+            match select(pin!(next), member.clock.sleep(ANNOUNCE_DELAY)).await {
                 Either::Left((commands, _)) => commands,
                 Either::Right(((), next)) => {
                     member.router.announce_commit(REGION);
                     is_unannounced = false;
                     next.await
                 }
-            },
-            false => next.await,
+            }
+        } else {
+            next.await
         };
         let count = commands.len();
         let executed = async {

@@ -225,9 +225,10 @@ impl WatchStream {
             return Err("mvcc: watcher range is empty".to_owned());
         }
         if request.watch_id != 0 {
-            return match self.watches.contains_key(&request.watch_id) {
-                true => Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned()),
-                false => Ok(request.watch_id),
+            return if self.watches.contains_key(&request.watch_id) {
+                Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
+            } else {
+                Ok(request.watch_id)
             };
         }
         while self.watches.contains_key(&self.next_watch) {

@@ -191,9 +191,10 @@ impl Command for Flashback {
     }
 
     fn check(&self, _api: ApiVersion) -> Result<(), Refusal> {
-        match self.version < self.start_ts {
-            true => Ok(()),
-            false => Err(Refusal::Flashback("its version must be below its start".into())),
+        if self.version < self.start_ts {
+            Ok(())
+        } else {
+            Err(Refusal::Flashback("its version must be below its start".into()))
         }
     }
 }

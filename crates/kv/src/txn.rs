@@ -178,9 +178,10 @@ fn check_start_ts(start_ts: Timestamp, view: &RegionView<'_>) -> Result<(), KeyE
 
 /// Rejects a read of versions that may have been removed by garbage collection.
 pub(crate) fn check_read_ts(as_of: Timestamp, view: &RegionView<'_>) -> Result<(), KeyError> {
-    match as_of < view.gc_watermark && !flaw::has(TxnFlaw::ReadBelowGcWatermark) {
-        true => Err(KeyError::TooOld { as_of }),
-        false => Ok(()),
+    if as_of < view.gc_watermark && !flaw::has(TxnFlaw::ReadBelowGcWatermark) {
+        Err(KeyError::TooOld { as_of })
+    } else {
+        Ok(())
     }
 }
 
@@ -257,9 +258,10 @@ impl WriteCommand for Prewrite {
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
-        let family = match view.cluster_version.allows(Feature::SeparateFamilies) {
-            true => ValueFamily::Value,
-            false => ValueFamily::Default,
+        let family = if view.cluster_version.allows(Feature::SeparateFamilies) {
+            ValueFamily::Value
+        } else {
+            ValueFamily::Default
         };
         let outcome = kiva_txn::prewrite_into(view.snapshot, self, view.max_ts, family)?;
         // A late repetition succeeds because of the records of the first request, whatever its age.

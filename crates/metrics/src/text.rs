@@ -93,9 +93,10 @@ impl MetricFamily<'_> {
         let mut count = 0;
         for (n, in_bucket) in histogram.buckets.iter().enumerate() {
             count += in_bucket;
-            let bound = match n == BUCKETS - 1 {
-                true => "+Inf".to_owned(),
-                false => ((FIRST << n) as f64 / per_unit).to_string(),
+            let bound = if n == BUCKETS - 1 {
+                "+Inf".to_owned()
+            } else {
+                ((FIRST << n) as f64 / per_unit).to_string()
             };
             self.line("_bucket", &[labels, &[("le", &bound)]].concat(), count);
         }

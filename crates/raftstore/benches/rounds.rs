@@ -86,9 +86,8 @@ impl Subject {
         let mut born = WriteBatch::new();
         let store = StoreId::new(1).expect("not zero");
         for number in 0..regions {
-            let bound = |at: u64| match at == 0 || at == regions {
-                true => Vec::new(),
-                false => at.to_be_bytes().to_vec(),
+            let bound = |at: u64| {
+                if at == 0 || at == regions { Vec::new() } else { at.to_be_bytes().to_vec() }
             };
             let range = KeyRange::new(bound(number), bound(number + 1)).expect("it runs forward");
             let id = PeerId::new(number + 1).expect("not zero");

@@ -177,9 +177,10 @@ fn decode_split(reader: &mut FieldReader<'_>) -> Result<Split, DecodeError> {
         }
         pieces.push((start, NewRegionIds { region, peers }));
     }
-    match pieces.is_empty() {
-        true => Err(DecodeError::Malformed("a split without new regions")),
-        false => Ok(Split { epoch, pieces }),
+    if pieces.is_empty() {
+        Err(DecodeError::Malformed("a split without new regions"))
+    } else {
+        Ok(Split { epoch, pieces })
     }
 }
 

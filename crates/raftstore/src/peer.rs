@@ -715,9 +715,10 @@ impl PeerFsm {
     /// Replaces the log of a stopped peer by a tombstone of this epoch.
     pub(crate) fn save_tombstone(&self, epoch: Epoch, out: &mut Outbox) {
         let tombstone = Tombstone { peer_id_max: self.peer.id, epoch };
-        match has_no_tombstone(self.flaws, &tombstone) {
-            true => out.log.remove_region(self.region),
-            false => out.log.save_tombstone(self.region, self.peer.id, epoch),
+        if has_no_tombstone(self.flaws, &tombstone) {
+            out.log.remove_region(self.region)
+        } else {
+            out.log.save_tombstone(self.region, self.peer.id, epoch)
         }
         let (region, peer) = (self.region, self.peer);
         out.after_sync.push(AfterSync::Tombstone { region, peer, tombstone });

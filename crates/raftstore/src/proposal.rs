@@ -208,9 +208,10 @@ impl ProposalQueue {
     /// Answers entries proposed before this tick as unknown. They may still be applied, so their
     /// resources stay held.
     pub(crate) fn time_out(&mut self, proposed_before: u64) {
-        let outcome = match self.flaws.has(StoreFlaw::TimeoutReportedAsRefusal) {
-            true => ProposalError::Refused(RegionError::StaleCommand),
-            false => ProposalError::Unknown,
+        let outcome = if self.flaws.has(StoreFlaw::TimeoutReportedAsRefusal) {
+            ProposalError::Refused(RegionError::StaleCommand)
+        } else {
+            ProposalError::Unknown
         };
         let old = self.queue.iter_mut().take_while(|pending| pending.proposed_at < proposed_before);
         old.flat_map(|pending| &mut pending.completions).for_each(|completion| {

@@ -221,9 +221,10 @@ impl StoreLoop {
         self.hibernation.is_late = now.since(self.next_tick) >= self.options.tick;
         let mut late = 0;
         while now >= self.next_tick {
-            let nominal = match self.options.flaws.has(StoreFlaw::LeaseAfterPause) {
-                true => now,
-                false => self.next_tick,
+            let nominal = if self.options.flaws.has(StoreFlaw::LeaseAfterPause) {
+                now
+            } else {
+                self.next_tick
             };
             self.next_tick = nominal + self.options.tick;
             late += 1;

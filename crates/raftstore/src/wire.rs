@@ -217,9 +217,10 @@ fn decode_envelope(
         return Err(DecodeError::Malformed("the flags of an envelope"));
     }
     let has = |flag| flags & flag != 0;
-    let stores = match has(SAME_STORES) {
-        true => stores,
-        false => StoreId::new(input.varint()?).zip(StoreId::new(input.varint()?)),
+    let stores = if has(SAME_STORES) {
+        stores
+    } else {
+        StoreId::new(input.varint()?).zip(StoreId::new(input.varint()?))
     };
     let (from_store, to_store) = stores.ok_or(DecodeError::Malformed("the id of a store"))?;
     let region = RegionId::new(input.varint()?);
@@ -233,17 +234,17 @@ fn decode_envelope(
     let from = peer(from_store, has(FROM_LEARNER))?;
     let to = peer(to_store, has(TO_LEARNER))?;
     let epoch = Epoch { conf_ver: input.varint()?, version: input.varint()? };
-    let nodes = match has(OTHER_NODES) {
-        true => (input.varint()?, input.varint()?),
-        false => (from.id.get(), to.id.get()),
+    let nodes = if has(OTHER_NODES) {
+        (input.varint()?, input.varint()?)
+    } else {
+        (from.id.get(), to.id.get())
     };
-    let range = match has(HAS_RANGE) {
-        true => {
-            let (start, end) = (input.bytes(ENVELOPE)?, input.bytes(ENVELOPE)?);
-            let range = KeyRange::new(start, end).filter(|range| !range.is_empty());
-            Some(Box::new(range.ok_or(DecodeError::Malformed("the range of a region"))?))
-        }
-        false => None,
+    let range = if has(HAS_RANGE) {
+        let (start, end) = (input.bytes(ENVELOPE)?, input.bytes(ENVELOPE)?);
+        let range = KeyRange::new(start, end).filter(|range| !range.is_empty());
+        Some(Box::new(range.ok_or(DecodeError::Malformed("the range of a region"))?))
+    } else {
+        None
     };
     let content = decode_content(input, nodes)?;
     Ok(Envelope { region, from, to, epoch, range, content })
@@ -427,9 +428,10 @@ fn decode_body(kind: u8, input: &mut Input) -> Result<Body, DecodeError> {
         PRE_VOTE_REPLY => Body::PreVoteReply { granted: decode_bool(input)? },
         VOTE => {
             let last = codec::decode_entry_id(input)?;
-            let reason = match decode_bool(input)? {
-                false => VoteReason::Timeout,
-                true => VoteReason::Transfer { round: Round(input.varint()?) },
+            let reason = if decode_bool(input)? {
+                VoteReason::Transfer { round: Round(input.varint()?) }
+            } else {
+                VoteReason::Timeout
             };
             Body::Vote { last, reason }
         }

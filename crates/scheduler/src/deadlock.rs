@@ -48,9 +48,8 @@ impl DeadlockDetector {
         }
         // Older transactions have more work to lose. So a cycle is found once, by its youngest
         // transaction.
-        let of_older = |own: &WaitFor, txn| match txn < own.txn {
-            true => all.get(&txn).cloned().unwrap_or_default(),
-            false => Vec::new(),
+        let of_older = |own: &WaitFor, txn| {
+            if txn < own.txn { all.get(&txn).cloned().unwrap_or_default() } else { Vec::new() }
         };
         // Only a transaction that others wait for can close a cycle, and there are few of them.
         let holders: BTreeSet<Timestamp> = all.values().flatten().map(|wait| wait.holder).collect();

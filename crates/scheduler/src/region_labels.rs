@@ -137,9 +137,10 @@ impl RegionLabels {
         let rule = self.iter().find(is_due)?;
         let mut rest = rule.clone();
         rest.labels.retain(|label| !rule.is_expired(label, wall_ms));
-        Some(match rest.labels.is_empty() {
-            true => LabelPatch { removed: [rest.name].into(), put: Vec::new() },
-            false => LabelPatch { removed: BTreeSet::new(), put: vec![rest] },
+        Some(if rest.labels.is_empty() {
+            LabelPatch { removed: [rest.name].into(), put: Vec::new() }
+        } else {
+            LabelPatch { removed: BTreeSet::new(), put: vec![rest] }
         })
     }
 

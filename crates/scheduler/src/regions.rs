@@ -348,9 +348,10 @@ impl RegionMap {
 }
 
 fn update_busy(busy: &mut BTreeSet<RegionId>, report: &RegionHeartbeat) {
-    match report.load.keys() >= BUSY_KEYS_PER_S {
-        true => busy.insert(report.region.id),
-        false => busy.remove(&report.region.id),
+    if report.load.keys() >= BUSY_KEYS_PER_S {
+        busy.insert(report.region.id)
+    } else {
+        busy.remove(&report.region.id)
     };
 }
 

@@ -385,9 +385,10 @@ impl State {
                     0 => config.arriving_max,
                     own => own as usize,
                 },
-                leader_weight: match self.upgrade.is_draining(view.store.id, now) {
-                    true => 0,
-                    false => view.settings.leader_weight,
+                leader_weight: if self.upgrade.is_draining(view.store.id, now) {
+                    0
+                } else {
+                    view.settings.leader_weight
                 },
                 data_weight: view.settings.data_weight,
                 stats: view.stats,

@@ -34,7 +34,8 @@ pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
             sleep(if update_peers(group).await.is_some() { RETRY_INTERVAL } else { TICK }).await;
         }
     };
-    let (publish, leader) = (publish(host, group), track_leader(host, group));
+    let publish = publish(host, group);
+    let leader = track_leader(host, group);
     join5(publish, peers, leader, compact(host, group), reclaim_space(group)).await;
 }
 
@@ -134,7 +135,8 @@ async fn compact(host: &EtcdHost, group: &EtcdGroup) {
             COMPACTIONS_PER_RETENTION as usize,
         ),
     };
-    let (member, mut revisions) = (&group.member, VecDeque::new());
+    let member = &group.member;
+    let mut revisions = VecDeque::new();
     loop {
         sleep(interval).await;
         revisions.extend(member.local_view().map(|view| view.state.revision));

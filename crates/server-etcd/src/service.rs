@@ -120,7 +120,8 @@ impl EtcdService {
         view: EtcdResult<MvccView>,
         check: fn(Rights<'_>) -> EtcdResult<()>,
     ) -> EtcdResult<MvccView> {
-        let (caller, view) = (self.caller(metadata).await?, view?);
+        let caller = self.caller(metadata).await?;
+        let view = view?;
         check(Rights::of(&*self.member.auth(&view)?, &caller)?)?;
         Ok(view)
     }
@@ -132,7 +133,8 @@ impl EtcdService {
     /// Resolves when a request without an end of its own has to fail.
     fn interruption(&self, metadata: &MetadataMap) -> impl Future<Output = Status> + Send + use<> {
         let requires_leader = metadata.get(REQUIRES_LEADER).is_some_and(|it| it == "true");
-        let (mut stop, mut phase) = (self.host.stop.clone(), self.host.phase.subscribe());
+        let mut stop = self.host.stop.clone();
+        let mut phase = self.host.phase.subscribe();
         async move {
             let leaderless = phase.wait_for(|phase| requires_leader && phase.is_leaderless);
             tokio::select! {

@@ -105,8 +105,9 @@ impl EtcdHost {
     pub fn start(self: &Arc<Self>, place: EtcdPlace) -> Result<RunningEtcd, EtcdStartError> {
         let mut runtime = BackgroundRuntime::start("etcd")
             .map_err(io_error("start", "the thread of etcd's API"))?;
-        let ((alive, failure), (sender, result), host) =
-            (shutdown(), oneshot::channel(), self.clone());
+        let (alive, failure) = shutdown();
+        let (sender, result) = oneshot::channel();
+        let host = self.clone();
         runtime.spawn(self.stop.supervisor().task(
             "the background work of etcd's API",
             async move {
@@ -180,7 +181,8 @@ impl EtcdHost {
             replicas.network.service(replicas.snapshots.clone(), streams),
         );
         let port = GrpcLeaderPort::new(place.clone());
-        let (runner, mut failure) = (replicas.threads.inline_runner(), replicas.failure.clone());
+        let runner = replicas.threads.inline_runner();
+        let mut failure = replicas.failure.clone();
         let group = self.group.get_or_init(|| {
             Arc::new(EtcdGroup {
                 member: member.clone(),
@@ -219,7 +221,8 @@ impl RunningEtcd {
 impl EtcdPlace {
     /// Waits until the founder of the group is recorded.
     async fn is_founder(&self) -> Result<bool, EtcdStartError> {
-        let ((family, key), me) = (ETCD_FOUNDER, self.ident.store.get().to_be_bytes());
+        let (family, key) = ETCD_FOUNDER;
+        let me = self.ident.store.get().to_be_bytes();
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         loop {
             if let Some(founder) = self.scheduler.engine().snapshot().get(family, key)? {

@@ -101,9 +101,10 @@ impl AccessDenied {
             Self::UnknownPath { .. } => (Code::Unimplemented, StatusCode::NOT_FOUND),
             _ => (Code::PermissionDenied, StatusCode::FORBIDDEN),
         };
-        match request.get(CONTENT_TYPE).is_some_and(is_grpc) {
-            true => Status::new(code, self.to_string()).into_http(),
-            false => (status, Json(json!({ "error": self.to_string() }))).into_response(),
+        if request.get(CONTENT_TYPE).is_some_and(is_grpc) {
+            Status::new(code, self.to_string()).into_http()
+        } else {
+            (status, Json(json!({ "error": self.to_string() }))).into_response()
         }
     }
 }
@@ -135,9 +136,10 @@ pub(crate) fn authorize<B>(
     request: &mut Request<B>,
     peer: Option<&Identity>,
 ) -> Result<CallClass, AccessDenied> {
-    let sender = match request.headers().contains_key(FORWARDED) {
-        true => check(CallClass::Node, peer).map(|()| forwarded_for(request.headers()))?,
-        false => peer.cloned(),
+    let sender = if request.headers().contains_key(FORWARDED) {
+        check(CallClass::Node, peer).map(|()| forwarded_for(request.headers()))?
+    } else {
+        peer.cloned()
     };
     let checked = match classes::class_of(request.method(), request.uri().path()) {
         Some(class) => check(class, sender.as_ref()).map(|()| class),

@@ -42,9 +42,10 @@ impl BodyReader {
 
     /// Reads the next chunk, of 1 to `most` bytes.
     pub(crate) async fn read_chunk(&mut self, most: usize) -> Result<Bytes, Status> {
-        match self.has_more().await? {
-            true => Ok(self.rest.split_to(most.min(self.rest.len()))),
-            false => Err(Status::invalid_argument("the request ends within a message")),
+        if self.has_more().await? {
+            Ok(self.rest.split_to(most.min(self.rest.len())))
+        } else {
+            Err(Status::invalid_argument("the request ends within a message"))
         }
     }
 

@@ -79,9 +79,8 @@ impl Monitor {
         monitor.add_metrics(process::metrics());
         monitor.add_metrics(move |out| ports.write_metrics(out));
         monitor.set_starting("the server is starting");
-        monitor.add_readiness("shutdown", move || match stop.is_requested() {
-            true => Err("the server is shutting down".into()),
-            false => Ok(()),
+        monitor.add_readiness("shutdown", move || {
+            if stop.is_requested() { Err("the server is shutting down".into()) } else { Ok(()) }
         });
         let machine = monitor.machine.clone();
         monitor.add_metrics(move |out| machine.write_metrics(out));
@@ -153,7 +152,8 @@ impl Monitor {
     }
 
     fn metrics(&self) -> String {
-        let (sources, mut text) = (self.parts().sources.clone(), MetricsText::default());
+        let sources = self.parts().sources.clone();
+        let mut text = MetricsText::default();
         sources.iter().for_each(|write| write(&mut text));
         text.into_string()
     }
@@ -171,7 +171,8 @@ async fn scrape(State(monitor): State<Monitor>, headers: HeaderMap) -> Response 
     let turn = monitor.scraping.clone().lock_owned().await;
     blocking(move || {
         let _turn = turn;
-        let (text, format) = (monitor.metrics(), (CONTENT_TYPE, MetricsText::CONTENT_TYPE));
+        let text = monitor.metrics();
+        let format = (CONTENT_TYPE, MetricsText::CONTENT_TYPE);
         if !accepts_gzip {
             return ([format], text).into_response();
         }

@@ -56,7 +56,8 @@ impl CountedResponse {
 
     fn count(&mut self, chunk: Bytes) -> Result<Bytes, RegionError> {
         let has_started = std::mem::replace(&mut self.has_started, true);
-        let (call, size) = (&self.call, chunk.len());
+        let call = &self.call;
+        let size = chunk.len();
         if size < COUNTED_CHUNK_SIZE_MIN || call.is_batch {
             return Ok(chunk);
         }

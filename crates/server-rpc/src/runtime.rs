@@ -323,7 +323,8 @@ fn serve_within(
     let mut workers = Vec::new();
     for (position, runtime) in runtimes.enumerate() {
         let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_MAX);
-        let (make, shutdown) = (Arc::clone(&make), shutdown.clone());
+        let make = Arc::clone(&make);
+        let shutdown = shutdown.clone();
         let run = supervisor.thread("a thread of a port", move || {
             runtime.block_on(async { run_worker(receiver, make(), shutdown).await })
         });
@@ -487,7 +488,8 @@ async fn dispatch(stream: ByteStream, port: &AcceptingPort) -> io::Result<()> {
         .min_by_key(|worker| worker.load.load(Ordering::Relaxed))
         .expect("a server has at least one runtime");
     security.on_connection();
-    let (stream, load) = (stream.detach()?, ConnectionCount::on(&worker.load));
+    let stream = stream.detach()?;
+    let load = ConnectionCount::on(&worker.load);
     let connection = AcceptedConnection {
         stream,
         security: security.clone(),
@@ -511,7 +513,8 @@ async fn run_worker(
             () = shutdown.requested() => break,
             connection = receiver.recv() => match connection {
                 Some(connection) => {
-                    let (service, shutdown) = (port_service.clone(), shutdown.clone());
+                    let service = port_service.clone();
+                    let shutdown = shutdown.clone();
                     connections.spawn(async move {
                         let affinity = Affinity::default();
                         let own = affinity.clone();

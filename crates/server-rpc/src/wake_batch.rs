@@ -119,9 +119,10 @@ mod tests {
     #[test]
     fn three_replies_cause_one_wakeup_of_three_tasks() {
         let wakeups = WakeBatch::default();
-        let (driver_wakeups, woken) = (Arc::new(Count::default()), Arc::new(Count::default()));
-        let (driver_waker, waking) =
-            (Waker::from(driver_wakeups.clone()), Waker::from(woken.clone()));
+        let driver_wakeups = Arc::new(Count::default());
+        let woken = Arc::new(Count::default());
+        let driver_waker = Waker::from(driver_wakeups.clone());
+        let waking = Waker::from(woken.clone());
         let mut driver = pin!(wakeups.driver());
         let mut poll_driver = || driver.as_mut().poll(&mut Context::from_waker(&driver_waker));
         assert!(poll_driver().is_pending());

@@ -106,7 +106,8 @@ impl StatusSource {
     }
 
     fn facts(&self) -> ClusterFacts {
-        let (scheduler, time_ms) = (&self.scheduler, self.scheduler.time_ms());
+        let scheduler = &self.scheduler;
+        let time_ms = self.scheduler.time_ms();
         let nodes = scheduler.node_conditions();
         let operators = scheduler.operators().into_iter();
         let operators = operators.filter(|view| view.status == OperatorStatus::Running);
@@ -219,7 +220,8 @@ impl StatusSource {
     }
 
     fn operator(&self, view: &OperatorView) -> OperatorSummary {
-        let (operator, region) = (&view.operator, view.operator.region.get());
+        let operator = &view.operator;
+        let region = view.operator.region.get();
         let steps = operator.remaining_steps().iter();
         let copies = steps.filter(|step| matches!(step, OperatorStep::AddLearner(_))).count();
         let report = self.scheduler.region_by_id(region).ok().flatten();

@@ -175,7 +175,8 @@ fn member(service: &SchedulerService, member: &Member) -> Value {
 }
 
 async fn members(State(service): State<SchedulerService>) -> Json<Value> {
-    let (members, member) = (service.members(), |it| member(&service, it));
+    let members = service.members();
+    let member = |it| member(&service, it);
     let leader = members.iter().find(|member| member.id == service.leader_id()).map(member);
     Json(json!({
         "header": { "cluster_id": service.scheduler().cluster_id().get() },
@@ -200,7 +201,8 @@ async fn remove_member_by_name(
 }
 
 async fn leader(State(service): State<SchedulerService>) -> Json<Value> {
-    let (members, member) = (service.members(), |it| member(&service, it));
+    let members = service.members();
+    let member = |it| member(&service, it);
     Json(members.iter().find(|member| member.id == service.leader_id()).map(member).into())
 }
 

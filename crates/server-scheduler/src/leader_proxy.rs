@@ -99,12 +99,13 @@ impl LeaderProxy {
             None => return kiva_server_rpc::grpc::unsupported::response(path),
         };
         let (head, body) = request.into_parts();
-        let mut retryable = match is_stream {
-            true => RetryableBody::Once(Some(body)),
-            false => match to_bytes(body, REQUEST_SIZE_MAX).await {
+        let mut retryable = if is_stream {
+            RetryableBody::Once(Some(body))
+        } else {
+            match to_bytes(body, REQUEST_SIZE_MAX).await {
                 Ok(bytes) => RetryableBody::Buffered(bytes),
                 Err(error) => return unavailable_response(is_grpc, &error.to_string()),
-            },
+            }
         };
         let mut give_up = pin!(sleep(LEADER_WAIT_MAX));
         let mut reason: Arc<str> = LeadershipLost.to_string().into();
@@ -191,11 +192,10 @@ async fn forward(channel: Channel, request: Request<Body>) -> Option<Response<Bo
 
 /// Response to a request that no member has served.
 fn unavailable_response(is_grpc: bool, reason: &str) -> Response<Body> {
-    match is_grpc {
-        true => Status::unavailable(reason).into_http(),
-        false => {
-            (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": reason }))).into_response()
-        }
+    if is_grpc {
+        Status::unavailable(reason).into_http()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": reason }))).into_response()
     }
 }
 

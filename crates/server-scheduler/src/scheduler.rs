@@ -148,8 +148,10 @@ pub fn run(
     peer_listener: impl Into<Listener>,
     stop: Shutdown,
 ) -> Result<RunningScheduler, SchedulerStartError> {
-    let (listener, peer_listener) = (listener.into(), peer_listener.into());
-    let (address, peer_address) = (local_addr(&listener)?, local_addr(&peer_listener)?);
+    let listener = listener.into();
+    let peer_listener = peer_listener.into();
+    let address = local_addr(&listener)?;
+    let peer_address = local_addr(&peer_listener)?;
     let start = MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
     let meeting = start.serve_members(peer_listener)?;
     let (serving, route, proxy) = start.serve_clients(listener)?;

@@ -607,7 +607,8 @@ impl HeartbeatTask {
             .await
             .map_err(|_| Status::deadline_exceeded("no answer in time"))??
             .into_inner();
-        let (mut has_repeated, mut before) = (false, StoreSlowness::default());
+        let mut has_repeated = false;
+        let mut before = StoreSlowness::default();
         // A new scheduler leader may have missed earlier amounts.
         let mut written = 0;
         loop {

@@ -151,7 +151,8 @@ pub fn run(
     start.start_monitoring(&background, &store, &replicas);
     let replicas = start.start_background(&mut background, store, replicas);
     monitor.set_started();
-    let (id, api) = (ident.store, ident.api);
+    let id = ident.store;
+    let api = ident.api;
     Ok(RunningStore { id, api, serving, status, monitor, background, replicas })
 }
 

@@ -65,9 +65,10 @@ pub(crate) fn check_commit_ts(start_ts: Timestamp, commit_ts: Timestamp) -> KeyR
 /// later: that timestamp may have been calculated, so the scheduler may hand out the same one
 /// again. Only the primary is checked, because its decision is final for the other keys.
 fn newest_seen_commit(lock: &Lock, key: &Key) -> Timestamp {
-    match lock.primary == *key && lock.kind != LockKind::Pessimistic {
-        true => lock.for_update_ts,
-        false => Timestamp::ZERO,
+    if lock.primary == *key && lock.kind != LockKind::Pessimistic {
+        lock.for_update_ts
+    } else {
+        Timestamp::ZERO
     }
 }
 

@@ -105,9 +105,10 @@ impl Lock {
             None => self.encode_one(),
             Some(others) => {
                 let all: Vec<_> = in_order(self, others).collect();
-                let kind = match all.iter().all(|lock| lock.kind == LockKind::Pessimistic) {
-                    true => LockKind::Pessimistic,
-                    false => LockKind::Lock,
+                let kind = if all.iter().all(|lock| lock.kind == LockKind::Pessimistic) {
+                    LockKind::Pessimistic
+                } else {
+                    LockKind::Lock
                 };
                 let mut out = vec![VERSION_SHARED, kind_byte(kind)];
                 codec::encode_varint(all.len() as u64, &mut out);
@@ -209,12 +210,15 @@ impl Lock {
         let txn_size = fields.varint("the txn_size of a lock")?;
         let primary = fields.key("the primary of a lock")?;
         let short_value = has(HAS_SHORT_VALUE).then(|| fields.short_value()).transpose()?;
-        let mut optional_timestamp = |is_present: bool, field| match is_present {
-            false => Ok(Timestamp::ZERO),
-            true => match fields.timestamp(field)? {
-                Timestamp::ZERO => Err(DecodeError::Malformed(field)),
-                ts => Ok(ts),
-            },
+        let mut optional_timestamp = |is_present: bool, field| {
+            if is_present {
+                match fields.timestamp(field)? {
+                    Timestamp::ZERO => Err(DecodeError::Malformed(field)),
+                    ts => Ok(ts),
+                }
+            } else {
+                Ok(Timestamp::ZERO)
+            }
         };
         let min_commit_ts =
             optional_timestamp(has(HAS_MIN_COMMIT_TS), "the min_commit_ts of a lock")?;
@@ -228,17 +232,16 @@ impl Lock {
                     .collect::<Result<Vec<_>, _>>()
             })
             .transpose()?;
-        let rollbacks = match has(HAS_ROLLBACKS) {
-            false => Vec::new(),
-            true => {
-                let count = fields.count("the rollbacks of a lock")?;
-                if count == 0 {
-                    return Err(DecodeError::Malformed("the rollbacks of a lock"));
-                }
-                (0..count)
-                    .map(|_| fields.timestamp("a rollback of a lock"))
-                    .collect::<Result<Vec<_>, _>>()?
+        let rollbacks = if has(HAS_ROLLBACKS) {
+            let count = fields.count("the rollbacks of a lock")?;
+            if count == 0 {
+                return Err(DecodeError::Malformed("the rollbacks of a lock"));
             }
+            (0..count)
+                .map(|_| fields.timestamp("a rollback of a lock"))
+                .collect::<Result<Vec<_>, _>>()?
+        } else {
+            Vec::new()
         };
         let generation = has(HAS_GENERATION)
             .then(|| {

@@ -44,9 +44,10 @@ pub fn mvcc_by_key(
     while records.len() < MVCC_INFO_RECORDS_MAX
         && let Some((commit_ts, write)) = writes.next()?
     {
-        let long_value = match write.has_long_value() {
-            true => reader.long_value(&key, write.start_ts, write.value_family)?,
-            false => None,
+        let long_value = if write.has_long_value() {
+            reader.long_value(&key, write.start_ts, write.value_family)?
+        } else {
+            None
         };
         size += long_value.as_ref().map_or(0, Bytes::len);
         if size > size_max {

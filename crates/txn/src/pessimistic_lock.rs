@@ -179,9 +179,10 @@ fn lock_key(
     }
     // Repeats the conflict of an earlier attempt of this request whose response was lost.
     let earlier = own.as_ref().map_or(for_update_ts, |own| own.for_update_ts);
-    let conflict_ts = match request.is_forced && earlier > request.for_update_ts {
-        true => earlier,
-        false => Timestamp::ZERO,
+    let conflict_ts = if request.is_forced && earlier > request.for_update_ts {
+        earlier
+    } else {
+        Timestamp::ZERO
     };
     put_pessimistic_lock(writer, request, &encoded, own, others, for_update_ts);
     let value = value.filter(|_| request.returns_values || request.is_forced);

@@ -270,10 +270,7 @@ impl<'a> PrewriteChecker<'a> {
         let checks_records = !self.request.skip_constraint_check
             || self.request.mode.calculates_commit_ts()
                 && self.reader.own_record(&key, start_ts)? != OwnRecord::Nothing;
-        let newest = match checks_records {
-            true => self.newest_record(&key)?,
-            false => None,
-        };
+        let newest = if checks_records { self.newest_record(&key)? } else { None };
         if let Some(conflict) = self.conflict(&mutation.key, newest.as_ref()) {
             return self.refuse_unless_committed(&key, |_| KeyCheck::Refuse(conflict));
         }
@@ -281,9 +278,10 @@ impl<'a> PrewriteChecker<'a> {
             matches!(mutation.op, MutationOp::Insert(_) | MutationOp::CheckNotExists);
         let is_asserted = self.must_check_assertion(mutation, checks_records);
         if (must_be_absent && checks_records) || is_asserted {
-            let data = match checks_records {
-                true => self.reader.newest_data_given(&key, newest)?,
-                false => self.reader.newest_data(&key, Timestamp::MAX)?,
+            let data = if checks_records {
+                self.reader.newest_data_given(&key, newest)?
+            } else {
+                self.reader.newest_data(&key, Timestamp::MAX)?
             };
             if must_be_absent && checks_records && exists(data.as_ref()) {
                 return Ok(KeyCheck::Refuse(KeyError::AlreadyExist { key: mutation.key.clone() }));

@@ -146,9 +146,10 @@ impl ChangePageBuilder<'_> {
     ) -> Result<(), TxnError> {
         let write = decode_write(&key.append_ts(commit_ts), record)?;
         let Some(write) = write.filter(|write| write.is_data()) else { return Ok(()) };
-        let old = match self.request.with_old_values {
-            true => self.reader.newest_data(&key, commit_ts.prev())?,
-            false => None,
+        let old = if self.request.with_old_values {
+            self.reader.newest_data(&key, commit_ts.prev())?
+        } else {
+            None
         };
         let old_value = old.map(|(_, old)| self.reader.value_of_write(&key, &old));
         let version = KeyVersion {
@@ -194,9 +195,10 @@ impl ChangePageBuilder<'_> {
     }
 
     fn finish(self) -> ChangePage {
-        match self.locks.is_empty() {
-            true => ChangePage::Versions { versions: self.versions, next: self.next },
-            false => ChangePage::Locked(self.locks),
+        if self.locks.is_empty() {
+            ChangePage::Versions { versions: self.versions, next: self.next }
+        } else {
+            ChangePage::Locked(self.locks)
         }
     }
 }

@@ -281,9 +281,10 @@ impl Model {
                         next_state.apply_outcome(kiva_txn::resolve(&*state.snapshot(), &request));
                     let remaining_keys: Vec<_> =
                         remaining_keys.iter().copied().filter(|it| *it != key_index).collect();
-                    next_state.clients[number].stage = match remaining_keys.is_empty() {
-                        true => Stage::Reading,
-                        false => Stage::Resolving(*start_ts, *commit_ts, remaining_keys),
+                    next_state.clients[number].stage = if remaining_keys.is_empty() {
+                        Stage::Reading
+                    } else {
+                        Stage::Resolving(*start_ts, *commit_ts, remaining_keys)
                     };
                     next.push((Step::ResolvesLock { number, key_index }, next_state));
                 }

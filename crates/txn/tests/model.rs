@@ -540,9 +540,10 @@ impl World {
     }
 
     fn decision(&self, txn: u64, commits: bool) -> TxnDecision {
-        match commits {
-            true => TxnDecision::Committed(commit_ts(txn, self.equals_start_ts)),
-            false => TxnDecision::RolledBack,
+        if commits {
+            TxnDecision::Committed(commit_ts(txn, self.equals_start_ts))
+        } else {
+            TxnDecision::RolledBack
         }
     }
 
@@ -611,9 +612,12 @@ impl World {
 
     fn resolve_model(&mut self, txn: u64, keys: Vec<Key>, commits: bool) -> StepResult {
         let equals_start_ts = self.equals_start_ts;
-        let result = all_or_none(&mut self.model, keys, |key, model| match commits {
-            true => model.commit(start_ts(txn), commit_ts(txn, equals_start_ts)),
-            false => model.roll_back(key, start_ts(txn), false),
+        let result = all_or_none(&mut self.model, keys, |key, model| {
+            if commits {
+                model.commit(start_ts(txn), commit_ts(txn, equals_start_ts))
+            } else {
+                model.roll_back(key, start_ts(txn), false)
+            }
         });
         match result {
             StepResult::Committed(_) => StepResult::Refused("abort"),
@@ -676,10 +680,8 @@ impl World {
         for position in 0..KEYS {
             let key = key(position);
             let model = self.model.get(&key).cloned().unwrap_or_default();
-            let read_result = match model.blocks(&key, ts) {
-                true => Some(Err(())),
-                false => model.read(ts).map(Ok),
-            };
+            let read_result =
+                if model.blocks(&key, ts) { Some(Err(())) } else { model.read(ts).map(Ok) };
             let request = Get { key: key.clone(), version: ts };
             let found = match get(view, &request, &ReadRules::default()).unwrap() {
                 Ok(value) => value.map(Ok),
@@ -729,10 +731,7 @@ fn prewrite_of(step: &Step) -> Prewrite {
         start_ts: start_ts(*txn),
         lock_ttl_ms: 3_000,
         txn_size: 3,
-        min_commit_ts: match sets_min_commit_ts {
-            true => start_ts(*txn).next(),
-            false => Timestamp::ZERO,
-        },
+        min_commit_ts: if sets_min_commit_ts { start_ts(*txn).next() } else { Timestamp::ZERO },
         assertion_level: AssertionLevel::Off,
         skip_constraint_check: false,
         for_update_ts: Timestamp::ZERO,

@@ -141,12 +141,13 @@ fn snippets(document: &File) -> Vec<(usize, String)> {
     let mut open: Option<(usize, String)> = None;
     for (position, line) in document.text.iter().flat_map(|text| text.lines()).enumerate() {
         let line = line.trim();
-        let line = match is_source {
-            false => line,
-            true => match line.strip_prefix("//!").or(line.strip_prefix("///")) {
+        let line = if is_source {
+            match line.strip_prefix("//!").or(line.strip_prefix("///")) {
                 Some(comment) => comment.trim(),
                 None => "",
-            },
+            }
+        } else {
+            line
         };
         if line.starts_with("```") {
             (in_block, open) = (!in_block, None);

@@ -73,10 +73,7 @@ fn children(repo: &Repo, source: &Source) -> Vec<String> {
     let (folder, name) = source.path.rsplit_once('/').unwrap_or(("", &source.path));
     let stem = name.trim_end_matches(".rs");
     let owns_folder = matches!(stem, "mod" | "lib" | "main") || is_root(repo, source);
-    let below = match owns_folder {
-        true => folder.to_owned(),
-        false => join(folder, stem),
-    };
+    let below = if owns_folder { folder.to_owned() } else { join(folder, stem) };
     let mut paths = Vec::new();
     for (position, code) in source.code.iter().enumerate() {
         let Some(found) = find_word(code, "mod") else {

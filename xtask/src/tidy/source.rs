@@ -25,10 +25,8 @@ impl Source {
     /// Takes `text` apart.
     pub(crate) fn new(path: &str, text: &str) -> Self {
         let (code, comments) = split(text);
-        let is_test = match is_test_path(path) {
-            true => vec![true; code.lines().count()],
-            false => test_lines(&code),
-        };
+        let is_test =
+            if is_test_path(path) { vec![true; code.lines().count()] } else { test_lines(&code) };
         let lines = |view: &str| view.lines().map(str::to_owned).collect();
         Self {
             path: path.into(),

@@ -291,10 +291,11 @@ pub fn decode_key_error(error: kvrpcpb::KeyError) -> KeyError {
     }
     if let Some(missing) = error.txn_not_found {
         let (start_ts, primary) = (Timestamp(missing.start_ts), Key(missing.primary_key));
-        return match error.abort.is_empty() {
-            true => KeyError::TxnNotFound { start_ts, primary },
+        return if error.abort.is_empty() {
+            KeyError::TxnNotFound { start_ts, primary }
+        } else {
             // `txn_not_found` together with `abort` means a read below the GC safe point.
-            false => KeyError::TooOld { as_of: start_ts },
+            KeyError::TooOld { as_of: start_ts }
         };
     }
     if let Some(lock) = error.primary_mismatch.and_then(|error| error.lock_info) {

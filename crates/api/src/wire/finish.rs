@@ -187,9 +187,10 @@ impl ResolveLocks {
         let txn = |start_ts, commit_version| {
             (Timestamp(start_ts), TxnDecision::from_commit_version(Timestamp(commit_version)))
         };
-        let decisions = match request.keys.is_empty() && !request.txn_infos.is_empty() {
-            true => request.txn_infos.iter().map(|it| txn(it.txn, it.status)).collect(),
-            false => [txn(request.start_version, request.commit_version)].into(),
+        let decisions = if request.keys.is_empty() && !request.txn_infos.is_empty() {
+            request.txn_infos.iter().map(|it| txn(it.txn, it.status)).collect()
+        } else {
+            [txn(request.start_version, request.commit_version)].into()
         };
         Self { decisions, keys: decode_keys(request.keys) }
     }
@@ -281,9 +282,12 @@ mod tests {
     #[test]
     fn encoded_resolutions_decode_to_themselves() {
         for_each_seed(|samples| {
-            let decision = |samples: &mut Samples| match samples.flag() {
-                true => TxnDecision::RolledBack,
-                false => TxnDecision::Committed(Timestamp(samples.positive())),
+            let decision = |samples: &mut Samples| {
+                if samples.flag() {
+                    TxnDecision::RolledBack
+                } else {
+                    TxnDecision::Committed(Timestamp(samples.positive()))
+                }
             };
             let first = (samples.timestamp(), decision(samples));
             let more = samples.list(|samples| (samples.timestamp(), decision(samples)));

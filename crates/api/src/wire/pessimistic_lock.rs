@@ -13,9 +13,10 @@ impl PessimisticLock {
     /// Encodes the request. `wait_timeout_ms` is the longest wait for another transaction's lock:
     /// negative for none, zero for the default of the store.
     pub fn encode(&self, wait_timeout_ms: i64, context: Context) -> PessimisticLockRequest {
-        let op = match self.is_shared {
-            true => kvrpcpb::Op::SharedPessimisticLock,
-            false => kvrpcpb::Op::PessimisticLock,
+        let op = if self.is_shared {
+            kvrpcpb::Op::SharedPessimisticLock
+        } else {
+            kvrpcpb::Op::PessimisticLock
         };
         let mutations = self.keys.iter().map(|(key, assertion)| kvrpcpb::Mutation {
             op: op.into(),
@@ -23,9 +24,10 @@ impl PessimisticLock {
             assertion: encode_assertion(*assertion),
             ..Default::default()
         });
-        let wake_up_mode = match self.is_forced {
-            true => PessimisticLockWakeUpMode::WakeUpModeForceLock,
-            false => PessimisticLockWakeUpMode::WakeUpModeNormal,
+        let wake_up_mode = if self.is_forced {
+            PessimisticLockWakeUpMode::WakeUpModeForceLock
+        } else {
+            PessimisticLockWakeUpMode::WakeUpModeNormal
         };
         PessimisticLockRequest {
             context: Some(Context { resource_group_tag: self.tag.clone(), ..context }),
@@ -153,9 +155,10 @@ pub fn decode_locked_keys(mut response: PessimisticLockResponse) -> KeyResult<Ve
 }
 
 fn encode_forced_result(key: LockedKey) -> PessimisticLockKeyResult {
-    let kind = match key.conflict_ts.is_zero() {
-        true => PessimisticLockKeyResultType::LockResultNormal,
-        false => PessimisticLockKeyResultType::LockResultLockedWithConflict,
+    let kind = if key.conflict_ts.is_zero() {
+        PessimisticLockKeyResultType::LockResultNormal
+    } else {
+        PessimisticLockKeyResultType::LockResultLockedWithConflict
     };
     PessimisticLockKeyResult {
         r#type: kind.into(),

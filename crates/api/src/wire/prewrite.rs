@@ -135,12 +135,13 @@ impl ReplyMessage for PrewriteResponse {
     }
 
     fn into_reply(self) -> Self::Reply {
-        match self.errors.is_empty() {
-            true => Ok(PrewriteReply {
+        if self.errors.is_empty() {
+            Ok(PrewriteReply {
                 min_commit_ts: Timestamp(self.min_commit_ts),
                 one_pc_commit_ts: Timestamp(self.one_pc_commit_ts),
-            }),
-            false => Err(self.errors.into_iter().map(decode_key_error).collect()),
+            })
+        } else {
+            Err(self.errors.into_iter().map(decode_key_error).collect())
         }
     }
 }
@@ -155,9 +156,10 @@ impl ReplyMessage for FlushResponse {
     }
 
     fn into_reply(self) -> Self::Reply {
-        match self.errors.is_empty() {
-            true => Ok(PrewriteReply::default()),
-            false => Err(self.errors.into_iter().map(decode_key_error).collect()),
+        if self.errors.is_empty() {
+            Ok(PrewriteReply::default())
+        } else {
+            Err(self.errors.into_iter().map(decode_key_error).collect())
         }
     }
 }

@@ -256,13 +256,14 @@ mod tests {
     use crate::wire::tests::{Samples, for_each_seed};
 
     fn pair(samples: &mut Samples) -> Pair {
-        match samples.flag() {
-            true => Pair::Locked(samples.lock().into()),
-            false => Pair::Value {
+        if samples.flag() {
+            Pair::Locked(samples.lock().into())
+        } else {
+            Pair::Value {
                 key: samples.key(),
                 value: samples.bytes(),
                 commit_ts: samples.timestamp(),
-            },
+            }
         }
     }
 

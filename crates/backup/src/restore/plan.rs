@@ -191,9 +191,10 @@ impl RestoreTarget {
     fn new(source: &DataSet, rewrite: &PrefixRewrite, keyspace: Option<&String>) -> Self {
         let PrefixRewrite { from, to } = rewrite;
         let (start, end) = (source.range.start(), source.range.end());
-        let end = match !end.is_empty() && end.starts_with(from) {
-            true => replace_prefix(end.clone(), from, to),
-            false => prefix_end(to),
+        let end = if !end.is_empty() && end.starts_with(from) {
+            replace_prefix(end.clone(), from, to)
+        } else {
+            prefix_end(to)
         };
         let range = KeyRange::new(replace_prefix(start.clone(), from, to), end);
         let target = DataSet {

@@ -38,9 +38,10 @@ impl BackupJob<'_> {
                 DataKind::Raw(cf) => {
                     let raw = client.raw().with_cf(cf.as_str());
                     self.retry(|| put_raw(&raw, &batch)).await?;
-                    match self.retry(|| has_expiring_keys(&raw, &batch)).await? {
-                        true => Ok(()),
-                        false => Err(BackupError::Mismatch(target.target.to_string())),
+                    if self.retry(|| has_expiring_keys(&raw, &batch)).await? {
+                        Ok(())
+                    } else {
+                        Err(BackupError::Mismatch(target.target.to_string()))
                     }
                 }
             }

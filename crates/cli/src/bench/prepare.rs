@@ -53,13 +53,12 @@ async fn split_regions(plan: &BenchPlan) -> Result<(), CliError> {
     let first = |share| value::key(plan.workload.family(), plan.seed, plan.share(share).start);
     let keys: Vec<_> = (1..plan.spread).map(|share| Key(first(share))).collect();
     let count = client.scheduler().split(&keys, KeyMode::Txn).await?.len();
-    match count == keys.len() {
-        true => Ok(()),
-        false => {
-            let all = keys.len();
-            Err(CliError::refused(format!("only {count} of {all} splits are finished"))
-                .with_hint("--spread needs these regions; see `kiva ctl region list`"))
-        }
+    if count == keys.len() {
+        Ok(())
+    } else {
+        let all = keys.len();
+        Err(CliError::refused(format!("only {count} of {all} splits are finished"))
+            .with_hint("--spread needs these regions; see `kiva ctl region list`"))
     }
 }
 
@@ -103,8 +102,5 @@ pub(super) async fn load(
     let pairs: Vec<_> = missing
         .map(|((index, key), _)| (key, value::value(plan.seed, index, sequence, plan.value_size)))
         .collect();
-    match pairs.is_empty() {
-        true => Ok(()),
-        false => target.put_many(family, pairs).await,
-    }
+    if pairs.is_empty() { Ok(()) } else { target.put_many(family, pairs).await }
 }

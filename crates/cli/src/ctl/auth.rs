@@ -294,11 +294,10 @@ async fn key_prefix(mode: KeyMode, connection: &ConnectionArgs) -> Result<Vec<u8
 fn list_users(policy: &AuthPolicy, out: &mut Output) -> Result<ExitStatus, CliError> {
     let mut table = Table::new(&["user", "roles"]);
     for (user, roles) in &policy.users {
-        match out.is_json() {
-            true => out.object(&json!({ "user": user, "roles": roles }))?,
-            false => {
-                table.row([printable(user), printable(&Vec::from_iter(roles.clone()).join(", "))])
-            }
+        if out.is_json() {
+            out.object(&json!({ "user": user, "roles": roles }))?
+        } else {
+            table.row([printable(user), printable(&Vec::from_iter(roles.clone()).join(", "))])
         }
     }
     if !out.is_json() {

@@ -164,9 +164,10 @@ async fn create(
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let base = match args.incremental {
-        true => BackupBase::Latest,
-        false => BackupBase::None(args.selection.scope()?),
+    let base = if args.incremental {
+        BackupBase::Latest
+    } else {
+        BackupBase::None(args.selection.scope()?)
     };
     let request = BackupRequest {
         base,

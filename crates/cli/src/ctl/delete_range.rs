@@ -61,9 +61,10 @@ impl DeleteRangeArgs {
                 prefix => Ok(KeyRange::prefix(prefix)),
             };
         }
-        let (start, end) = match self.from_start {
-            true => bounds(&None, &self.start, encoding)?,
-            false => bounds(&self.start, &self.end, encoding)?,
+        let (start, end) = if self.from_start {
+            bounds(&None, &self.start, encoding)?
+        } else {
+            bounds(&self.start, &self.end, encoding)?
         };
         match (start.is_empty(), end.is_empty()) {
             (true, true) => Err(CliError::usage(
@@ -98,9 +99,10 @@ impl DeleteRangeArgs {
         let Some(question) = question(&keys, encoding) else {
             return Ok(());
         };
-        match is_confirmed(&question, &mut io::stdin().lock(), &mut io::stderr().lock())? {
-            true => Ok(()),
-            false => Err(CliError::refused("nothing was deleted")),
+        if is_confirmed(&question, &mut io::stdin().lock(), &mut io::stderr().lock())? {
+            Ok(())
+        } else {
+            Err(CliError::refused("nothing was deleted"))
         }
     }
 }

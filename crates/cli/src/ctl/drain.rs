@@ -43,9 +43,12 @@ pub(super) async fn run(
     if !cancel {
         wait_for_no_leaders(store, time, scheduler, timeout).await?;
     }
-    out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || match cancel {
-        true => format!("store {store} may lead regions again"),
-        false => format!("store {store} leads no region: restart it within {time:?}"),
+    out.answer(&json!({ "id": store.get(), "is_draining": !cancel }), || {
+        if cancel {
+            format!("store {store} may lead regions again")
+        } else {
+            format!("store {store} leads no region: restart it within {time:?}")
+        }
     })?;
     Ok(ExitStatus::Done)
 }

@@ -95,9 +95,10 @@ pub(crate) async fn run(
     let options = connection.options();
     let knows_ttl = options.api_version != ApiVersion::V1 && !layout.is_ttl_left_out();
     let client = connection.connect(options).await?;
-    let source = match args.txn {
-        true => ExportSource::Txn(client.snapshot(client.timestamp().await?)),
-        false => ExportSource::Raw { raw: client.raw().with_cf(args.cf.as_str()), knows_ttl },
+    let source = if args.txn {
+        ExportSource::Txn(client.snapshot(client.timestamp().await?))
+    } else {
+        ExportSource::Raw { raw: client.raw().with_cf(args.cf.as_str()), knows_ttl }
     };
     let version = match &source {
         ExportSource::Txn(snapshot) => Some(snapshot.version()),

@@ -93,17 +93,15 @@ pub(crate) async fn run(
 ) -> Result<ExitStatus, CliError> {
     let layout = args.format.layout(&args.file)?.read_as(&args.reading);
     let (input, size) = open(&args.file)?;
-    let sink = match args.check {
-        true => ImportSink::Nowhere,
-        false => {
-            let client = connection.connect(connection.options()).await?;
-            match args.txn {
-                true => ImportSink::Txn(client),
-                false => {
-                    let raw = client.raw().with_cf(args.cf.as_str());
-                    ImportSink::Raw(raw, Duration::from_secs(args.ttl))
-                }
-            }
+    let sink = if args.check {
+        ImportSink::Nowhere
+    } else {
+        let client = connection.connect(connection.options()).await?;
+        if args.txn {
+            ImportSink::Txn(client)
+        } else {
+            let raw = client.raw().with_cf(args.cf.as_str());
+            ImportSink::Raw(raw, Duration::from_secs(args.ttl))
         }
     };
     let bar = progress::over_bytes(size);

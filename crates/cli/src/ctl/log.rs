@@ -255,9 +255,10 @@ fn summarize(
     out.line(&format!("{segments} segments, {records} records, {entries} entries"))?;
     out.line(&format!("ends at {}, synced up to {}", inspection.end, inspection.known_durable))?;
     for lost in &inspection.unreadable {
-        let kind = match offsets.is_damaged(lost, inspection) {
-            true => "DAMAGED",
-            false => "incomplete write after a crash",
+        let kind = if offsets.is_damaged(lost, inspection) {
+            "DAMAGED"
+        } else {
+            "incomplete write after a crash"
         };
         let location = match lost.end {
             Some(end) => format!("bytes {} to {end} of segment {}", lost.start, lost.segment),

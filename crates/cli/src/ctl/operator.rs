@@ -173,9 +173,8 @@ pub(super) fn summary(operator: &OperatorInfo) -> String {
 }
 
 fn steps(operator: &OperatorInfo) -> String {
-    let mark = |(position, step): (usize, &String)| match position < operator.done {
-        true => format!("{step} (done)"),
-        false => step.clone(),
+    let mark = |(position, step): (usize, &String)| {
+        if position < operator.done { format!("{step} (done)") } else { step.clone() }
     };
     operator.steps.iter().enumerate().map(mark).collect::<Vec<_>>().join("; ")
 }

@@ -256,16 +256,18 @@ async fn show_scan(
     let (range, limit) = (args.range(encoding)?, args.limit);
     let raw = raw().await?;
     let shown = if args.keys_only {
-        let keys = match args.reverse {
-            true => raw.scan_keys_reverse(range, limit).await?,
-            false => raw.scan_keys(range, limit).await?,
+        let keys = if args.reverse {
+            raw.scan_keys_reverse(range, limit).await?
+        } else {
+            raw.scan_keys(range, limit).await?
         };
         scan::show_keys(&keys, style, out)?;
         keys.len()
     } else {
-        let pairs = match args.reverse {
-            true => raw.scan_reverse(range, limit).await?,
-            false => raw.scan(range, limit).await?,
+        let pairs = if args.reverse {
+            raw.scan_reverse(range, limit).await?
+        } else {
+            raw.scan(range, limit).await?
         };
         scan::show_pairs(&pairs, style, out)?;
         pairs.len()

@@ -254,12 +254,11 @@ pub(crate) async fn run(
         }
         RegionCommand::Scatter { regions } => {
             let scheduler = connection.connect(connection.options()).await?.scheduler();
-            let regions = match regions.is_empty() {
-                true => {
-                    let all = scheduler.regions(KeyRange::ALL, usize::MAX).await?;
-                    all.iter().map(|found| found.region.id).collect()
-                }
-                false => regions,
+            let regions = if regions.is_empty() {
+                let all = scheduler.regions(KeyRange::ALL, usize::MAX).await?;
+                all.iter().map(|found| found.region.id).collect()
+            } else {
+                regions
             };
             let percentage = scheduler.scatter(&regions).await?;
             let count = regions.len();
@@ -321,10 +320,8 @@ fn describe(found: &RegionDetail, encoding: Encoding, out: &mut Output) -> Resul
     }
     show(std::slice::from_ref(&found.info), encoding, out)?;
     let down = found.down.iter().map(|(down, since)| format!("{} ({since:?})", peer(down)));
-    let list = |peers: Vec<String>| match peers.is_empty() {
-        true => "none".to_owned(),
-        false => peers.join(" "),
-    };
+    let list =
+        |peers: Vec<String>| if peers.is_empty() { "none".to_owned() } else { peers.join(" ") };
     out.line("")?;
     out.line(&format!("down      {}", list(down.collect())))?;
     out.line(&format!("pending   {}", list(found.pending.iter().map(peer).collect())))?;
@@ -392,10 +389,7 @@ fn show_load(
 
 /// Formats the bound of a range, or its symbol for unbounded.
 pub(super) fn bound(bytes: &[u8], unbounded: &str, encoding: Encoding) -> String {
-    match bytes.is_empty() {
-        true => unbounded.to_owned(),
-        false => encoding.show(bytes),
-    }
+    if bytes.is_empty() { unbounded.to_owned() } else { encoding.show(bytes) }
 }
 
 /// Formats a peer as `peer@store`, with a mark for learners.

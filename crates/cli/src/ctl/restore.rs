@@ -75,10 +75,8 @@ pub(crate) async fn run(
     let (location, bar) = (open_location(location, args.key_file.as_deref())?, StageBar::new());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let report = match args.dry_run {
-        true => job.plan_restore(&request).await,
-        false => job.restore(&request).await,
-    };
+    let report =
+        if args.dry_run { job.plan_restore(&request).await } else { job.restore(&request).await };
     bar.finish();
     show(&report?, args, out)?;
     Ok(ExitStatus::Done)

@@ -225,11 +225,12 @@ impl RowLayout {
         let ttl = self.ttl.as_ref().filter(|_| self.holds_ttl()).and_then(number);
         let is_written = matches!(ttl, None | Some(3))
             && matches!(numbers, (None | Some(1), None | Some(2)) | (Some(2), Some(1)));
-        match self.has_header || is_written {
-            true => Ok(()),
-            false => Err(CliError::usage(
+        if self.has_header || is_written {
+            Ok(())
+        } else {
+            Err(CliError::usage(
                 "without a header the exported columns are 1 and 2, and 3 for --ttl-column",
-            )),
+            ))
         }
     }
 }
@@ -266,9 +267,10 @@ fn find_name<'a>(
 ) -> Result<Option<usize>, String> {
     let is_alike = |name: &str| plain_name(name) == plain_name(wanted);
     let exact: Vec<_> = names.clone().enumerate().filter(|(_, name)| *name == wanted).collect();
-    let found = match exact.is_empty() {
-        true => names.enumerate().filter(|(_, name)| is_alike(name)).collect(),
-        false => exact,
+    let found = if exact.is_empty() {
+        names.enumerate().filter(|(_, name)| is_alike(name)).collect()
+    } else {
+        exact
     };
     match found[..] {
         [] => Ok(None),

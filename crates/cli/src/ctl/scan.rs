@@ -256,18 +256,20 @@ pub(crate) fn read_value(name: &str) -> Result<Bytes, CliError> {
     };
     let read = file.and_then(|file| file.take(VALUE_FILE_MAX + 1).read_to_end(&mut value));
     read.map_err(|error| CliError::refused(format!("cannot read {name}: {error}")))?;
-    match value.len() as u64 > VALUE_FILE_MAX {
-        true => Err(CliError::refused(format!("{name} exceeds the maximum size of a value"))),
-        false => Ok(value.into()),
+    if value.len() as u64 > VALUE_FILE_MAX {
+        Err(CliError::refused(format!("{name} exceeds the maximum size of a value")))
+    } else {
+        Ok(value.into())
     }
 }
 
 /// Prints keys, one per line.
 pub(crate) fn show_keys(keys: &[Key], style: Style, out: &mut Output) -> Result<(), CliError> {
     for key in keys {
-        match out.is_json() {
-            true => out.object(&KeyLine(key))?,
-            false => style.line(&[key.as_bytes()], out)?,
+        if out.is_json() {
+            out.object(&KeyLine(key))?
+        } else {
+            style.line(&[key.as_bytes()], out)?
         }
     }
     style.explain(keys.iter().map(Key::as_bytes), out);
@@ -277,9 +279,10 @@ pub(crate) fn show_keys(keys: &[Key], style: Style, out: &mut Output) -> Result<
 /// Prints pairs, one per line, as key, tab and value.
 pub(crate) fn show_pairs(pairs: &[KvPair], style: Style, out: &mut Output) -> Result<(), CliError> {
     for pair in pairs {
-        match out.is_json() {
-            true => out.object(&PairLine(&pair.key, Some(&pair.value)))?,
-            false => style.line(&[pair.key.as_bytes(), &pair.value], out)?,
+        if out.is_json() {
+            out.object(&PairLine(&pair.key, Some(&pair.value)))?
+        } else {
+            style.line(&[pair.key.as_bytes(), &pair.value], out)?
         }
     }
     let shown = pairs.iter().flat_map(|pair| [pair.key.as_bytes(), &pair.value]);

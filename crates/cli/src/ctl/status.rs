@@ -18,10 +18,11 @@ pub(crate) async fn run(
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let (json, status) = fetch(connection).await?;
-    match out.is_json() {
+    if out.is_json() {
         // With the fields that only a later version knows.
-        true => out.object(&json)?,
-        false => show(&status, out)?,
+        out.object(&json)?
+    } else {
+        show(&status, out)?
     }
     Ok(if status.health == ClusterHealth::Healthy { ExitStatus::Done } else { ExitStatus::Refused })
 }

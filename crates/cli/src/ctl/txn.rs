@@ -117,16 +117,16 @@ pub(crate) async fn run(
                 scan::show_keys(&keys, style, out)?;
                 keys.len()
             } else {
-                let pairs = match args.reverse {
-                    true => snapshot.scan_reverse(range, limit).await?,
-                    false => snapshot.scan(range, limit).await?,
+                let pairs = if args.reverse {
+                    snapshot.scan_reverse(range, limit).await?
+                } else {
+                    snapshot.scan(range, limit).await?
                 };
-                match args.keys_only {
-                    true => {
-                        let keys: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
-                        scan::show_keys(&keys, style, out)?;
-                    }
-                    false => scan::show_pairs(&pairs, style, out)?,
+                if args.keys_only {
+                    let keys: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
+                    scan::show_keys(&keys, style, out)?;
+                } else {
+                    scan::show_pairs(&pairs, style, out)?
                 }
                 pairs.len()
             };

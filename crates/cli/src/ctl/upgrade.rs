@@ -61,9 +61,10 @@ pub(crate) async fn run(
         UpgradeCommand::Hold => scheduler.change_upgrade(UpgradeAction::Hold).await?,
         UpgradeCommand::Resume => scheduler.change_upgrade(UpgradeAction::Resume).await?,
     };
-    match out.is_json() {
-        true => out.object(&object(&status))?,
-        false => show(&status, out)?,
+    if out.is_json() {
+        out.object(&object(&status))?
+    } else {
+        show(&status, out)?
     }
     Ok(ExitStatus::Done)
 }

@@ -99,13 +99,15 @@ impl PortFlags {
             ))),
             (cert, key) => Ok(TlsCredentials::open(trust.clone().with_identity(cert, key))?),
         };
-        let credentials = match is_auto {
-            true => self_signed(&trust, &data_dir.join("fixtures"), kind)?,
-            false => pair("cert-file", "key-file")?,
+        let credentials = if is_auto {
+            self_signed(&trust, &data_dir.join("fixtures"), kind)?
+        } else {
+            pair("cert-file", "key-file")?
         };
-        let dialing = match is_peer && !self.text(flags, "client-cert-file").is_empty() {
-            true => pair("client-cert-file", "client-key-file")?,
-            false => credentials.clone(),
+        let dialing = if is_peer && !self.text(flags, "client-cert-file").is_empty() {
+            pair("client-cert-file", "client-key-file")?
+        } else {
+            credentials.clone()
         };
         let mode = match flags.text("peer-tls") {
             "accept" if is_peer => TlsMode::Accept,
@@ -126,9 +128,10 @@ impl PortFlags {
                 admins: AllowedNames::default(),
                 nodes: (!is_peer).then(AllowedNames::default),
             },
-            outgoing: match ca.is_empty() {
-                true => ClientTls::unverified(dialing, mode),
-                false => ClientTls::new(dialing, mode),
+            outgoing: if ca.is_empty() {
+                ClientTls::unverified(dialing, mode)
+            } else {
+                ClientTls::new(dialing, mode)
             },
         })
     }

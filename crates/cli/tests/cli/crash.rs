@@ -62,9 +62,10 @@ async fn write(
     let mut states = KeyStates::new();
     for number in first.. {
         let (key, value) = (key(writer, number), number.to_string());
-        let written = match is_txn(writer) {
-            false => client.raw().put(key.clone(), value).await.map_err(|error| error.to_string()),
-            true => commit(&client, &key, value).await,
+        let written = if is_txn(writer) {
+            commit(&client, &key, value).await
+        } else {
+            client.raw().put(key.clone(), value).await.map_err(|error| error.to_string())
         };
         let state = states.entry(key).or_default();
         match written {
@@ -115,9 +116,10 @@ async fn verify(scheduler: &str, states: &mut KeyStates, round: u64) {
     let now: Timestamp = client.timestamp().await.expect("the scheduler is ready");
     let snapshot = client.snapshot(now);
     for (key, state) in states {
-        let found = match key.starts_with("txn") {
-            true => snapshot.get(key.clone()).await.expect("the store is ready"),
-            false => client.raw().get(key.clone()).await.expect("the store is ready"),
+        let found = if key.starts_with("txn") {
+            snapshot.get(key.clone()).await.expect("the store is ready")
+        } else {
+            client.raw().get(key.clone()).await.expect("the store is ready")
         };
         let found = found.map_or(0, |value| {
             let text = std::str::from_utf8(&value).expect("writers write text");

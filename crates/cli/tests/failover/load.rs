@@ -61,9 +61,10 @@ impl Load {
         for number in 0..WRITERS + READERS {
             let client = TestClient::start(kind, cluster, number).await;
             let worker = Worker { number, round, client, shared: shared.clone() };
-            match number < WRITERS {
-                true => tasks.spawn(worker.write()),
-                false => tasks.spawn(worker.read()),
+            if number < WRITERS {
+                tasks.spawn(worker.write())
+            } else {
+                tasks.spawn(worker.read())
             };
         }
         Self { shared, round, tasks }

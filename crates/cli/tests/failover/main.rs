@@ -53,15 +53,16 @@ async fn run(fault: Fault, rounds: usize, clients: &ClientKind, table: &mut Tabl
     if fault == Fault::Move {
         return rebalance::run(&rebalance::LONG, clients, table).await;
     }
-    let net = match fault.needs_namespaces() {
-        false => Net::loopback(),
-        true => match Net::namespaces() {
+    let net = if fault.needs_namespaces() {
+        match Net::namespaces() {
             Ok(net) => net,
             Err(reason) => {
                 println!("SKIPPED {fault}: {reason}");
                 return;
             }
-        },
+        }
+    } else {
+        Net::loopback()
     };
     let mut cluster = Cluster::start(net, fault.scheduler_settings()).await;
     let mut histories = Vec::with_capacity(rounds);

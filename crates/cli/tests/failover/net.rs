@@ -220,11 +220,10 @@ pub(crate) fn run(command: &str) -> Result<(), String> {
         .args(words)
         .output()
         .map_err(|error| format!("`{command}`: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            Err(format!("`{command}`: {}", stderr.trim_end()))
-        }
+    if output.status.success() {
+        Ok(())
+    } else {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(format!("`{command}`: {}", stderr.trim_end()))
     }
 }

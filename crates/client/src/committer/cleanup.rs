@@ -93,9 +93,10 @@ impl MultiRegionCommand for RollbackKeys {
 
     fn command(&self, keys: &[Bytes]) -> KvRequest {
         let (start_ts, keys) = (self.start_ts, to_keys(keys));
-        match self.is_pessimistic {
-            true => PessimisticRollback { start_ts, keys, for_update_ts: Timestamp::MAX }.into(),
-            false => KvRequest::Rollback(Rollback { start_ts, keys }),
+        if self.is_pessimistic {
+            PessimisticRollback { start_ts, keys, for_update_ts: Timestamp::MAX }.into()
+        } else {
+            KvRequest::Rollback(Rollback { start_ts, keys })
         }
     }
 

@@ -54,12 +54,11 @@ impl Prewriter<'_> {
 
     /// Error for a reply to another command, which says nothing about this one.
     fn unexpected_reply(&self) -> CommitError {
-        match self.may_commit() {
-            true => {
-                let last = retry_cause(&unexpected_reply());
-                CommitError::Undetermined { start_ts: self.start_ts, last }
-            }
-            false => unexpected_reply().into(),
+        if self.may_commit() {
+            let last = retry_cause(&unexpected_reply());
+            CommitError::Undetermined { start_ts: self.start_ts, last }
+        } else {
+            unexpected_reply().into()
         }
     }
 

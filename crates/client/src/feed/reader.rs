@@ -97,9 +97,10 @@ impl FeedReader {
             FeedStage::Round(round, _) if !round.is_finished() => round.step(&client.core).await?,
             FeedStage::Round(round, began) => {
                 let (until, oversized) = (round.buffer.until(), round.buffer.oversized());
-                let pause = match until < *began {
-                    true => Duration::ZERO,
-                    false => (FEED_PAUSE_PER_REGION * round.regions).max(FEED_PAUSE_MIN),
+                let pause = if until < *began {
+                    Duration::ZERO
+                } else {
+                    (FEED_PAUSE_PER_REGION * round.regions).max(FEED_PAUSE_MIN)
                 };
                 events = round.buffer.take_commits(part_size);
                 self.seen_at = *began;
@@ -125,10 +126,8 @@ impl FeedReader {
     /// Moves to a timestamp whose commits are all delivered, and returns the event for that.
     fn resolve(&mut self, ts: Timestamp, pause: Duration) -> FeedEvent {
         self.position = ts;
-        self.stage = match ts < self.options.until {
-            true => FeedStage::Pause(pause),
-            false => FeedStage::Finished,
-        };
+        self.stage =
+            if ts < self.options.until { FeedStage::Pause(pause) } else { FeedStage::Finished };
         FeedEvent::Resolved(ts)
     }
 

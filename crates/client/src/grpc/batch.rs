@@ -171,10 +171,7 @@ impl Shared {
             }
         }
         // The sender may have waited for capacity in `pending`.
-        let sender = match state.queue.is_empty() {
-            true => None,
-            false => state.idle_sender.take(),
-        };
+        let sender = if state.queue.is_empty() { None } else { state.idle_sender.take() };
         drop(state);
         if let Some(sender) = sender {
             sender.wake();

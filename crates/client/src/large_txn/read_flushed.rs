@@ -90,10 +90,7 @@ impl Flusher {
         let keys = keys.map(|lock| Ok((codec.user(lock.key.0)?, lock.kind)));
         Ok(FlushedKeys {
             keys: keys.collect::<Result<_, TxnReadError>>()?,
-            next: match next == upper {
-                true => None,
-                false => Some(codec.user(next)?.0),
-            },
+            next: if next == upper { None } else { Some(codec.user(next)?.0) },
         })
     }
 }

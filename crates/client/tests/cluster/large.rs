@@ -175,16 +175,17 @@ fn reads_see_buffered_and_flushed_writes() {
                         };
                         let is_empty = range.is_empty();
                         let found = txn.scan(range, limit).await.unwrap();
-                        let expected = match is_empty {
-                            true => Vec::new(),
-                            false => model
+                        let expected = if is_empty {
+                            Vec::new()
+                        } else {
+                            model
                                 .range(bounds)
                                 .take(limit)
                                 .map(|(key, value)| KvPair {
                                     key: key.clone(),
                                     value: value.clone(),
                                 })
-                                .collect(),
+                                .collect()
                         };
                         assert_eq!(text(&found), text(&expected), "seed {seed}");
                     }
@@ -285,14 +286,13 @@ fn a_transaction_rolled_back_by_others_commits_nothing() {
             txn.put("a", "1").await.unwrap();
             txn.put("z", "1").await.unwrap();
             world.sleep(Duration::from_millis(10)).await;
-            match writes_on {
+            if writes_on {
                 // Rolled back by another client while the transaction runs.
-                true => world.roll_back("a", txn.start_ts()),
+                world.roll_back("a", txn.start_ts())
+            } else {
                 // The client process was suspended.
-                false => {
-                    world.drop_tasks();
-                    world.advance_clock(Duration::from_secs(30));
-                }
+                world.drop_tasks();
+                world.advance_clock(Duration::from_secs(30));
             }
             let mut other = client.begin().await.unwrap();
             other.put("z", "other");

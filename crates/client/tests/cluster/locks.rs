@@ -109,9 +109,10 @@ fn locks_of_a_dropped_transaction_are_released() {
             txn.get_for_update("z").await.unwrap();
             assert_eq!(world.locks(), ["a", "z"]);
             // Without writes there is nothing to commit.
-            match commits {
-                true => assert_eq!(txn.commit().await, Ok(None)),
-                false => txn.rollback(),
+            if commits {
+                assert_eq!(txn.commit().await, Ok(None))
+            } else {
+                txn.rollback()
             }
             world.sleep(Duration::from_millis(10)).await;
             assert!(world.locks().is_empty());

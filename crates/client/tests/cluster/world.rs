@@ -341,9 +341,10 @@ impl State {
 
     fn execute(&mut self, context: &Context, command: &KvRequest) -> KvReply {
         let range = self.region(context.region.get()).region.range.clone();
-        match command.name().starts_with("Raw") {
-            true => self.execute_raw(&range, command),
-            false => self.data.execute(&range, context, command.clone()),
+        if command.name().starts_with("Raw") {
+            self.execute_raw(&range, command)
+        } else {
+            self.data.execute(&range, context, command.clone())
         }
     }
 
@@ -611,9 +612,10 @@ impl World {
         let world = self.clone();
         Box::pin(async move {
             let mut state = world.state();
-            match state.scheduler_down {
-                true => Err(SchedulerCallError::Unreachable("connection refused".into())),
-                false => Ok(answer(&mut state)),
+            if state.scheduler_down {
+                Err(SchedulerCallError::Unreachable("connection refused".into()))
+            } else {
+                Ok(answer(&mut state))
             }
         })
     }

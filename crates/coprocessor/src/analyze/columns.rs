@@ -75,9 +75,10 @@ fn collectors(request: &AnalyzeColumnsReq, skipped: usize) -> Result<Vec<ColumnC
 }
 
 fn check_memory(size: usize) -> Result<()> {
-    match size > MEMORY_MAX {
-        true => Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX }),
-        false => Ok(()),
+    if size > MEMORY_MAX {
+        Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX })
+    } else {
+        Ok(())
     }
 }
 

@@ -68,9 +68,10 @@ impl Aggregation {
             (RowKeys::ascending(&message.group_by, types)?, Vec::new());
         for function in &message.agg_func {
             // The partial result of `AVG` is a count and a sum.
-            let kinds = match function.tp == ExprType::Avg as i32 {
-                true => &[ExprType::Count as i32, ExprType::Sum as i32][..],
-                false => &[function.tp],
+            let kinds = if function.tp == ExprType::Avg as i32 {
+                &[ExprType::Count as i32, ExprType::Sum as i32][..]
+            } else {
+                &[function.tp]
             };
             for kind in kinds {
                 aggregates.push(Aggregate::compile(*kind, function, types)?);

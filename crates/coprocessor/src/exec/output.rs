@@ -36,9 +36,12 @@ impl Output {
     pub(super) fn append(&mut self, batch: &Batch, zone: &SessionZone) -> Result<()> {
         let columns = self.columns.iter().map(|(at, of)| Ok((batch.column(*at)?, of)));
         let columns = columns.collect::<Result<Vec<_>>>()?;
-        let check = |data: &Vec<u8>, before: usize| match before + data.len() > MEMORY_MAX {
-            true => Err(Error::TooLarge { what: "result", limit: MEMORY_MAX }),
-            false => Ok(()),
+        let check = |data: &Vec<u8>, before: usize| {
+            if before + data.len() > MEMORY_MAX {
+                Err(Error::TooLarge { what: "result", limit: MEMORY_MAX })
+            } else {
+                Ok(())
+            }
         };
         for first in (0..batch.rows()).step_by(BATCH_ROWS_MAX) {
             let (rows, mut data) = (first..batch.rows().min(first + BATCH_ROWS_MAX), Vec::new());

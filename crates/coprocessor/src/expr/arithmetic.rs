@@ -79,13 +79,10 @@ pub(super) fn real(call: &mut Call<'_>, operator: Operator) -> Result<Kernel> {
         };
         // As in TiDB, only a sum or a difference takes NaN for an overflow.
         let is_additive = matches!(operator, Operator::Plus | Operator::Minus);
-        match result.is_finite() || result.is_nan() && !is_additive {
-            true => Ok(Some(result)),
-            false => Err(operator.overflow(
-                "DOUBLE",
-                format_args!("{left:?}"),
-                format_args!("{right:?}"),
-            )),
+        if result.is_finite() || result.is_nan() && !is_additive {
+            Ok(Some(result))
+        } else {
+            Err(operator.overflow("DOUBLE", format_args!("{left:?}"), format_args!("{right:?}")))
         }
     }))
 }

@@ -46,9 +46,12 @@ pub(super) fn coalesce(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
 /// `CASE` and `IF`: pairs of a condition and its result, and then perhaps a default.
 pub(super) fn case(call: &mut Call<'_>, of: EvalType) -> Result<Kernel> {
     let count = call.arguments.len();
-    call.convert(|position, argument| match position % 2 == 0 && position + 1 < count {
-        true => argument.into_condition(),
-        false => argument.into_type(of),
+    call.convert(|position, argument| {
+        if position % 2 == 0 && position + 1 < count {
+            argument.into_condition()
+        } else {
+            argument.into_type(of)
+        }
     })?;
     Ok(choose(of, move |columns, row| {
         let chosen = columns.chunks_exact(2).position(|pair| pair[0].truth(row) == Some(true));

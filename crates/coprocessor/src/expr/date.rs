@@ -65,9 +65,10 @@ fn tolerate<T>(result: Result<T>, context: &mut Context) -> Result<Option<T>> {
 
 /// Returns a time, unless its month or its day is zero.
 fn complete(time: Time, of: &FieldType, context: &mut Context) -> Result<Option<Time>> {
-    match time.is_incomplete() {
-        true => tolerate(Err(incorrect("datetime", time.to_text(of))), context),
-        false => Ok(Some(time)),
+    if time.is_incomplete() {
+        tolerate(Err(incorrect("datetime", time.to_text(of))), context)
+    } else {
+        Ok(Some(time))
     }
 }
 

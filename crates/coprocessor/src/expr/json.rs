@@ -150,9 +150,10 @@ fn collect_bounded<R: Element>(
     collect(rows, |row| {
         let result = value(row)?;
         size += result.clone().map_or(0, |it| it.value().size());
-        match size > MEMORY_MAX {
-            true => Err(Error::TooLarge { what: "result of a function", limit: MEMORY_MAX }),
-            false => Ok(result),
+        if size > MEMORY_MAX {
+            Err(Error::TooLarge { what: "result of a function", limit: MEMORY_MAX })
+        } else {
+            Ok(result)
         }
     })
 }

@@ -72,9 +72,10 @@ impl Pattern {
                 Token::Literal(character) => Some(*character),
                 _ => None,
             });
-            let bytes = match matches_bytes(collation) {
-                true => literals.map(|it| it as u8).collect(),
-                false => String::from_iter(literals).into_bytes(),
+            let bytes = if matches_bytes(collation) {
+                literals.map(|it| it as u8).collect()
+            } else {
+                String::from_iter(literals).into_bytes()
             };
             Finder::new(&bytes).into_owned()
         };
@@ -90,9 +91,10 @@ fn matches_bytes(collation: Collation) -> bool {
 /// Splits a text into the units that `_` stands for.
 fn split<'a>(text: &[u8], collation: Collation, buffer: &'a mut Vec<char>) -> &'a [char] {
     buffer.clear();
-    match matches_bytes(collation) || text.is_ascii() {
-        true => buffer.extend(text.iter().copied().map(char::from)),
-        false => buffer.extend(charset::characters(text)),
+    if matches_bytes(collation) || text.is_ascii() {
+        buffer.extend(text.iter().copied().map(char::from))
+    } else {
+        buffer.extend(charset::characters(text))
     }
     buffer
 }

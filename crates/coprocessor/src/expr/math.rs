@@ -132,17 +132,21 @@ fn sign(real: &f64) -> i64 {
 
 fn logarithm(call: &mut Call<'_>, function: fn(f64) -> f64) -> Result<Kernel> {
     call.expect([Real])?;
-    Ok(unary(move |real: &f64, context| match *real > 0.0 {
-        true => Ok(Some(function(*real))),
-        false => no_logarithm(context),
-    }))
+    Ok(unary(
+        move |real: &f64, context| {
+            if *real > 0.0 { Ok(Some(function(*real))) } else { no_logarithm(context) }
+        },
+    ))
 }
 
 fn logarithm_to_base(call: &mut Call<'_>) -> Result<Kernel> {
     call.expect([Real; 2])?;
-    Ok(binary(|base: &f64, real, context| match *base > 0.0 && *base != 1.0 && *real > 0.0 {
-        true => Ok(Some(libm::log(*real) / libm::log(*base))),
-        false => no_logarithm(context),
+    Ok(binary(|base: &f64, real, context| {
+        if *base > 0.0 && *base != 1.0 && *real > 0.0 {
+            Ok(Some(libm::log(*real) / libm::log(*base)))
+        } else {
+            no_logarithm(context)
+        }
     }))
 }
 

@@ -59,9 +59,10 @@ fn parse(text: &[u8]) -> Option<u128> {
         _ => return None,
     };
     text.iter().enumerate().try_fold(0, |uuid, (position, byte)| {
-        match text.len() == 36 && DASHES.contains(&position) {
-            true => (*byte == b'-').then_some(uuid),
-            false => Some(uuid << 4 | u128::from(char::from(*byte).to_digit(16)?)),
+        if text.len() == 36 && DASHES.contains(&position) {
+            (*byte == b'-').then_some(uuid)
+        } else {
+            Some(uuid << 4 | u128::from(char::from(*byte).to_digit(16)?))
         }
     })
 }

@@ -63,9 +63,10 @@ impl Path {
     pub(super) fn definite_legs(&self) -> Result<&[Leg]> {
         let message = "In this situation, path expressions may not contain the * and ** tokens or \
                        an array range.";
-        match self.is_definite() {
-            true => Ok(&self.0),
-            false => Err(Error::sql(code::JSON_PATH_WILDCARD, message)),
+        if self.is_definite() {
+            Ok(&self.0)
+        } else {
+            Err(Error::sql(code::JSON_PATH_WILDCARD, message))
         }
     }
 
@@ -210,9 +211,10 @@ impl<'a> Parser<'a> {
             return Some(Leg::AnyKey);
         }
         let is_quoted = self.take("\"");
-        let size = match is_quoted {
-            true => closing_quote(self.0.as_bytes()),
-            false => self.0.find(|it: char| it.is_whitespace() || ".[*".contains(it)),
+        let size = if is_quoted {
+            closing_quote(self.0.as_bytes())
+        } else {
+            self.0.find(|it: char| it.is_whitespace() || ".[*".contains(it))
         };
         let quoted = format!("\"{}\"", self.advance(size));
         let is_complete = !is_quoted || self.take("\"");

@@ -89,9 +89,10 @@ impl<'a> Translator<'a> {
     }
 
     fn literal(&mut self, character: char) {
-        match character.is_alphanumeric() {
-            true => self.out.push(character),
-            false => _ = write!(self.out, r"\x{{{:X}}}", u32::from(character)),
+        if character.is_alphanumeric() {
+            self.out.push(character)
+        } else {
+            _ = write!(self.out, r"\x{{{:X}}}", u32::from(character))
         }
     }
 

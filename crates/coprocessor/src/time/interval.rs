@@ -94,9 +94,10 @@ impl Unit {
             1 if !self.is_compound() => duration::MAX / 1_000,
             _ => duration::MAX,
         };
-        match amount.months == 0 && amount.micros.abs() <= limit.into() {
-            true => Ok(amount.micros as i64 * MICROSECOND),
-            false => Err(overflow("time")),
+        if amount.months == 0 && amount.micros.abs() <= limit.into() {
+            Ok(amount.micros as i64 * MICROSECOND)
+        } else {
+            Err(overflow("time"))
         }
     }
 
@@ -114,9 +115,10 @@ impl Unit {
             false if rest.is_empty() || self.is_second() => None,
             false => Some(Error::truncated("INTEGER", text)),
         };
-        let remainder = match self.is_second() {
-            true => Interval::micros(micros),
-            false => self.times((micros >= SECOND / 2).into()),
+        let remainder = if self.is_second() {
+            Interval::micros(micros)
+        } else {
+            self.times((micros >= SECOND / 2).into())
         };
         (remainder.plus(self.step(), count), flaw)
     }
@@ -127,9 +129,10 @@ impl Unit {
         let (mut size, mut is_too_large) = (Interval::default(), false);
         for ((_, step), run) in self.0.iter().rev().zip(&mut runs) {
             // Microseconds are written as a fraction.
-            let count = match step.micros == 1 && run.len() < 6 {
-                true => fraction(run).cast_unsigned(),
-                false => number(run),
+            let count = if step.micros == 1 && run.len() < 6 {
+                fraction(run).cast_unsigned()
+            } else {
+                number(run)
             };
             is_too_large |= count > i64::MAX.cast_unsigned();
             size = size.plus(*step, count.into());

@@ -78,9 +78,10 @@ impl<'a> Parser<'a> {
         let time =
             number.and_then(|it| Time::from_number(it).ok()?.0.check(allows_incomplete).ok());
         let time = time.ok_or_else(|| incorrect("datetime", text))?;
-        match whole == "0" || whole.len() > 8 {
-            true => self.with_fraction(time, fraction.as_bytes()),
-            false => Ok(time),
+        if whole == "0" || whole.len() > 8 {
+            self.with_fraction(time, fraction.as_bytes())
+        } else {
+            Ok(time)
         }
     }
 

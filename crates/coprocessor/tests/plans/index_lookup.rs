@@ -73,9 +73,12 @@ fn left_entries(response: &SelectResponse) -> String {
 fn local_rows_are_returned_in_the_order_of_their_handles_and_others_as_entries() {
     for has_common_handle in [false, true] {
         for is_unique in [false, true] {
-            let row_key = |id| match has_common_handle {
-                true => [&key(0)[..11], &datum(id)].concat().into(),
-                false => key(id),
+            let row_key = |id| {
+                if has_common_handle {
+                    [&key(0)[..11], &datum(id)].concat().into()
+                } else {
+                    key(id)
+                }
             };
             let entry = |id: i64| {
                 let key = [index(1), datum(-id)].concat();

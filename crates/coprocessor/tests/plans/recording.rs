@@ -108,17 +108,19 @@ pub(crate) fn for_each(mut visit: impl FnMut(&Table, &Record)) {
 
 fn read(path: &Path, visit: &mut impl FnMut(&Table, &Record)) {
     let (mut file, mut records) = (File::open(path).unwrap(), Vec::new());
-    match path.extension().is_some_and(|it| it == "gz") {
-        true => GzDecoder::new(file).read_to_end(&mut records).unwrap(),
-        false => file.read_to_end(&mut records).unwrap(),
+    if path.extension().is_some_and(|it| it == "gz") {
+        GzDecoder::new(file).read_to_end(&mut records).unwrap()
+    } else {
+        file.read_to_end(&mut records).unwrap()
     };
     let (mut rest, mut table) = (Bytes::from(records), Table::default());
     while !rest.is_empty() {
         let record = Record::decode_length_delimited(&mut rest).unwrap();
         for Pair { first: key, second: value } in &record.changes {
-            match value.is_empty() {
-                true => table.0.remove(key),
-                false => table.0.insert(key.clone(), value.clone()),
+            if value.is_empty() {
+                table.0.remove(key)
+            } else {
+                table.0.insert(key.clone(), value.clone())
             };
         }
         visit(&table, &record);

@@ -70,9 +70,10 @@ impl EtcdMember {
         }
         // A member that is ahead of this one may have issued it.
         let auth = self.auth(&self.linearizable_view().await?)?;
-        match auth.is_enabled {
-            true => self.verify(&auth, token).ok_or(EtcdError::INVALID_TOKEN),
-            false => Ok(Caller::default()),
+        if auth.is_enabled {
+            self.verify(&auth, token).ok_or(EtcdError::INVALID_TOKEN)
+        } else {
+            Ok(Caller::default())
         }
     }
 

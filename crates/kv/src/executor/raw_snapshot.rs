@@ -153,9 +153,10 @@ impl Executor {
         spawn: impl FnOnce(BoxFuture<'static, ()>),
     ) -> Option<Vec<KeyRange>> {
         let shared = &self.shared;
-        let paused = match flaw::has(TxnFlaw::RawSnapshotWithoutPause) {
-            true => LatchScope::Keys(&[]),
-            false => LatchScope::All,
+        let paused = if flaw::has(TxnFlaw::RawSnapshotWithoutPause) {
+            LatchScope::Keys(&[])
+        } else {
+            LatchScope::All
         };
         if shared.raw_snapshots.lock().len() >= RAW_SNAPSHOTS_MAX {
             return None;
@@ -222,9 +223,10 @@ impl Executor {
         };
         self.router().replica(&context)?.read_view().await?;
         // The view may have been confirmed in a later term.
-        match self.router().replica(&context)?.term() == peer.term {
-            true => Ok(()),
-            false => Err(RegionError::StaleCommand),
+        if self.router().replica(&context)?.term() == peer.term {
+            Ok(())
+        } else {
+            Err(RegionError::StaleCommand)
         }
     }
 

@@ -65,9 +65,10 @@ async fn write_prefix(
     let replica = executor.router().replica(&ctx.request_context(false))?;
     let is_inside = |(key, _): &(Key, _)| replica.region().contains(key.encode().as_bytes());
     // If the first key is outside, the write fails with the error for that.
-    let count = match versions.pairs.first().is_some_and(is_inside) {
-        true => versions.pairs.partition_point(is_inside),
-        false => versions.pairs.len(),
+    let count = if versions.pairs.first().is_some_and(is_inside) {
+        versions.pairs.partition_point(is_inside)
+    } else {
+        versions.pairs.len()
     };
     let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
     let range = key_range(executor, &prefix);

@@ -368,10 +368,7 @@ struct StepTime {
 impl RawKey {
     fn bytes(&self, StepTime { now, last }: StepTime) -> Vec<u8> {
         let key = Key::from(KEYS[self.key]);
-        let mut bytes = match self.is_encoded {
-            true => key.encode().0.to_vec(),
-            false => b"plain".to_vec(),
-        };
+        let mut bytes = if self.is_encoded { key.encode().0.to_vec() } else { b"plain".to_vec() };
         let version = self.version.map(|version| match version {
             Version::Near(offset) => now.saturating_add_signed(offset),
             Version::Last(offset) => last + offset,

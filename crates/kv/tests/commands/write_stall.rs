@@ -47,10 +47,7 @@ impl Engine for StallableEngine {
     }
 
     fn health(&self) -> Health {
-        match self.is_stalled.load(Ordering::SeqCst) {
-            true => Health::Slowdown,
-            false => Health::Good,
-        }
+        if self.is_stalled.load(Ordering::SeqCst) { Health::Slowdown } else { Health::Good }
     }
 }
 

@@ -85,9 +85,10 @@ impl Follower {
             AppendResult::Matched(matched) => {
                 self.verified = self.verified.max(matched.index);
                 // Not the last index: entries after the append may differ from the leader's log.
-                let verified = match state.config.flaws.has(Flaw::CommitUnverified) {
-                    true => state.log.last().index,
-                    false => matched.index,
+                let verified = if state.config.flaws.has(Flaw::CommitUnverified) {
+                    state.log.last().index
+                } else {
+                    matched.index
                 };
                 state.log.commit_to(commit.min(verified));
                 state.acknowledge(from, matched, round);

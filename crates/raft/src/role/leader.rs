@@ -115,9 +115,10 @@ impl Leader {
         self.tick_transfer(state.config.election_ticks);
         let has_inactive_member = self.progress.iter().any(|one| !one.is_active(&state.config));
         let checks = state.config.check_quorum && has_inactive_member;
-        match checks && !self.has_active_quorum(&state.config) {
-            true => LeaderTick::QuorumLost,
-            false => LeaderTick::Leads,
+        if checks && !self.has_active_quorum(&state.config) {
+            LeaderTick::QuorumLost
+        } else {
+            LeaderTick::Leads
         }
     }
 
@@ -149,9 +150,10 @@ impl Leader {
         self.is_heartbeat_due = true;
         self.rounds.end_lease();
         for progress in &mut self.progress {
-            progress.silent_ticks = match progress.is_active(config) {
-                true => 0,
-                false => progress.silent_ticks.saturating_add(slept),
+            progress.silent_ticks = if progress.is_active(config) {
+                0
+            } else {
+                progress.silent_ticks.saturating_add(slept)
             };
         }
     }
@@ -227,9 +229,10 @@ impl Leader {
     /// like any other, once it is durable; a quorum of followers may be faster (thesis §10.2.1).
     pub(crate) fn maybe_commit(&mut self, state: &mut State) {
         let (id, flaws) = (state.id(), state.config.flaws);
-        let own = match flaws.has(Flaw::OwnCopyAtOnce) {
-            true => state.log.last().index,
-            false => state.log.durable(),
+        let own = if flaws.has(Flaw::OwnCopyAtOnce) {
+            state.log.last().index
+        } else {
+            state.log.durable()
         };
         let held = |progress: &Progress| {
             let matched = match progress.id == id {

@@ -95,9 +95,10 @@ pub(crate) fn change(change: &MembershipChange) -> String {
             Change::AddLearner(id) => format!("~{id}"),
             Change::Remove(id) => format!("-{id}"),
         };
-        match changes.is_empty() {
-            true => "unchanged".into(),
-            false => changes.iter().map(step).collect::<Vec<_>>().join(" "),
+        if changes.is_empty() {
+            "unchanged".into()
+        } else {
+            changes.iter().map(step).collect::<Vec<_>>().join(" ")
         }
     };
     let description = match change {
@@ -107,9 +108,10 @@ pub(crate) fn change(change: &MembershipChange) -> String {
         }
         MembershipChange::Leave { .. } => "leave".into(),
     };
-    match change.context().is_empty() {
-        true => description,
-        false => format!("{description} {}", text(change.context())),
+    if change.context().is_empty() {
+        description
+    } else {
+        format!("{description} {}", text(change.context()))
     }
 }
 

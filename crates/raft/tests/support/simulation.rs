@@ -464,9 +464,10 @@ impl Simulation {
         let all: Vec<NodeId> = self.peers.keys().copied().collect();
         let leaders: Vec<NodeId> = all.iter().copied().filter(|node| self.leads(*node)).collect();
         let anybody = self.rng.pick(&all);
-        let node = match leaders.is_empty() || self.rng.percent(20) {
-            true => anybody,
-            false => self.rng.pick(&leaders),
+        let node = if leaders.is_empty() || self.rng.percent(20) {
+            anybody
+        } else {
+            self.rng.pick(&leaders)
         };
         if self.peers[&node].node.is_none() {
             return;

@@ -72,9 +72,10 @@ impl PeerFsm {
         out: &mut Outbox,
     ) {
         self.split.size.on_scan_end(size);
-        match self.node.is_leader() {
-            true => self.add_digest(self.peer.id, index, sum, tally),
-            false => self.send_to_leader(ConsistencyMsg::Digest { index, sum }, out),
+        if self.node.is_leader() {
+            self.add_digest(self.peer.id, index, sum, tally)
+        } else {
+            self.send_to_leader(ConsistencyMsg::Digest { index, sum }, out)
         }
     }
 

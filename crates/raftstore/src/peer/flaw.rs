@@ -13,9 +13,10 @@ impl PeerFsm {
     /// Returns true if a leader serves requests although its region is merging, or although it has
     /// not applied an entry of its term.
     pub(super) fn serves_by_flaw(&self, has_applied: bool) -> bool {
-        match self.is_merge_source() {
-            true => has_applied && self.flaws.has(StoreFlaw::ReadWhileMerging),
-            false => self.flaws.has(StoreFlaw::ReadBeforeTermStart),
+        if self.is_merge_source() {
+            has_applied && self.flaws.has(StoreFlaw::ReadWhileMerging)
+        } else {
+            self.flaws.has(StoreFlaw::ReadBeforeTermStart)
         }
     }
 
@@ -38,9 +39,10 @@ impl PeerFsm {
 
     /// Releases the latches of a write that is not applied yet.
     pub(super) fn release_guard_by_flaw(&self, write: WriteProposal) -> WriteProposal {
-        match self.flaws.has(StoreFlaw::LatchReleasedEarly) {
-            true => WriteProposal { guard: Box::new(()), ..write },
-            false => write,
+        if self.flaws.has(StoreFlaw::LatchReleasedEarly) {
+            WriteProposal { guard: Box::new(()), ..write }
+        } else {
+            write
         }
     }
 

@@ -77,10 +77,8 @@ impl PeerFsm {
         if activity != self.idle.activity {
             self.idle = IdleTracker { activity, since: self.clock.ticks };
         }
-        let idle_ticks = match self.is_unused() {
-            true => UNUSED_LEADER_HIBERNATE_TICKS,
-            false => options.hibernate_ticks,
-        };
+        let idle_ticks =
+            if self.is_unused() { UNUSED_LEADER_HIBERNATE_TICKS } else { options.hibernate_ticks };
         self.clock.ticks >= self.idle.since + idle_ticks
     }
 
@@ -146,10 +144,11 @@ impl PeerFsm {
         self.clock.hibernated_ticks = 0;
         self.idle.since = self.clock.ticks;
         let ticks = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        match self.node.is_quiescent() {
-            true => self.node.wake_after(ticks(hibernated_ticks), ticks(silence)),
+        if self.node.is_quiescent() {
+            self.node.wake_after(ticks(hibernated_ticks), ticks(silence))
+        } else {
             // The peer was opened with the store, and has not been needed yet.
-            false => self.node.skip(ticks(silence)),
+            self.node.skip(ticks(silence))
         }
     }
 
@@ -163,9 +162,10 @@ impl PeerFsm {
         let envelope = |to: &ProgressStatus| {
             let body = Body::Heartbeat { commit: Index::ZERO, round: Round::ZERO };
             let question = Message { from: status.id, to: to.id, term, body };
-            let (range, content) = match to.is_active {
-                true => (None, Content::Hibernate { term, last }),
-                false => (Some(Box::new(record.region.range.clone())), Content::Raft(question)),
+            let (range, content) = if to.is_active {
+                (None, Content::Hibernate { term, last })
+            } else {
+                (Some(Box::new(record.region.range.clone())), Content::Raft(question))
             };
             let (region, from, to, epoch) =
                 (self.region, self.peer, self.peer_by_node_id(to.id)?, self.epoch());

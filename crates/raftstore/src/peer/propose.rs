@@ -360,9 +360,10 @@ impl PeerFsm {
 
     /// Answers the reads whose index is applied.
     pub(super) fn complete_reads(&mut self) {
-        let applied = match self.flaws.has(StoreFlaw::ReadBeforeApplied) {
-            true => Index::MAX,
-            false => self.hot.state.applied.index,
+        let applied = if self.flaws.has(StoreFlaw::ReadBeforeApplied) {
+            Index::MAX
+        } else {
+            self.hot.state.applied.index
         };
         for (_, waiter) in
             self.reads.waiting_for_apply.extract_if(.., |(index, _)| *index <= applied)

@@ -303,9 +303,10 @@ impl PeerFsm {
     /// Fails the split in progress because the peer is destroyed.
     pub(super) fn fail_split(&mut self, refusal: &RegionError) {
         let is_open = |pending: &PendingSplit| matches!(pending.outcome, SplitOutcome::NotProposed);
-        let outcome = match self.split.pending.as_ref().is_some_and(is_open) {
-            true => ProposalError::Refused(refusal.clone()),
-            false => ProposalError::Unknown,
+        let outcome = if self.split.pending.as_ref().is_some_and(is_open) {
+            ProposalError::Refused(refusal.clone())
+        } else {
+            ProposalError::Unknown
         };
         self.finish_split(Err(outcome));
     }

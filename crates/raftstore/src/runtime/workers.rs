@@ -168,14 +168,11 @@ impl LoopWorkers {
             state = match role {
                 WorkerRole::Worker => {
                     state.idle += 1;
-                    let mut state = match state.is_write_due() {
-                        true => {
-                            let waited = self.work_available.wait_timeout(state, left);
-                            waited.unwrap_or_else(PoisonError::into_inner).0
-                        }
-                        false => {
-                            self.work_available.wait(state).unwrap_or_else(PoisonError::into_inner)
-                        }
+                    let mut state = if state.is_write_due() {
+                        let waited = self.work_available.wait_timeout(state, left);
+                        waited.unwrap_or_else(PoisonError::into_inner).0
+                    } else {
+                        self.work_available.wait(state).unwrap_or_else(PoisonError::into_inner)
                     };
                     state.idle -= 1;
                     state

@@ -257,9 +257,10 @@ fn merge_ranges(ranges: &[KeyRange]) -> Vec<KeyRange> {
         match merged.last_mut() {
             Some(last) if last.end().is_empty() => break,
             Some(last) if range.start() <= last.end() => {
-                let end = match range.end().is_empty() {
-                    true => Bytes::new(),
-                    false => range.end().clone().max(last.end().clone()),
+                let end = if range.end().is_empty() {
+                    Bytes::new()
+                } else {
+                    range.end().clone().max(last.end().clone())
                 };
                 *last = KeyRange::new(last.start().clone(), end).expect("both ran forward");
             }

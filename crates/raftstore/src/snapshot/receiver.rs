@@ -166,9 +166,10 @@ impl SnapshotDir {
             source,
         })?;
         let needed = space::space_needed(meta.size, written, space);
-        match needed <= space.free {
-            true => Ok(()),
-            false => Err(ReceiveError::NotEnoughSpace { id, needed, free: space.free }),
+        if needed <= space.free {
+            Ok(())
+        } else {
+            Err(ReceiveError::NotEnoughSpace { id, needed, free: space.free })
         }
     }
 

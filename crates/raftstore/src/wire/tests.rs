@@ -107,13 +107,12 @@ fn slices() -> impl Strategy<Value = LogSlice> {
 fn snapshots() -> impl Strategy<Value = Snapshot> {
     (entry_ids(), vec(any::<u8>(), 0..40), any::<bool>()).prop_map(|(last, data, is_joint)| {
         let parts = |ids: &[u64]| ids.iter().map(|&id| node(id)).collect::<Vec<_>>();
-        let membership = match is_joint {
-            false => Membership::new(parts(&[1, 2, 3]), parts(&[4])),
-            true => {
-                let (new, old) = (parts(&[1, 2, 900]), parts(&[1, 2, 3]));
-                let leave = Leave::OnRequest;
-                Membership::from_parts(new, old, parts(&[4]), parts(&[3]), leave).unwrap()
-            }
+        let membership = if is_joint {
+            let (new, old) = (parts(&[1, 2, 900]), parts(&[1, 2, 3]));
+            let leave = Leave::OnRequest;
+            Membership::from_parts(new, old, parts(&[4]), parts(&[3]), leave).unwrap()
+        } else {
+            Membership::new(parts(&[1, 2, 3]), parts(&[4]))
         };
         Snapshot { last, membership, data: data.into() }
     })

@@ -389,9 +389,10 @@ fn crash_everywhere(part: MachinePart) {
             let once = vec![(part, at)];
             // A second crash during recovery.
             let twice = vec![(part, at), (MachinePart::ALL[at as usize % 3], at / 3 % 7)];
-            let lifecycles = match syncs_first {
-                false => vec![(Survivors::Nothing, once)],
-                true => vec![(Survivors::Earlier, once), (Survivors::Some(at), twice)],
+            let lifecycles = if syncs_first {
+                vec![(Survivors::Earlier, once), (Survivors::Some(at), twice)]
+            } else {
+                vec![(Survivors::Nothing, once)]
             };
             for (survivors, crash_points) in lifecycles {
                 println!("syncs first: {syncs_first}, crashes at {crash_points:?}, {survivors:?}");

@@ -122,8 +122,9 @@ fn reason_without_peer(
     if difference <= 2 * report.weight_bytes() {
         return format!("it has about as much data as the others ({} MiB less)", difference >> 20);
     }
-    match cluster.config.is_enabled(Task::Data) {
-        true => "it could have one, but other regions are moved first".to_owned(),
-        false => "it could have one, but data balancing is paused".to_owned(),
+    if cluster.config.is_enabled(Task::Data) {
+        "it could have one, but other regions are moved first".to_owned()
+    } else {
+        "it could have one, but data balancing is paused".to_owned()
     }
 }

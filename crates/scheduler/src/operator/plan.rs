@@ -167,9 +167,10 @@ impl OperatorPlan {
             }
             ManualOperatorKind::RemovePeer => {
                 let peer = peer.ok_or(InvalidOperator::NoPeer { region, store })?;
-                match keeps_majority(report, cluster, &peer, None) {
-                    true => Ok(Self::RemovePeer(peer)),
-                    false => Err(InvalidOperator::NoMajority { region, store }),
+                if keeps_majority(report, cluster, &peer, None) {
+                    Ok(Self::RemovePeer(peer))
+                } else {
+                    Err(InvalidOperator::NoMajority { region, store })
                 }
             }
             ManualOperatorKind::MergeInto(other) => {
@@ -178,18 +179,20 @@ impl OperatorPlan {
                 if report.region.range.merge(&target.range).is_none() {
                     return Err(InvalidOperator::NotAdjacent { region, other });
                 }
-                match report.region.has_same_placement(target) {
-                    true => Ok(Self::Merge(target.id)),
-                    false => Err(InvalidOperator::DifferentStores { region, other }),
+                if report.region.has_same_placement(target) {
+                    Ok(Self::Merge(target.id))
+                } else {
+                    Err(InvalidOperator::DifferentStores { region, other })
                 }
             }
             ManualOperatorKind::TransferLeader => {
                 let peer = peer.ok_or(InvalidOperator::NoPeer { region, store })?;
                 let leads = report.leader.is_some_and(|leader| leader.id == peer.id);
                 let counts = peer.role == PeerRole::Voter;
-                match leads || (counts && cluster.is_reliable(report, &peer)) {
-                    true => Ok(Self::TransferLeader(peer)),
-                    false => Err(InvalidOperator::CannotLead { region, store }),
+                if leads || (counts && cluster.is_reliable(report, &peer)) {
+                    Ok(Self::TransferLeader(peer))
+                } else {
+                    Err(InvalidOperator::CannotLead { region, store })
                 }
             }
         }

@@ -136,9 +136,10 @@ impl RuleGroups {
     /// Replaces groups.
     pub fn put(&mut self, groups: impl IntoIterator<Item = (String, RuleGroup)>) {
         for (name, group) in groups {
-            match group.is_default() {
-                true => self.all.remove(&name),
-                false => self.all.insert(name, Arc::new(group)),
+            if group.is_default() {
+                self.all.remove(&name)
+            } else {
+                self.all.insert(name, Arc::new(group))
             };
         }
         let mut ordered: Vec<_> = self.all.values().collect();

@@ -251,9 +251,10 @@ impl Scheduler {
             let end = pair[0].range.end();
             !end.is_empty() && end == pair[1].range.start()
         };
-        match regions.len() > 1 && regions.windows(2).all(follows) {
-            true => Ok(()),
-            false => Err(RequestError::InvalidSplitReport),
+        if regions.len() > 1 && regions.windows(2).all(follows) {
+            Ok(())
+        } else {
+            Err(RequestError::InvalidSplitReport)
         }
     }
 

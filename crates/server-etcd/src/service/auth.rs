@@ -49,9 +49,10 @@ impl auth_server::Auth for EtcdService {
     async fn user_add(&self, request: Request<AuthUserAddRequest>) -> Served<AuthUserAddResponse> {
         let AuthUserAddRequest { name, password, options, hashed_password } =
             request.get_ref().clone();
-        let password = match options.is_some_and(|options| options.no_password) {
-            true => Bytes::new(),
-            false => self.hash_password(request.metadata(), password, &hashed_password).await?,
+        let password = if options.is_some_and(|options| options.no_password) {
+            Bytes::new()
+        } else {
+            self.hash_password(request.metadata(), password, &hashed_password).await?
         };
         let user = User { name, password, roles: Vec::new(), options };
         respond(Ok(AuthUserAddResponse {
@@ -194,7 +195,8 @@ impl EtcdService {
         metadata: &MetadataMap,
         is_allowed: impl FnOnce(&User) -> bool,
     ) -> EtcdResult<(Option<ResponseHeader>, Arc<AuthState>)> {
-        let (caller, view) = (self.caller(metadata).await?, self.member.linearizable_view().await?);
+        let caller = self.caller(metadata).await?;
+        let view = self.member.linearizable_view().await?;
         let auth = self.member.auth(&view)?;
         Rights::of(&auth, &caller)?.check_root_or(is_allowed)?;
         Ok((self.header(&view), auth))

@@ -18,18 +18,17 @@ use super::{EtcdService, Served, respond, status};
 impl cluster_server::Cluster for EtcdService {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Served<MemberListResponse> {
         let view = self.as_user(request.metadata()).await?;
-        let members = match request.get_ref().linearizable {
-            true => self.members().await?,
-            false => {
-                let known = load_members(&*self.group.place.scheduler.engine().snapshot());
-                self.describe(
-                    known
-                        .map_err(|error| Status::internal(error.to_string()))?
-                        .present()
-                        .map(member_to_wire)
-                        .collect(),
-                )?
-            }
+        let members = if request.get_ref().linearizable {
+            self.members().await?
+        } else {
+            let known = load_members(&*self.group.place.scheduler.engine().snapshot());
+            self.describe(
+                known
+                    .map_err(|error| Status::internal(error.to_string()))?
+                    .present()
+                    .map(member_to_wire)
+                    .collect(),
+            )?
         };
         respond(Ok(MemberListResponse { header: self.header(&view), members }))
     }
@@ -90,7 +89,8 @@ impl cluster_server::Cluster for EtcdService {
         // address of a scheduler that serves no clients.
         let moved =
             |text: String| if text == member.peer_address { peer_address.clone() } else { text };
-        let (name, client_address) = (moved(member.name), moved(member.client_address));
+        let name = moved(member.name);
+        let client_address = moved(member.client_address);
         self.enrol(kivapb::Member { name, client_address, peer_address, ..member }).await?;
         respond(Ok(MemberUpdateResponse {
             header: self.header(&view),
@@ -183,9 +183,10 @@ impl EtcdService {
         let address = uri
             .and_then(|it| Some(it.authority()?.to_string()))
             .ok_or_else(|| status(EtcdError::INVALID_URLS))?;
-        match self.listed().await?.iter().any(|it| it.id != owner && it.peer_address == address) {
-            true => Err(status(EtcdError::PEER_URL_EXISTS)),
-            false => Ok(address),
+        if self.listed().await?.iter().any(|it| it.id != owner && it.peer_address == address) {
+            Err(status(EtcdError::PEER_URL_EXISTS))
+        } else {
+            Ok(address)
         }
     }
 

@@ -64,10 +64,11 @@ impl ClientFront {
     pub fn start(host: EtcdHandle) -> Arc<Self> {
         let wakeups = WakeBatch::default();
         spawn(host.stop.supervisor().task("the delivery of answers", wakeups.driver()));
-        let http = match host.config.is_standalone() {
+        let http = if host.config.is_standalone() {
             // Everything else that changes such a member is subject to etcd's users and roles.
-            true => http::routes(host.clone()),
-            false => http::routes(host.clone()).merge(log_level::routes()),
+            http::routes(host.clone())
+        } else {
+            http::routes(host.clone()).merge(log_level::routes())
         };
         Arc::new(Self { http, host, wakeups, grpc: OnceLock::new() })
     }
@@ -104,9 +105,10 @@ impl ClientFront {
             return status(EtcdError::NO_LEADER).into_http();
         };
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
-        let Ok(mut response) = match is_kv {
-            true => routes.kv.clone().call(request.map(tonic::body::Body::new)).await,
-            false => routes.others.clone().call(request).await,
+        let Ok(mut response) = if is_kv {
+            routes.kv.clone().call(request.map(tonic::body::Body::new)).await
+        } else {
+            routes.others.clone().call(request).await
         };
         let Some(list) = response.extensions_mut().remove::<EncodedList>() else { return response };
         let buffered = BufferedBytes(list.memory());
@@ -128,8 +130,8 @@ impl ClientFront {
             group,
             wakeups: self.wakeups.clone(),
         };
-        let (limit, (_, health)) =
-            (self.message_size_max(), tonic_health::server::health_reporter());
+        let limit = self.message_size_max();
+        let (_, health) = tonic_health::server::health_reporter();
         self.grpc.get_or_init(|| EtcdRoutes {
             kv: KvServer::new(service.clone()).max_decoding_message_size(limit),
             others: Routes::new(health)

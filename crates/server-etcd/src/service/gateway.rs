@@ -211,8 +211,8 @@ impl Decoder for JsonResponses {
     fn decode(&mut self, encoded: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
         let message = DynamicMessage::decode(self.0.clone(), encoded)
             .map_err(|it| Status::internal(it.to_string()))?;
-        let (mut text, options) =
-            (Serializer::new(Vec::new()), SerializeOptions::new().use_proto_field_name(true));
+        let mut text = Serializer::new(Vec::new());
+        let options = SerializeOptions::new().use_proto_field_name(true);
         message
             .serialize_with_options(&mut text, &options)
             .map_err(|it| Status::internal(it.to_string()))?;

@@ -39,7 +39,8 @@ impl lease_server::Lease for EtcdService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Served<BoxStream<LeaseKeepAliveResponse>> {
         let (metadata, _, requests) = request.into_parts();
-        let (service, each) = (self.clone(), metadata.clone());
+        let service = self.clone();
+        let each = metadata.clone();
         let renewals = requests.map_ok(move |it| {
             service.clone().renew(Request::from_parts(each.clone(), Default::default(), it.id))
         });

@@ -129,7 +129,8 @@ struct Candidacy {
 impl Drop for Candidacy {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
-        let (member, caller) = (self.member.clone(), self.caller.clone());
+        let member = self.member.clone();
+        let caller = self.caller.clone();
         // After a failure the key goes with its lease.
         spawn(async move { drop(resign(&member, &caller, key).await) });
     }

@@ -35,7 +35,8 @@ impl maintenance_server::Maintenance for EtcdService {
 
     async fn status(&self, request: Request<StatusRequest>) -> Served<StatusResponse> {
         let view = self.as_user(request.metadata()).await?;
-        let (peer, leader) = (self.member.router().inspect(REGION).await, self.member.leader());
+        let peer = self.member.router().inspect(REGION).await;
+        let leader = self.member.leader();
         let alarm = |it: &AlarmMember| {
             format!("memberID:{} alarm:{} ", it.member_id, it.alarm().as_str_name())
         };
@@ -78,8 +79,9 @@ impl maintenance_server::Maintenance for EtcdService {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Served<HashKvResponse> {
         let view = self.as_root(request.metadata()).await?;
-        let (header, compact_revision, revision) =
-            (self.header(&view), view.state.compacted, request.get_ref().revision);
+        let header = self.header(&view);
+        let compact_revision = view.state.compacted;
+        let revision = request.get_ref().revision;
         let hashed = self.member.blocking(move || view.hash(revision)).await;
         respond(hashed.map(|(hash, hash_revision)| HashKvResponse {
             header,
@@ -94,7 +96,8 @@ impl maintenance_server::Maintenance for EtcdService {
         request: Request<SnapshotRequest>,
     ) -> Served<BoxStream<SnapshotResponse>> {
         let view = self.as_root(request.metadata()).await?;
-        let (header, path) = (self.header(&view), self.group.place.path.clone());
+        let header = self.header(&view);
+        let path = self.group.place.path.clone();
         // A file, because the first pages of a backup are known last.
         let saved = blocking(move || -> Result<_, EtcdBackupError> {
             let mut file = tempfile::tempfile_in(path)?;

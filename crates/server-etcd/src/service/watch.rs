@@ -66,7 +66,8 @@ impl WatchCall {
         let Some(requests) = &mut self.requests else { return Poll::Pending };
         match ready!(requests.poll_next_unpin(context)?).map(|request| request.request_union) {
             Some(Some(RequestUnion::CreateRequest(request))) => {
-                let (service, metadata) = (self.service.clone(), self.metadata.clone());
+                let service = self.service.clone();
+                let metadata = self.metadata.clone();
                 self.creating = Some(Box::pin(async move {
                     service.member.serializable_view().await?;
                     Ok((service.caller(&metadata).await, request))

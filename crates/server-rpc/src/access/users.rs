@@ -58,16 +58,18 @@ impl UserTable {
         let Some(identity) = identity.filter(|it| it.kind != IdentityKind::Node) else {
             return Ok(());
         };
-        let (path, table) = (request.uri().path(), self.clone());
+        let path = request.uri().path();
+        let table = self.clone();
         let class = classes::class_of(request.method(), path);
         if class == Some(CallClass::Open) {
             return Ok(());
         }
         let caller = Caller { identity: identity.clone(), table };
         caller.check(|_| {
-            match class.is_some_and(|class| classes::is_for_all_users(class, path)) {
-                true => Ok(()),
-                false => Err(ADMIN_CALL.to_owned()),
+            if class.is_some_and(|class| classes::is_for_all_users(class, path)) {
+                Ok(())
+            } else {
+                Err(ADMIN_CALL.to_owned())
             }
         })?;
         request.extensions_mut().insert(caller);

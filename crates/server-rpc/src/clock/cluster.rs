@@ -33,7 +33,8 @@ pub struct ConfirmedClock<C = SystemClock>(pub Arc<ClusterClock<C>>);
 impl<C: Clock> ClusterClock<C> {
     /// Handles the time in the answer to a request that was `sent` then; 0 if it has none.
     pub fn on_cluster_time(&self, time_ms: u64, sent: Moment) {
-        let (now, own_ms) = (self.system.now(), self.system.wall_ms());
+        let now = self.system.now();
+        let own_ms = self.system.wall_ms();
         if time_ms == 0 || now.since(sent) > CLUSTER_TIME_DELAY_MAX {
             return;
         }
@@ -121,7 +122,8 @@ mod tests {
     #[test]
     fn nothing_is_deleted_by_an_unconfirmed_clock() {
         let clock = Arc::new(ClusterClock::<ManualClock>::default());
-        let (confirmed, sent) = (ConfirmedClock(clock.clone()), clock.now());
+        let confirmed = ConfirmedClock(clock.clone());
+        let sent = clock.now();
         clock.on_cluster_time(0, sent);
         clock.system.advance(2 * CLUSTER_TIME_DELAY_MAX);
         clock.system.set_wall_ms(TIME_MS + HOUR_MS);

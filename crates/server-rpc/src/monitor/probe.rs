@@ -57,7 +57,8 @@ async fn answer(
     }
     checks.retain(|check| !query.iter().any(|it| it.0 == "exclude" && it.1 == check.name));
     let results = checks.iter().map(|check| timeout(PROBE_CHECK_TIMEOUT, (check.run)()));
-    let (mut lines, mut has_failed) = (String::new(), false);
+    let mut lines = String::new();
+    let mut has_failed = false;
     for (ProbeCheck { name, .. }, result) in checks.iter().zip(join_all(results).await) {
         let result = result.unwrap_or_else(|_| Err("no answer in time".into()));
         has_failed |= result.is_err();

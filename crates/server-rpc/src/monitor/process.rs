@@ -65,7 +65,8 @@ fn number_after(path: &str, label: &str) -> Option<u64> {
 fn name_and_ticks(stat: &str) -> Option<(&str, u64)> {
     let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
     let mut times = fields.split_whitespace().skip(11).map(|field| field.parse::<u64>().ok());
-    let (user, system) = (times.next()??, times.next()??);
+    let user = times.next()??;
+    let system = times.next()??;
     Some((name, user + system))
 }
 

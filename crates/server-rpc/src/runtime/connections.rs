@@ -84,11 +84,13 @@ impl ConnectionTable {
         if places.open >= clients_max + clients_max / 4 {
             return None;
         }
-        let (number, eviction) = (places.next_number, Arc::<Notify>::default());
+        let number = places.next_number;
+        let eviction = Arc::<Notify>::default();
         places.next_number += 1;
         places.open += 1;
         places.newcomers.insert(number, eviction.clone());
-        let (has_place, is_client) = (AtomicBool::new(false), AtomicBool::new(false));
+        let has_place = AtomicBool::new(false);
+        let is_client = AtomicBool::new(false);
         Some(ConnectionSlot { table: self.clone(), number, eviction, has_place, is_client })
     }
 

@@ -41,9 +41,12 @@ pub(super) struct FrontRuntime {
 impl FrontRuntimes {
     /// Starts `count` runtimes. `make` is called once for each, and may spawn tasks there.
     pub fn start(name: &str, count: usize, make: impl Fn() -> PortService) -> io::Result<Self> {
-        let ((alive, end), mut runtimes, mut threads) = (shutdown(), Vec::new(), Vec::new());
+        let (alive, end) = shutdown();
+        let mut runtimes = Vec::new();
+        let mut threads = Vec::new();
         for position in 0..count {
-            let (runtime, mut end) = (new_runtime()?, end.clone());
+            let runtime = new_runtime()?;
+            let mut end = end.clone();
             let handle = runtime.handle().clone();
             let thread = thread::Builder::new().name(format!("{name}-{position}"));
             threads.push(thread.spawn(move || runtime.block_on(end.requested()))?);
@@ -243,7 +246,8 @@ mod tests {
             PortService::from_router(Router::new().route("/block", block).fallback(thread_name))
                 .with_front(Arc::new(NamingFront))
         };
-        let (listener, (trigger, stop)) = (TcpListener::bind("127.0.0.1:0").unwrap(), shutdown());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (trigger, stop) = shutdown();
         let front = FrontRuntimes::start("front", 2, make.clone()).unwrap();
         let server = front.serve("port", listener.into(), 1, make, stop).unwrap();
         let endpoint = Channel::from_shared(format!("http://{}", server.address())).unwrap();

@@ -226,14 +226,16 @@ impl RequestGuard {
             // Stores allocate ids as a matter of routine.
             && !(identity.kind == IdentityKind::Node && request.uri().path().ends_with("/AllocID"))
         {
-            let (name, call) = (&*identity.name, call(request));
+            let name = &*identity.name;
+            let call = call(request);
             info!(target: "audit", name, %peer, call, "admitted a call of class operate");
         }
     }
 
     fn log<B>(&self, request: &Request<B>, denied: &AccessDenied, outcome: &str) {
         let Some(peer) = self.address else { return };
-        let (call, reason) = (call(request), denied.to_string());
+        let call = call(request);
+        let reason = denied.to_string();
         if is_due(format!("{} {call} {reason}", peer.ip()), REFUSAL_LOG_INTERVAL) {
             warn!(target: "audit", %peer, call, reason, "{outcome}");
         }
@@ -251,7 +253,8 @@ fn warn_of_expiry(credentials: &TlsCredentials) {
     let now_s = i64::try_from(SystemClock.wall_ms() / 1_000).unwrap_or(i64::MAX);
     for expiry in credentials.expiry() {
         let left = u64::try_from(expiry.not_after_s - now_s).ok().map(Duration::from_secs);
-        let (file, end) = (expiry.path.display(), expiry.date());
+        let file = expiry.path.display();
+        let end = expiry.date();
         let is_due = || is_due(format!("{file} {end} {}", left.is_some()), EXPIRY_WARNING_INTERVAL);
         match left {
             None if is_due() => {

@@ -100,7 +100,8 @@ impl TestPort {
 
     /// Advances the clock until `event`, and returns its result and the time to it.
     async fn time_of<T>(&self, event: impl Future<Output = T>) -> (T, Duration) {
-        let (start, mut event) = (self.clock.now(), pin!(event));
+        let start = self.clock.now();
+        let mut event = pin!(event);
         loop {
             if let Some(result) = event.as_mut().now_or_never() {
                 return (result, self.clock.now() - start);
@@ -162,7 +163,8 @@ async fn call(channel: &Channel, path: &str, body: impl Into<Body>) -> Status {
 #[tokio::test]
 async fn unfinished_requests_take_only_the_share_of_their_connection() {
     let port = TestPort::start();
-    let (greedy, other) = (port.connect().await, port.connect().await);
+    let greedy = port.connect().await;
+    let other = port.connect().await;
     let _stalled = start(&greedy, grpc(UNARY, stalled(header(400_000)))).await;
     port.until(AdmissionClass::IncomingRequest, |bytes| bytes == 400_000).await;
     let reason = "the requests of this connection take 400000 bytes";
@@ -221,7 +223,8 @@ async fn a_stalled_request_ends_but_an_idle_stream_goes_on() {
 #[tokio::test]
 async fn a_stalled_request_that_blocks_clients_ends_early_and_never_blocks_nodes() {
     let port = TestPort::start();
-    let (greedy, other) = (port.connect().await, port.connect().await);
+    let greedy = port.connect().await;
+    let other = port.connect().await;
     let stalled = start(&greedy, grpc(UNARY, stalled(header(MEMORY)))).await;
     port.until(AdmissionClass::IncomingRequest, |bytes| bytes == MEMORY).await;
     assert_eq!(call(&other, UNARY, message(100_000)).await.code(), Code::ResourceExhausted);
@@ -235,7 +238,8 @@ async fn a_stalled_request_that_blocks_clients_ends_early_and_never_blocks_nodes
 #[tokio::test]
 async fn the_calls_of_a_client_that_does_not_read_wait_and_lose_nothing() {
     let port = TestPort::start();
-    let (slow, other) = (port.connect().await, port.connect().await);
+    let slow = port.connect().await;
+    let other = port.connect().await;
     let mut unread = Vec::new();
     for count in 1..=2 {
         unread.push(start(&slow, grpc(LARGE, message(1))).await.await);

@@ -34,7 +34,8 @@ async fn policy(
     caller: Option<Extension<Caller>>,
     uri: Uri,
 ) -> Result<Response, HttpError> {
-    let (policy, query) = (service.scheduler().auth_policy(), UrlQuery::of(&uri)?);
+    let policy = service.scheduler().auth_policy();
+    let query = UrlQuery::of(&uri)?;
     let number = |name| query.text(name).parse::<u64>().ok();
     if sender.is_none_or(|it| it.kind == IdentityKind::Node)
         && let Some((store, version)) = number("store").zip(number("version"))
@@ -68,7 +69,8 @@ async fn change(
 }
 
 async fn confirmed(service: &SchedulerService, version: u64) -> Json<serde_json::Value> {
-    let (scheduler, mut versions) = (service.scheduler(), service.policy_versions.subscribe());
+    let scheduler = service.scheduler();
+    let mut versions = service.policy_versions.subscribe();
     let stores = scheduler.stores().into_iter();
     let stores = stores.filter(|it| matches!(it.store.state, StoreState::Up | StoreState::Offline));
     let stores = Vec::from_iter(stores);

@@ -168,10 +168,8 @@ async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) 
     let Some(report) = scheduler.region_by_id(id)? else { return Ok(list(&[])) };
     let range = &report.region.range;
     let before = scheduler.region_before(range.start())?;
-    let behind = match range.end().is_empty() {
-        true => None,
-        false => scheduler.region_by_key(range.end())?,
-    };
+    let behind =
+        if range.end().is_empty() { None } else { scheduler.region_by_key(range.end())? };
     Ok(list(&Vec::from_iter(before.into_iter().chain(behind))))
 }
 
@@ -213,7 +211,9 @@ async fn stats(State(service): State<SchedulerService>, uri: Uri) -> HttpResult 
     let [mut peers, mut peer_sizes, mut peer_keys] = [const { PerStore::new() }; 3];
     let [mut bytes_written, mut keys_written, mut keys_read] = [const { PerStore::new() }; 3];
     for report in &found {
-        let (size, keys, load) = (mib(report), report.keys, report.load);
+        let size = mib(report);
+        let keys = report.keys;
+        let load = report.load;
         for peer in report.region.peers.iter().filter(|it| engines.contains_key(&it.store)) {
             let add = |sums: &mut PerStore, count| {
                 let sum = sums.entry(peer.store.to_string()).or_default();

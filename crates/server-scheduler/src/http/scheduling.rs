@@ -122,7 +122,8 @@ const SCHEDULERS: [(&str, Task); 3] = [
 /// time, `?status=disabled` those paused until they are resumed.
 async fn schedulers(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
     let scheduler = service.scheduler();
-    let (now, saved) = (scheduler.config(), scheduler.saved_config());
+    let now = scheduler.config();
+    let saved = scheduler.saved_config();
     let query = UrlQuery::of(&uri)?;
     query.refuse("timestamp")?;
     let is_wanted = |task: Task| match query.text("status") {

@@ -255,7 +255,8 @@ fn store(view: &StoreView, service: &SchedulerService) -> Value {
     let scheduler = service.scheduler();
     let labels = Vec::from_iter(view.labels().iter().map(label_to_json));
     let part = |percent: u32| f64::from(percent) / f64::from(DEFAULT_WEIGHT);
-    let (regions, settings) = (scheduler.store_regions(store.id), &view.settings);
+    let regions = scheduler.store_regions(store.id);
+    let settings = &view.settings;
     let size = regions.size_bytes.div_ceil(MIB);
     let leader_size = regions.leader_size_bytes.div_ceil(MIB);
     // Score that balancing compares: with twice the weight, a store may have twice as much.

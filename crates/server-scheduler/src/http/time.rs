@@ -20,7 +20,8 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    let (mut rest, mut seconds) = (text, 0.0);
+    let mut rest = text;
+    let mut seconds = 0.0;
     while !rest.is_empty() {
         let is_number = |other: char| other.is_ascii_digit() || other == '.';
         let (number, behind) = rest.split_at(rest.find(|other| !is_number(other))?);
@@ -37,7 +38,8 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
 
 /// Formats a duration in hours, minutes and seconds, without leading zero units.
 pub(super) fn duration_to_text(duration: Duration) -> String {
-    let (seconds, ms) = (duration.as_secs(), duration.subsec_millis());
+    let seconds = duration.as_secs();
+    let ms = duration.subsec_millis();
     let fraction = match ms {
         0 => String::new(),
         ms => format!(".{ms:03}").trim_end_matches('0').to_owned(),
@@ -52,7 +54,8 @@ pub(super) fn duration_to_text(duration: Duration) -> String {
 
 /// Formats a time in UTC, such as `2026-08-21T00:57:58Z`.
 pub(super) fn date_to_text(unix_seconds: u64) -> String {
-    let (mut days, time) = (unix_seconds / 86_400, unix_seconds % 86_400);
+    let mut days = unix_seconds / 86_400;
+    let time = unix_seconds % 86_400;
     let is_leap = |year: u64| {
         year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
     };
@@ -72,7 +75,9 @@ pub(super) fn date_to_text(unix_seconds: u64) -> String {
         days -= length;
         month += 1;
     }
-    let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
+    let hour = time / 3_600;
+    let minute = time / 60 % 60;
+    let second = time % 60;
     format!("{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", days + 1)
 }
 

@@ -67,9 +67,10 @@ impl MemberTask {
         };
         let MemberConfig { dialer, client_address, .. } = self.member_config.clone();
         let collecting = async {
-            match self.etcd.config.is_standalone() {
-                true => pending().await,
-                false => gc::run(self.port.scheduler(), &self.etcd, dialer, client_address).await,
+            if self.etcd.config.is_standalone() {
+                pending().await
+            } else {
+                gc::run(self.port.scheduler(), &self.etcd, dialer, client_address).await
             }
         };
         let ends: [BoxFuture<'_, ()>; 8] = [

@@ -59,7 +59,8 @@ impl MemberPort {
         reported_version: Arc<str>,
         route: watch::Sender<LeaderRoute>,
     ) -> Self {
-        let (scheduler, term) = (watch::Sender::new(None), Mutex::default());
+        let scheduler = watch::Sender::new(None);
+        let term = Mutex::default();
         route.send_replace(no_leader(me, &engine));
         Self {
             shared: Arc::new(Shared {
@@ -142,13 +143,12 @@ fn no_leader(me: StoreId, engine: &Arc<dyn Engine>) -> LeaderRoute {
     let other_members: Vec<_> = other_members
         .map(|member| format!("{} at {}", member.name, member.client_address))
         .collect();
-    LeaderRoute::NoLeader(match other_members.is_empty() {
-        true => "not leader: this scheduler member is not elected yet".into(),
-        false => {
-            let other_members = other_members.join(", ");
-            format!("not leader: the scheduler needs a majority of members; start {other_members}")
-                .into()
-        }
+    LeaderRoute::NoLeader(if other_members.is_empty() {
+        "not leader: this scheduler member is not elected yet".into()
+    } else {
+        let other_members = other_members.join(", ");
+        format!("not leader: the scheduler needs a majority of members; start {other_members}")
+            .into()
     })
 }
 
@@ -173,7 +173,8 @@ impl LeaderObserver for MemberPort {
         let (leads, route) = match route {
             leadership::SchedulerLeader::Local(scheduler) => {
                 let (trigger, shutdown) = runtime::shutdown();
-                let (etcd, dialer) = (shared.etcd.clone(), shared.dialer.clone());
+                let etcd = shared.etcd.clone();
+                let dialer = shared.dialer.clone();
                 let version = shared.reported_version.clone();
                 let service = SchedulerService::new(
                     scheduler.clone(),

@@ -26,9 +26,12 @@ pub(super) fn register(
     scheduler: watch::Receiver<Option<Scheduler>>,
 ) {
     let replica = router.clone();
-    etcd.monitor.add_readiness("leader", move || match has_leader(&replica) {
-        true => Ok(()),
-        false => Err("this member knows no leader; a majority of the members has to run".into()),
+    etcd.monitor.add_readiness("leader", move || {
+        if has_leader(&replica) {
+            Ok(())
+        } else {
+            Err("this member knows no leader; a majority of the members has to run".into())
+        }
     });
     let host = Arc::downgrade(etcd);
     etcd.monitor.add_metrics(move |out| {
@@ -137,7 +140,8 @@ fn write_stores(stores: &[StoreDescription], census: &RegionCensus, out: &mut Me
     let help = "Stores as the scheduler sees them. Sizes of regions are in MiB, rates per second.";
     let mut status = out.gauge("pd_scheduler_store_status", help);
     for StoreDescription { view, regions, .. } in stores {
-        let (id, address) = (view.store.id.to_string(), &view.store.address);
+        let id = view.store.id.to_string();
+        let address = &view.store.address;
         let load = census.load.get(&view.store.id).copied().unwrap_or_default();
         for (name, value) in [
             ("region_count", regions.peers as u64),
@@ -156,7 +160,8 @@ fn write_stores(stores: &[StoreDescription], census: &RegionCensus, out: &mut Me
     }
     let mut connected = out.gauge("kiva_store_connected", "1 if the store sends heartbeats.");
     for StoreDescription { view, health, .. } in stores {
-        let (id, address) = (view.store.id.to_string(), &view.store.address);
+        let id = view.store.id.to_string();
+        let address = &view.store.address;
         let is_connected = u8::from(*health == StoreHealth::Up);
         connected.sample(&[("address", address), ("store", &id)], is_connected);
     }
@@ -171,7 +176,8 @@ fn write_events(scheduler: &Scheduler, stores: &[StoreDescription], out: &mut Me
     let accepted = counters.region_heartbeats.snapshot();
     let mut heartbeats = out.counter("pd_scheduler_region_heartbeat", "Accepted heartbeats.");
     for store in stores.iter().map(|it| &it.view.store) {
-        let (id, address) = (store.id.to_string(), store.address.as_str());
+        let id = store.id.to_string();
+        let address = store.address.as_str();
         let labels = [("address", address), ("store", &id), ("type", "report"), ("status", "ok")];
         heartbeats.sample(&labels, accepted.get(&store.id).copied().unwrap_or_default());
     }

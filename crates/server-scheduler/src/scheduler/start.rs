@@ -95,13 +95,12 @@ impl<'a> MemberStart<'a> {
         let member_config = MemberConfig {
             dialer,
             name: config.name.clone(),
-            client_address: match config.etcd.is_standalone() {
+            client_address: if config.etcd.is_standalone() {
                 // The scheduler only keeps the list of members then, out of reach of etcd's
                 // clients.
-                true => peer_address.clone(),
-                false => {
-                    advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
-                }
+                peer_address.clone()
+            } else {
+                advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
             },
             peer_address,
             is_standalone: config.etcd.is_standalone(),
@@ -120,7 +119,8 @@ impl<'a> MemberStart<'a> {
         let users = has_users.then(|| MemberUsers::load(engine.clone()));
         etcd.has_certificate_users |= has_users;
         let etcd = EtcdHost::new(etcd, stop.clone());
-        let (clock, monitor) = (Arc::new(SystemClock), etcd.monitor.clone());
+        let clock = Arc::new(SystemClock);
+        let monitor = etcd.monitor.clone();
         Ok(Self { config, etcd, member_config, clock, engine, users, stop, monitor })
     }
 
@@ -183,8 +183,10 @@ impl<'a> MemberStart<'a> {
         background: &BackgroundRuntime,
         meeting: &MemberMeeting,
     ) -> Result<Bootstrapped, SchedulerStartError> {
-        let (member_config, mut stop) = (self.member_config.clone(), self.stop.clone());
-        let (engine, clock) = (self.engine.clone(), self.clock.clone());
+        let member_config = self.member_config.clone();
+        let mut stop = self.stop.clone();
+        let engine = self.engine.clone();
+        let clock = self.clock.clone();
         let bootstrapped = background.block_on(async move {
             let stopped = pin!(stop.requested());
             let bootstrapped = pin!(bootstrap_member(member_config, engine, clock));
@@ -232,7 +234,8 @@ impl<'a> MemberStart<'a> {
             },
             placement: NoPlacement,
         };
-        let (addresses, transport) = (ports.addresses.clone(), ports.transport.clone());
+        let addresses = ports.addresses.clone();
+        let transport = ports.transport.clone();
         let replicas = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
         let place = EtcdPlace {
             ident,
@@ -272,7 +275,8 @@ impl<'a> MemberStart<'a> {
     ) -> Result<(RunningServer, watch::Sender<LeaderRoute>, LeaderProxy), SchedulerStartError> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
         let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
-        let (scheduler, etcd) = (proxy.clone(), self.etcd.clone());
+        let scheduler = proxy.clone();
+        let etcd = self.etcd.clone();
         let page = StatusPage {
             leader: proxy.clone(),
             engine: self.engine.clone(),
@@ -288,11 +292,12 @@ impl<'a> MemberStart<'a> {
         let address = super::local_addr(&listener)?;
         // Within the process there are few clients.
         let threads = if listener.dialer().is_local() { 1 } else { cores() };
-        let serving = match self.config.etcd.is_standalone() {
-            true => serve("etcd-clients", listener, threads, make, self.stop.clone()),
-            false => FrontRuntimes::start("etcd-clients", threads, &make).and_then(|front| {
+        let serving = if self.config.etcd.is_standalone() {
+            serve("etcd-clients", listener, threads, make, self.stop.clone())
+        } else {
+            FrontRuntimes::start("etcd-clients", threads, &make).and_then(|front| {
                 front.serve("scheduler", listener, threads, make, self.stop.clone())
-            }),
+            })
         };
         let serving = serving.map_err(io_error("serve", address))?;
         self.monitor.add_port("client", &serving);
@@ -306,7 +311,8 @@ impl<'a> MemberStart<'a> {
         route: watch::Sender<LeaderRoute>,
         replica: &RunningReplicas,
     ) -> MemberPort {
-        let (engine, dialer) = (self.engine.clone(), self.member_config.dialer.clone());
+        let engine = self.engine.clone();
+        let dialer = self.member_config.dialer.clone();
         let port = MemberPort::new(
             ident.store,
             engine,

@@ -45,7 +45,8 @@ impl UpgradeTask {
                 }
             };
             let report = VersionReport { binary: ClusterVersion::CURRENT, in_use };
-            let (machine, sent) = (self.machine.report(), self.machine.clock.now());
+            let machine = self.machine.report();
+            let sent = self.machine.clock.now();
             let own = leads.borrow_and_update().clone();
             if let Some(scheduler) = &own {
                 // Both fail only if the member is losing its leadership.

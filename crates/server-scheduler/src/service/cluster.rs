@@ -405,7 +405,8 @@ impl SchedulerService {
     fn respond_with_config(&self, changed: Result<(), Error>) -> Result<Response<Ways>, Status> {
         let (header, changed) = self.respond(changed)?;
         let config = changed.map(|()| {
-            let (policy, rules) = (self.scheduler.config(), self.scheduler.rules());
+            let policy = self.scheduler.config();
+            let rules = self.scheduler.rules();
             wire::config_to_wire(&policy, &rules, |task| self.scheduler.running_operators(task))
         });
         Ok(Response::new(Ways { header, ..config.unwrap_or_default() }))

@@ -470,9 +470,10 @@ impl Pd for SchedulerService {
         let mode = mode_of_range(&request.start_key, &request.end_key);
         let range = range_from_wire(request.start_key, request.end_key);
         let limit = limit_from_wire(request.limit);
-        let found = match request.with_raw_regions {
-            true => self.scheduler.regions(&range, limit),
-            false => self.regions_for(mode, range, limit),
+        let found = if request.with_raw_regions {
+            self.scheduler.regions(&range, limit)
+        } else {
+            self.regions_for(mode, range, limit)
         };
         let (header, found) = self.respond(found)?;
         let regions: Vec<_> =
@@ -579,10 +580,7 @@ impl Pd for SchedulerService {
         let request = request.into_inner();
         self.check(&request.header)?;
         let one = request.region.map_or(request.region_id, |region| region.id);
-        let ids = match request.regions_id.is_empty() {
-            true => vec![one],
-            false => request.regions_id,
-        };
+        let ids = if request.regions_id.is_empty() { vec![one] } else { request.regions_id };
         let finished_percentage = scatter::start(self, &ids, &request.group).await;
         Ok(Response::new(ScatterRegionResponse { header: self.header(), finished_percentage }))
     }
@@ -738,11 +736,13 @@ impl Pd for SchedulerService {
     ) -> Result<Response<UpdateServiceSafePointV2Response>, Status> {
         let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
-        let may = match &request.service_id[..] == GC_WORKER {
-            true => gc::check_all(request.keyspace_id),
-            false => Ok(()),
+        let may = if &request.service_id[..] == GC_WORKER {
+            gc::check_all(request.keyspace_id)
+        } else {
+            Ok(())
         };
-        let (safe_point, ttl) = (Timestamp(request.safe_point), request.ttl);
+        let safe_point = Timestamp(request.safe_point);
+        let ttl = request.ttl;
         let (header, held) = match may {
             Ok(()) => self.update_service(&sender, request.service_id, ttl, safe_point).await?,
             Err(refusal) => self.respond(Err(refusal))?,
@@ -819,7 +819,8 @@ impl Pd for SchedulerService {
         request: Request<GetClusterConfigRequest>,
     ) -> Result<Response<GetClusterConfigResponse>, Status> {
         self.check(&request.get_ref().header)?;
-        let (id, max_peer_count) = (self.scheduler.cluster_id().get(), self.scheduler.replicas());
+        let id = self.scheduler.cluster_id().get();
+        let max_peer_count = self.scheduler.replicas();
         let cluster = Some(kiva_proto::metapb::Cluster { id, max_peer_count });
         Ok(Response::new(GetClusterConfigResponse { header: self.header(), cluster }))
     }
@@ -862,7 +863,8 @@ impl Pd for SchedulerService {
     ) -> Result<Response<UpdateServiceGcSafePointResponse>, Status> {
         let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
-        let (safe_point, ttl) = (Timestamp(request.safe_point), request.ttl);
+        let safe_point = Timestamp(request.safe_point);
+        let ttl = request.ttl;
         let (header, held) =
             self.update_service(&sender, request.service_id, ttl, safe_point).await?;
         let Some((hold, ttl)) = held else {

@@ -68,8 +68,8 @@ impl ActivityTask {
 
     fn report(&self, before: &ActivityTotals, now: &ActivityTotals) -> ReportActivityRequest {
         let interval = now.at.since(before.at);
-        let (commands, syncs) =
-            (now.commands.since(&before.commands), now.syncs.since(&before.syncs));
+        let commands = now.commands.since(&before.commands);
+        let syncs = now.syncs.since(&before.syncs);
         let all = commands.all();
         let stage = |it: CommandStage| StageTime { stage: it.name().into(), us: all.stage(it).sum };
         let slow = |it: SlowQuery| SlowQueryReport {

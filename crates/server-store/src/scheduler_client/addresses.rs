@@ -40,10 +40,7 @@ impl AddressResolver for SchedulerAddressResolver {
                 return Err(unknown(error.message));
             }
             let found = answer.store.ok_or_else(|| unknown("no such store".into()))?;
-            match found.peer_address.is_empty() {
-                true => Ok(found.address),
-                false => Ok(found.peer_address),
-            }
+            if found.peer_address.is_empty() { Ok(found.address) } else { Ok(found.peer_address) }
         })
     }
 }

@@ -200,7 +200,8 @@ impl Service<Request<Body>> for MemberChannel {
         Box::pin(async move {
             let active = *members.shared.active.borrow();
             let channel = members.channels()[active].1.clone();
-            let (uri, began) = (request.uri().clone(), SystemClock.now());
+            let uri = request.uri().clone();
+            let began = SystemClock.now();
             let mut call = pin!(channel.oneshot(request));
             let answer = match timeout(SCHEDULER_SLOW_CALL, &mut call).await {
                 Ok(answer) => answer,

@@ -116,7 +116,8 @@ mod tests {
 
     /// Returns whether a call succeeds whose first attempts fail with these statuses.
     fn succeeds_after(failures: impl IntoIterator<Item = Status>) -> bool {
-        let (clock, mut failures) = (ManualClock::new(Moment::default(), 0), failures.into_iter());
+        let clock = ManualClock::new(Moment::default(), 0);
+        let mut failures = failures.into_iter();
         let call = || ready(failures.next().map_or(Ok(()), |it| Err(rpc_error("ReportLog")(it))));
         let mut retried = pin!(retry_during_election(&clock, || false, call));
         loop {

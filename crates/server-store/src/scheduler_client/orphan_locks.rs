@@ -80,9 +80,10 @@ impl OrphanResolver {
         let Some(lock) = locks.first() else { return };
         let start_ts = lock.start_ts;
         let has_keyspace = lock.key.as_bytes().starts_with(b"x");
-        let client = match self.api == ApiVersion::V2 && !has_keyspace {
-            true => self.without_keyspace.get_or_try_init(|| self.connect(ApiVersion::V1)).await,
-            false => self.with_keyspace.get_or_try_init(|| self.connect(self.api)).await,
+        let client = if self.api == ApiVersion::V2 && !has_keyspace {
+            self.without_keyspace.get_or_try_init(|| self.connect(ApiVersion::V1)).await
+        } else {
+            self.with_keyspace.get_or_try_init(|| self.connect(self.api)).await
         };
         let client = match client {
             Ok(client) => client,

@@ -36,9 +36,12 @@ impl VersionTask {
     /// Makes the store unready during a drain, and publishes what it reports.
     pub(crate) fn register(&self, monitor: &Monitor) {
         let is_draining = self.is_draining.clone();
-        monitor.add_readiness("drain", move || match is_draining.load(Ordering::Relaxed) {
-            true => Err("the store is drained for a restart".into()),
-            false => Ok(()),
+        monitor.add_readiness("drain", move || {
+            if is_draining.load(Ordering::Relaxed) {
+                Err("the store is drained for a restart".into())
+            } else {
+                Ok(())
+            }
         });
         let executor = self.executor.clone();
         monitor.add_metrics(move |out| {
@@ -70,7 +73,8 @@ impl VersionTask {
     }
 
     async fn report(&mut self) -> Result<ReportVersionResponse, SchedulerClientError> {
-        let (binary, in_use) = (ClusterVersion::CURRENT, self.executor.cluster_version());
+        let binary = ClusterVersion::CURRENT;
+        let in_use = self.executor.cluster_version();
         // An election that is over within a second is not worth a report.
         let regions = BTreeSet::from_iter(self.executor.router().leaderless_regions());
         let leaderless = regions.intersection(&self.leaderless).copied().collect();

@@ -130,7 +130,8 @@ impl StoreMetrics {
     }
 
     fn write_replication(&self, out: &mut MetricsText) {
-        let (router, now) = (self.executor.router(), self.executor.clock().now());
+        let router = self.executor.router();
+        let now = self.executor.clock().now();
         let timings = router.timings();
         out.histogram("kiva_log_sync_seconds", "Syncs of the Raft log.")
             .seconds(&[], &timings.log_sync.snapshot());
@@ -154,7 +155,8 @@ impl StoreMetrics {
     }
 
     fn write_storage(&self, totals: &CommandTotals, out: &mut MetricsText) {
-        let (engine, log) = (self.executor.router().engine(), self.log.status());
+        let engine = self.executor.router().engine();
+        let log = self.log.status();
         let mut used = log.bytes;
         let mut sizes = out.gauge("tikv_engine_size_bytes", "Estimated size of the tables.");
         for (name, families) in FAMILIES {
@@ -205,7 +207,8 @@ fn write_durations(totals: &CommandTotals, out: &mut MetricsText) {
     for (kind, of_kind) in writes() {
         latches.seconds(&[("type", command_name(kind))], of_kind.stage(CommandStage::Latches));
     }
-    let (all, help) = (totals.all(), "Waits of commands for replication, and for a snapshot.");
+    let all = totals.all();
+    let help = "Waits of commands for replication, and for a snapshot.";
     out.histogram("tikv_storage_engine_async_request_duration_seconds", help)
         .seconds(&[("type", "write")], all.stage(CommandStage::Replication))
         .seconds(&[("type", "snapshot")], all.stage(CommandStage::View));

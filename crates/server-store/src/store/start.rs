@@ -121,8 +121,10 @@ impl<'a> StoreStart<'a> {
         shutdown: Shutdown,
     ) -> Result<Self, StoreStartError> {
         config.validate()?;
-        let (memory, schedulers) = (config.memory()?, config.scheduler_addresses()?);
-        let (clock, monitor) = (Arc::new(SystemClock), Monitor::new(shutdown.clone()));
+        let memory = config.memory()?;
+        let schedulers = config.scheduler_addresses()?;
+        let clock = Arc::new(SystemClock);
+        let monitor = Monitor::new(shutdown.clone());
         let users = matches!(dialer, Dialer::Tls(_)).then(UserTable::default);
         Ok(Self { config, dialer, memory, schedulers, clock, shutdown, monitor, users })
     }
@@ -178,11 +180,13 @@ impl<'a> StoreStart<'a> {
         cluster: &FoundCluster,
     ) -> Result<(), StoreStartError> {
         let path = self.config.data_dir.clone();
-        let (found, wanted) = (ident.cluster, cluster.id);
+        let found = ident.cluster;
+        let wanted = cluster.id;
         if found != wanted {
             return Err(StoreStartError::ClusterMismatch { path, found, wanted });
         }
-        let (found, wanted) = (ident.api, cluster.api);
+        let found = ident.api;
+        let wanted = cluster.api;
         if found != wanted {
             return Err(StoreStartError::ApiVersionMismatch { path, found, wanted });
         }
@@ -207,14 +211,18 @@ impl<'a> StoreStart<'a> {
             started_s: self.clock.wall_ms() / 1_000,
             data_dir: self.config.data_dir.clone(),
         };
-        let (scheduler, api, store) = (cluster.scheduler, cluster.api, info.clone());
+        let scheduler = cluster.scheduler;
+        let api = cluster.api;
+        let store = info.clone();
         let engine: Arc<dyn Engine> = directory.engine.clone();
-        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        let clock = self.clock.clone();
+        let shutdown = self.shutdown.clone();
         // The leader of a new scheduler may change while its members join. Each step of the
         // registration survives a crash, and so also a repetition.
         let registering = async move {
             let attempt = || async {
-                let (scheduler, known) = (scheduler.clone(), load_ident(&*engine.snapshot())?);
+                let scheduler = scheduler.clone();
+                let known = load_ident(&*engine.snapshot())?;
                 scheduler_client::register_store(
                     scheduler,
                     store.clone(),
@@ -317,9 +325,11 @@ impl<'a> StoreStart<'a> {
         let saved_id = opened.ident.as_deref().and_then(|bytes| bytes.try_into().ok());
         let saved_id = saved_id.map_or(0, u64::from_be_bytes);
         let found_id = saved_ident.map(|_| saved_id);
-        let (scheduler, id, position) =
-            (store.scheduler.clone(), store.ident.store, opened.position);
-        let (clock, shutdown) = (self.clock.clone(), self.shutdown.clone());
+        let scheduler = store.scheduler.clone();
+        let id = store.ident.store;
+        let position = opened.position;
+        let clock = self.clock.clone();
+        let shutdown = self.shutdown.clone();
         let verdict = background.block_on(async move {
             let report = || async { scheduler.clone().report_log(id, position, found_id).await };
             retry_during_election(&*clock, || shutdown.is_requested(), report).await
@@ -364,7 +374,8 @@ impl<'a> StoreStart<'a> {
     }
 
     fn policy_poller(&self, store: &RegisteredStore) -> Option<PolicyPoller> {
-        let (scheduler, store) = (store.scheduler.clone(), store.ident.store);
+        let scheduler = store.scheduler.clone();
+        let store = store.ident.store;
         self.users.clone().map(|users| PolicyPoller { scheduler, store, users })
     }
 
@@ -378,24 +389,29 @@ impl<'a> StoreStart<'a> {
         let StoreReplicas { running, executor, importer, .. } = replicas;
         let StoreIdent { cluster, store, api } = ident;
         let health = {
-            let (router, log) = (running.router.clone(), running.log.clone());
+            let router = running.router.clone();
+            let log = running.log.clone();
             let is_slow =
                 move |now| log.slow_store().is_slow(now) || router.apply_delay().is_slow(now);
             StoreHealthReporter::new(store, self.clock.clone(), is_slow)
         };
-        let (executor, stop) = (executor.clone(), self.shutdown.clone());
+        let executor = executor.clone();
+        let stop = self.shutdown.clone();
         let peers = running.network.service(running.snapshots.clone(), stop.clone());
         let local = LocalStore { cluster, store };
         let replicas = ReplicasService::new(local, api, running.router.clone());
         let recovery = RecoveryService { local, router: running.router.clone() };
         let importer = importer.clone();
-        let (inline_runner, users) = (running.threads.inline_runner(), self.users.clone());
+        let inline_runner = running.threads.inline_runner();
+        let users = self.users.clone();
         let make = move || {
-            let (wakeups, inline_runner) = (WakeBatch::default(), inline_runner.clone());
+            let wakeups = WakeBatch::default();
+            let inline_runner = inline_runner.clone();
             let iterations = poll_fn(move |context| inline_runner.poll(context));
             spawn(stop.supervisor().task("the delivery of answers", wakeups.driver()));
             spawn(stop.supervisor().task("a store loop", iterations));
-            let (executor, stop) = (executor.clone(), stop.clone());
+            let executor = executor.clone();
+            let stop = stop.clone();
             let service =
                 StoreService::new(cluster, executor.clone(), health.clone(), wakeups, stop);
             let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -428,7 +444,8 @@ impl<'a> StoreStart<'a> {
 
     /// Returns the status pages of the started store.
     pub(super) fn status_routes(&self, ident: StoreIdent, replicas: &StoreReplicas) -> HttpRouter {
-        let (executor, log) = (replicas.executor.clone(), replicas.running.log.clone());
+        let executor = replicas.executor.clone();
+        let log = replicas.running.log.clone();
         let config = super::config_json::config(self.config, ident.api, self.memory.cache);
         let config = get(move || async move { axum::Json(config) });
         status::routes(ident, replicas.tick, executor, log).route("/config", config)
@@ -442,7 +459,8 @@ impl<'a> StoreStart<'a> {
         replicas: &StoreReplicas,
     ) {
         let StoreReplicas { running, executor, .. } = replicas;
-        let (monitor, clock) = (&self.monitor, &self.clock);
+        let monitor = &self.monitor;
+        let clock = &self.clock;
         running.watch_storage(monitor);
         health::watch_scheduler(monitor, &store.scheduler, clock.clone());
         let replay =
@@ -473,9 +491,11 @@ impl<'a> StoreStart<'a> {
         let RegisteredStore { ident, info, scheduler, .. } = store;
         let StoreReplicas { running, executor, importer, reports, .. } = replicas;
         let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
-        let (schedulers, shutdown) = (self.schedulers.clone(), &self.shutdown);
+        let schedulers = self.schedulers.clone();
+        let shutdown = &self.shutdown;
         let reachability_check = {
-            let (dialer, advertised) = (self.dialer.clone(), info.address.clone());
+            let dialer = self.dialer.clone();
+            let advertised = info.address.clone();
             let others = schedulers.clone();
             async move { warn_if_unreachable(&dialer, &advertised, &others).await }
         };
@@ -523,7 +543,8 @@ impl<'a> StoreStart<'a> {
             logged_failure: None,
         };
         let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
-        let (activity, versions) = (activity.run(shutdown.clone()), versions.run(shutdown.clone()));
+        let activity = activity.run(shutdown.clone());
+        let versions = versions.run(shutdown.clone());
         background.spawn(shutdown.supervisor().task("the background work of the store", async {
             let users = OptionFuture::from(users);
             tokio::join!(

@@ -52,7 +52,8 @@ impl StatusServer {
         let routes = monitor.routes().merge(log_level::routes()).fallback(page);
         let make =
             move || PortService::new(Routes::default(), routes.clone()).with_users(users.clone());
-        let ((stop, stopped), address) = (shutdown(), super::local_addr(&listener)?);
+        let (stop, stopped) = shutdown();
+        let address = super::local_addr(&listener)?;
         let stopped = stopped.supervised_by(monitor.supervisor().clone());
         let serving =
             serve("status", listener, 1, make, stopped).map_err(io_error("serve", address))?;

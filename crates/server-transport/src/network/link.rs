@@ -80,7 +80,8 @@ impl StoreLink {
 /// Sends the queue to the store, reconnecting forever.
 pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
     let seed = shared.options.seed ^ link.store.get();
-    let (mut last_address, mut backoff) = (LastAddress::default(), LinkBackoff::new(seed));
+    let mut last_address = LastAddress::default();
+    let mut backoff = LinkBackoff::new(seed);
     let mut is_away = false;
     loop {
         poll_fn(|context| link.queue.poll_not_empty(context)).await;
@@ -96,9 +97,10 @@ pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
         }
         if was_accepted || !is_away {
             let store = link.store.get();
-            match error.is_shutdown() {
-                true => tracing::info!(store, "another store is shutting down"),
-                false => tracing::warn!(store, %error, "store unreachable"),
+            if error.is_shutdown() {
+                tracing::info!(store, "another store is shutting down")
+            } else {
+                tracing::warn!(store, %error, "store unreachable")
             }
         }
         is_away = true;

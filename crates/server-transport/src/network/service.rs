@@ -85,7 +85,8 @@ impl PeersService {
         expected: SnapshotId,
         chunks: &mut Streaming<SendSnapshotRequest>,
     ) -> Result<ReceivedSnapshot, Status> {
-        let (folder, clock) = (self.folder.clone(), Arc::clone(&self.shared.clock));
+        let folder = self.folder.clone();
+        let clock = Arc::clone(&self.shared.clock);
         let first = self.next_chunk(chunks).await?;
         let start =
             blocking(move || folder.begin_receive(first, clock.now())).await.map_err(refused)?;

@@ -79,7 +79,8 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
     let report = SnapshotReport { inbox, region, to: peer, arrived: false };
     let sender = Arc::clone(shared);
     shared.spawner.spawn(async move {
-        let (region_id, store) = (region.get(), to.get());
+        let region_id = region.get();
+        let store = to.get();
         let outcome = deliver(&sender, to, &snapshot).await;
         match &outcome {
             Ok(()) => tracing::info!(region_id, store, "sent a snapshot"),

@@ -314,10 +314,8 @@ fn messages(envelope: &Envelope, view: &GeneratedView) -> Vec<SendSnapshotReques
 async fn call(two: &Node, messages: Vec<SendSnapshotRequest>, then_hang: bool) -> Code {
     let mut client = PeersClient::connect(format!("http://{}", two.address)).await.unwrap();
     let messages = stream::iter(messages);
-    let messages = match then_hang {
-        true => messages.chain(stream::pending()).boxed(),
-        false => messages.boxed(),
-    };
+    let messages =
+        if then_hang { messages.chain(stream::pending()).boxed() } else { messages.boxed() };
     let answer = timeout(PATIENCE, client.send_snapshot(messages)).await;
     answer.expect("an answer in time").map_or_else(|status| status.code(), |_| Code::Ok)
 }

@@ -150,9 +150,10 @@ impl EtcdHistory {
         model::strip_headers(&mut result);
         let states = states.get(..=revision as usize).ok_or("a revision without events")?;
         let (is_serializable, old) = read_options(&call.operation);
-        let floor = match is_serializable {
-            true => call.before.by_member.get(&header.member_id).copied().unwrap_or(1),
-            false => call.before.revision,
+        let floor = if is_serializable {
+            call.before.by_member.get(&header.member_id).copied().unwrap_or(1)
+        } else {
+            call.before.revision
         };
         if revision < floor {
             return Err(format!("stale response: revision {floor} was seen before"));
@@ -169,9 +170,10 @@ impl EtcdHistory {
             let found = self.events(revision);
             return Err(format!("expected {:?}, or {written:?} with {found:?}", expected.0));
         }
-        match revision == floor || std::mem::replace(&mut is_explained[revision as usize], true) {
-            true => Err("a write got a revision that was in use".to_owned()),
-            false => Ok(()),
+        if revision == floor || std::mem::replace(&mut is_explained[revision as usize], true) {
+            Err("a write got a revision that was in use".to_owned())
+        } else {
+            Ok(())
         }
     }
 

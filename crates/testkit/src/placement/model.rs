@@ -426,14 +426,15 @@ impl PlacementModel {
         let voters = |report: &RegionHeartbeat| {
             report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter).count()
         };
-        match voters(after) < voters(before).min(REPLICAS as usize) {
-            true => Err(format!(
+        if voters(after) < voters(before).min(REPLICAS as usize) {
+            Err(format!(
                 "region {} is left with {} of {} voters",
                 after.region.id,
                 voters(after),
                 voters(before)
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -397,9 +397,10 @@ impl SimCluster {
         let machine = &mut self.machines[position];
         let Some(process) = &mut machine.process else { return };
         for event in process.events.drain(..) {
-            let crash = match may_crash {
-                true => self.crash_injector.on_event(event, now),
-                false => self.crash_injector.count_event(event),
+            let crash = if may_crash {
+                self.crash_injector.on_event(event, now)
+            } else {
+                self.crash_injector.count_event(event)
             };
             machine.planned_crash = machine.planned_crash.or(crash);
         }
@@ -693,9 +694,10 @@ impl SystemUnderTest for SimCluster {
             stores: self.config.stores,
         };
         let tso = self.tso.clone();
-        match self.config.uses_transactions {
-            true => (Arc::new(SingleKeyTxnClient { client, tso }), Arc::new(clock)),
-            false => (Arc::new(client), Arc::new(clock)),
+        if self.config.uses_transactions {
+            (Arc::new(SingleKeyTxnClient { client, tso }), Arc::new(clock))
+        } else {
+            (Arc::new(client), Arc::new(clock))
         }
     }
 

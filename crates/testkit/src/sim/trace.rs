@@ -64,9 +64,10 @@ impl EventTrace {
         }
         let mut lines = self.lock();
         // Reuses the oldest line's buffer for the new one.
-        let mut line = match lines.recent.len() >= lines.limit {
-            true => lines.recent.pop_front().unwrap_or_default(),
-            false => String::new(),
+        let mut line = if lines.recent.len() >= lines.limit {
+            lines.recent.pop_front().unwrap_or_default()
+        } else {
+            String::new()
         };
         line.clear();
         let micros = at.elapsed().as_micros();

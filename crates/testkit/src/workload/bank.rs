@@ -375,9 +375,10 @@ impl BankClient {
             txn.batch_get_for_update(keys.to_vec()).await.map_err(drop)?;
         }
         for key in keys {
-            let value = match is_locked {
-                true => txn.get_for_update(key.clone()).await.map_err(drop)?,
-                false => txn.get(key.clone()).await.map_err(|_: TxnReadError| ())?,
+            let value = if is_locked {
+                txn.get_for_update(key.clone()).await.map_err(drop)?
+            } else {
+                txn.get(key.clone()).await.map_err(|_: TxnReadError| ())?
             };
             record.reads.push(observed_read(&key, value.as_ref(), is_locked));
             balances.push((key, value.map_or(0, |value| decode_account(&value).0)));

@@ -34,9 +34,10 @@ impl WorkloadClient {
 
     /// Waits for a commit, or drops it as a disconnecting caller does.
     pub(super) async fn wait_or_cancel<T>(&mut self, commit: impl Future<Output = T>) -> Option<T> {
-        let limit = match self.rng.happens(Probability::percent(5)) {
-            true => self.rng.duration(&CANCEL_AFTER),
-            false => Duration::from_secs(3_600),
+        let limit = if self.rng.happens(Probability::percent(5)) {
+            self.rng.duration(&CANCEL_AFTER)
+        } else {
+            Duration::from_secs(3_600)
         };
         with_timeout(&*self.clock, limit, commit).await
     }

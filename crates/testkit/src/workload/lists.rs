@@ -151,9 +151,10 @@ impl ListClient {
         let first = self.client.rng.number(0..LISTS);
         for number in 0..self.client.rng.number(1..4) {
             let key = list_key((first + number) % LISTS);
-            let value = match locks {
-                true => txn.get_for_update(key.clone()).await.map_err(|_| NotCommitted)?,
-                false => txn.get(key.clone()).await.map_err(|_| NotCommitted)?,
+            let value = if locks {
+                txn.get_for_update(key.clone()).await.map_err(|_| NotCommitted)?
+            } else {
+                txn.get(key.clone()).await.map_err(|_| NotCommitted)?
             };
             let mut elements = decode_list(value.as_ref());
             record.reads.push((key.clone(), elements.clone()));

@@ -111,9 +111,10 @@ impl<'a> AcceptedMutations<'a> {
                 // Must equal the result that another client calculates from the locks. A
                 // transaction that only read commits right after its start timestamp.
                 let locked_min_commit_ts = self.locked_min_commit_ts.max(request.start_ts.next());
-                reply.min_commit_ts = match self.mutations.is_empty() {
-                    true => locked_min_commit_ts,
-                    false => locked_min_commit_ts.max(commit_ts),
+                reply.min_commit_ts = if self.mutations.is_empty() {
+                    locked_min_commit_ts
+                } else {
+                    locked_min_commit_ts.max(commit_ts)
                 };
                 for accepted in &self.mutations {
                     let is_primary = accepted.mutation.key == request.primary;

@@ -290,16 +290,22 @@ impl Runner {
         let keys: Vec<Key> = args.rest_keys()?;
         request.primary = primary.or(keys.first().cloned()).unwrap_or_default();
         request.keys = (keys.into_iter())
-            .map(|key| match absent.contains(&key) {
-                true => (key, Assertion::NotExist),
-                false => (key, Assertion::None),
+            .map(|key| {
+                if absent.contains(&key) {
+                    (key, Assertion::NotExist)
+                } else {
+                    (key, Assertion::None)
+                }
             })
             .collect();
         let prints_keys = request.returns_values || request.checks_existence || request.is_forced;
         let outcome = pessimistic_lock(&*self.engine.snapshot(), &request, usize::MAX)?;
-        self.finish(outcome, |found| match prints_keys {
-            false => "ok".into(),
-            true => found.iter().map(locked_key).collect::<Vec<_>>().join("\n"),
+        self.finish(outcome, |found| {
+            if prints_keys {
+                found.iter().map(locked_key).collect::<Vec<_>>().join("\n")
+            } else {
+                "ok".into()
+            }
         })
     }
 

@@ -41,20 +41,23 @@ pub(crate) fn key_error(samples: &mut Samples) -> KeyError {
             existing_start_ts: samples.timestamp(),
             existing_commit_ts: samples.timestamp(),
         },
-        _ => match samples.flag() {
-            true => KeyError::Abort(samples.text()),
-            false => KeyError::Deadlock(Box::new(Deadlock {
-                lock_ts: samples.timestamp(),
-                lock_key: samples.key(),
-                deadlock_key: samples.key(),
-                chain: samples.list(|samples| WaitFor {
-                    txn: samples.timestamp(),
-                    holder: samples.timestamp(),
-                    key: samples.key(),
-                    tag: samples.bytes(),
-                }),
-            })),
-        },
+        _ => {
+            if samples.flag() {
+                KeyError::Abort(samples.text())
+            } else {
+                KeyError::Deadlock(Box::new(Deadlock {
+                    lock_ts: samples.timestamp(),
+                    lock_key: samples.key(),
+                    deadlock_key: samples.key(),
+                    chain: samples.list(|samples| WaitFor {
+                        txn: samples.timestamp(),
+                        holder: samples.timestamp(),
+                        key: samples.key(),
+                        tag: samples.bytes(),
+                    }),
+                }))
+            }
+        }
     }
 }
 
@@ -93,10 +96,13 @@ fn region_error_of(samples: &mut Samples) -> RegionError {
         11 => RegionError::Merging { region },
         12 => RegionError::FlashbackInProgress { region, start_ts: samples.timestamp() },
         13 => RegionError::FlashbackNotPrepared { region },
-        _ => match samples.flag() {
-            true => RegionError::DiskFull { store: samples.store_id(), reason: samples.text() },
-            false => RegionError::Other(samples.text()),
-        },
+        _ => {
+            if samples.flag() {
+                RegionError::DiskFull { store: samples.store_id(), reason: samples.text() }
+            } else {
+                RegionError::Other(samples.text())
+            }
+        }
     }
 }
 

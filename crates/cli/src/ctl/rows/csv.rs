@@ -150,17 +150,17 @@ pub(super) fn next(
         None => {
             is_first = true;
             let Some(first) = filled(input, delimiter, whitespace, remarks)? else {
-                return match layout.has_header {
-                    true => Err(RowError::new(1, "the file is empty and has no header")),
-                    false => Ok(None),
+                return if layout.has_header {
+                    Err(RowError::new(1, "the file is empty and has no header"))
+                } else {
+                    Ok(None)
                 };
             };
-            match layout.has_header {
-                true => columns.insert(by_name(&first, layout)?),
-                false => {
-                    let columns = columns.insert(by_number(&first, layout)?);
-                    return row(first, layout, columns, remarks).map(Some);
-                }
+            if layout.has_header {
+                columns.insert(by_name(&first, layout)?)
+            } else {
+                let columns = columns.insert(by_number(&first, layout)?);
+                return row(first, layout, columns, remarks).map(Some);
             }
         }
     };
@@ -416,9 +416,10 @@ pub(super) fn write_record(
             out.write_all(&[delimiter])?;
         }
         // An unquoted empty key would count as missing.
-        match position == key && field.is_empty() {
-            true => out.write_all(b"\"\"")?,
-            false => write_field(out, delimiter, field)?,
+        if position == key && field.is_empty() {
+            out.write_all(b"\"\"")?
+        } else {
+            write_field(out, delimiter, field)?
         }
     }
     out.write_all(b"\n")

@@ -67,9 +67,10 @@ fn not_json(text: &[u8], error: &serde_json::Error) -> String {
     let what = error.to_string();
     let what = what.split(" at line ").next().unwrap_or_default();
     let what = format!("not JSON: {what}, column {}", error.column());
-    match error.is_eof() && matches!(text.trim_ascii(), b"[" | b"{") {
-        true => format!("{what}; {ONE_A_LINE}"),
-        false => what,
+    if error.is_eof() && matches!(text.trim_ascii(), b"[" | b"{") {
+        format!("{what}; {ONE_A_LINE}")
+    } else {
+        what
     }
 }
 

@@ -86,9 +86,12 @@ fn guess(first: &[u8]) -> Result<Charset, RowError> {
     if let Some(encoding) = marked {
         // Binary keys may begin with the same bytes, but their lines end with one byte instead of
         // two.
-        let is_end = |pair: &[u8]| match encoding == UTF_16LE {
-            true => matches!(pair, b"\n\0" | b"\r\0"),
-            false => matches!(pair, b"\0\n" | b"\0\r"),
+        let is_end = |pair: &[u8]| {
+            if encoding == UTF_16LE {
+                matches!(pair, b"\n\0" | b"\r\0")
+            } else {
+                matches!(pair, b"\0\n" | b"\0\r")
+            }
         };
         let is_text = first.chunks_exact(2).any(is_end) || !first.contains(&b'\n');
         return Ok(if is_text { Charset::Text(encoding) } else { Charset::Bytes });

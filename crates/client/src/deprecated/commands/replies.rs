@@ -123,9 +123,10 @@ fn current_status(status: TxnStatus) -> api::TxnStatus {
             lock: async_lock.unwrap_or_else(|| {
                 Box::new(LockInfo { ttl_ms, ..kiva_api::wire::decode_lock(Default::default()) })
             }),
-            action: match min_commit_ts_pushed {
-                true => StatusAction::MinCommitTsPushed,
-                false => StatusAction::None,
+            action: if min_commit_ts_pushed {
+                StatusAction::MinCommitTsPushed
+            } else {
+                StatusAction::None
             },
         },
     }

@@ -26,9 +26,10 @@ impl Target {
     /// Returns the nearest integer of the type, and whether that is another one.
     fn clamp(&self, int: i128) -> (i64, bool) {
         let int = if self.stops_at_zero { int.max(0) } else { int };
-        let clamped = match self.to.is_unsigned {
-            true => int.clamp(0, u64::MAX.into()),
-            false => int.clamp(i64::MIN.into(), i64::MAX.into()),
+        let clamped = if self.to.is_unsigned {
+            int.clamp(0, u64::MAX.into())
+        } else {
+            int.clamp(i64::MIN.into(), i64::MAX.into())
         };
         (clamped as i64, clamped != int)
     }
@@ -151,9 +152,10 @@ impl Target {
             }
             return Ok([&text[..], &vec![0; length - text.len()]].concat().into());
         }
-        let end = match is_binary || text.len() <= length {
-            true => length.min(text.len()),
-            false => character_starts(&text).nth(length).unwrap_or(text.len()),
+        let end = if is_binary || text.len() <= length {
+            length.min(text.len())
+        } else {
+            character_starts(&text).nth(length).unwrap_or(text.len())
         };
         let is_padding = |byte: &u8| !is_binary && self.to.sql == SqlType::Char && *byte == b' ';
         if !text[end..].iter().all(is_padding) {

@@ -207,9 +207,12 @@ fn print_proposals(rows: &[Row]) {
         "{:>18} {:>23} {:>23} {:>17} {:>17}",
         "", "ns of CPU", "instructions", "allocations", "messages"
     );
-    let names = |wide: bool| match wide {
-        true => format!("{:>8} {:>8} {:>5}", "kiva", "raft-rs", "ratio"),
-        false => format!("{:>8} {:>8}", "kiva", "raft-rs"),
+    let names = |wide: bool| {
+        if wide {
+            format!("{:>8} {:>8} {:>5}", "kiva", "raft-rs", "ratio")
+        } else {
+            format!("{:>8} {:>8}", "kiva", "raft-rs")
+        }
     };
     let (wide, narrow) = (names(true), names(false));
     println!("voters burst bytes {wide} {wide} {narrow} {narrow}");

@@ -192,9 +192,10 @@ impl Leader {
         for progress in &self.progress {
             if progress.id != state.id() {
                 // Beyond the matched index, the follower's log may differ (see etcd-io/raft#138).
-                let commit = match state.config.flaws.has(Flaw::HeartbeatBeyondMatch) {
-                    true => state.log.commit(),
-                    false => state.log.commit().min(progress.matched),
+                let commit = if state.config.flaws.has(Flaw::HeartbeatBeyondMatch) {
+                    state.log.commit()
+                } else {
+                    state.log.commit().min(progress.matched)
                 };
                 state.send(progress.id, Body::Heartbeat { commit, round });
             }

@@ -65,9 +65,10 @@ impl Leader {
         let id = self.progress[position].id;
         let Some(transfer) = &mut self.transfer else { return };
         if transfer.target == id && transfer.timeout_now_round.is_none() {
-            let round = match state.config.flaws.has(Flaw::HandoverForEver) {
-                true => Round(u64::MAX),
-                false => self.rounds.beyond_handover(),
+            let round = if state.config.flaws.has(Flaw::HandoverForEver) {
+                Round(u64::MAX)
+            } else {
+                self.rounds.beyond_handover()
             };
             transfer.timeout_now_round = Some(round);
             state.send(id, Body::TimeoutNow { round });

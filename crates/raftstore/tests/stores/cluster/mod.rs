@@ -333,9 +333,10 @@ impl TestCluster {
             self.mark_dead(number, &error);
         }
         for (to, snapshot) in snapshots {
-            match self.delays_snapshots {
-                true => self.delayed_snapshots.push((number, to, snapshot)),
-                false => self.send_snapshot(number, to, snapshot),
+            if self.delays_snapshots {
+                self.delayed_snapshots.push((number, to, snapshot))
+            } else {
+                self.send_snapshot(number, to, snapshot)
             }
         }
     }

@@ -24,10 +24,7 @@ const KEYSPACE_MAX: u32 = 0xFF_FFFF;
 
 /// Refuses to advance safe points for a single keyspace.
 pub(super) fn check_all(keyspace: u32) -> Result<(), RequestError> {
-    match keyspace <= KEYSPACE_MAX {
-        true => Err(RequestError::KeyspaceWithoutGc(keyspace)),
-        false => Ok(()),
-    }
+    if keyspace <= KEYSPACE_MAX { Err(RequestError::KeyspaceWithoutGc(keyspace)) } else { Ok(()) }
 }
 
 /// Refuses a scope with a single keyspace; an absent scope covers all.

@@ -61,7 +61,8 @@ pub(super) async fn store(
     service: &SchedulerService,
     request: StoreGlobalConfigRequest,
 ) -> Result<StoreGlobalConfigResponse, Status> {
-    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
+    let member = service.pairs().await?;
+    let path = path_or_default(request.config_path);
     for change in request.changes {
         let key = key(&path, &change.name);
         let done = match change.kind() {
@@ -90,9 +91,11 @@ pub(super) async fn load(
     service: &SchedulerService,
     request: LoadGlobalConfigRequest,
 ) -> Result<LoadGlobalConfigResponse, Status> {
-    let (member, path) = (service.pairs().await?, path_or_default(request.config_path));
+    let member = service.pairs().await?;
+    let path = path_or_default(request.config_path);
     let found = member.range(&Caller::default(), prefix(path.clone())).await.map_err(status)?;
-    let (pairs, revision) = (found.kvs, revision(found.header));
+    let pairs = found.kvs;
+    let revision = revision(found.header);
     if request.names.is_empty() {
         let items = pairs.into_iter().map(|pair| item(text(&pair.key), pair.value)).collect();
         return Ok(LoadGlobalConfigResponse { items, revision });
@@ -137,7 +140,8 @@ pub(super) async fn watch(
 }
 
 fn event(event: etcd::Event) -> GlobalConfigItem {
-    let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
+    let kind = event.r#type();
+    let pair = event.kv.unwrap_or_default();
     let name = text(&pair.key);
     match kind {
         etcd::EventType::Put => item(name, pair.value),

@@ -48,7 +48,8 @@ pub(crate) struct StreamRegistration {
 
 impl LeaderStreams {
     pub(crate) fn new(scheduler: Scheduler) -> Self {
-        let (streams, next_number) = (Arc::default(), Arc::default());
+        let streams = Arc::default();
+        let next_number = Arc::default();
         Self { scheduler, streams, next_number, reported: watch::Sender::new(()) }
     }
 

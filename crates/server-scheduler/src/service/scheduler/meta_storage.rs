@@ -96,9 +96,10 @@ impl SchedulerService {
     }
 
     fn storage_refusal(&self, member: &EtcdMember, error: EtcdError) -> Option<ResponseHeader> {
-        let kind = match error == EtcdError::COMPACTED {
-            true => ErrorType::DataCompacted,
-            false => ErrorType::Unknown,
+        let kind = if error == EtcdError::COMPACTED {
+            ErrorType::DataCompacted
+        } else {
+            ErrorType::Unknown
         };
         Some(ResponseHeader {
             cluster_id: self.scheduler.cluster_id().get(),
@@ -116,7 +117,8 @@ impl MetaStorage for SchedulerService {
         if key == CONTROLLER_KEY {
             self.on_database_start().await?;
         }
-        let (member, key) = (self.pairs().await?, start(key, &range_end));
+        let member = self.pairs().await?;
+        let key = start(key, &range_end);
         let range = etcd::RangeRequest { key, range_end, limit, revision, ..Default::default() };
         Ok(Response::new(match or_refusal(member.range(&Caller::default(), range).await)? {
             Ok(found) => GetResponse {
@@ -134,7 +136,8 @@ impl MetaStorage for SchedulerService {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let PutRequest { header, key, value, lease, prev_kv } = request.into_inner();
         self.storage_check(header)?;
-        let (member, sizes) = (self.pairs().await?, (key.len(), value.len()));
+        let member = self.pairs().await?;
+        let sizes = (key.len(), value.len());
         let put = etcd::PutRequest { key, value, lease, prev_kv, ..Default::default() };
         Ok(Response::new(match or_refusal(member.put(&Caller::default(), put).await)? {
             Ok(put) => PutResponse {
@@ -158,7 +161,8 @@ impl MetaStorage for SchedulerService {
     ) -> Result<Response<DeleteResponse>, Status> {
         let DeleteRequest { header, key, range_end, prev_kv } = request.into_inner();
         self.storage_check(header)?;
-        let (member, key) = (self.pairs().await?, start(key, &range_end));
+        let member = self.pairs().await?;
+        let key = start(key, &range_end);
         let delete = etcd::DeleteRangeRequest { key, range_end, prev_kv };
         let deleted = or_refusal(member.delete_range(&Caller::default(), delete).await)?;
         Ok(Response::new(match deleted {
@@ -186,7 +190,8 @@ impl MetaStorage for SchedulerService {
             prev_kv,
             ..Default::default()
         };
-        let (service, member) = (self.clone(), self.pairs().await?.clone());
+        let service = self.clone();
+        let member = self.pairs().await?.clone();
         let responses = self.watch_pairs(watch).await?.map_ok(move |response| WatchResponse {
             header: match (response.canceled, response.compact_revision) {
                 (false, _) => service.storage_header(response.header),

@@ -49,7 +49,8 @@ pub(super) async fn answer(
     let before: Vec<_> =
         prev_keys.iter().map(|key| known(service.region_before(mode, key))).collect();
     let by_id = ids.iter().map(|&id| known(service.scheduler.region_by_id(id)));
-    let (key_id_map, prev_key_id_map) = (ids_of(&by_key), ids_of(&before));
+    let key_id_map = ids_of(&by_key);
+    let prev_key_id_map = ids_of(&before);
     let mut regions_by_id = BTreeMap::new();
     for report in by_key.iter().chain(&before).flatten().cloned().chain(by_id.flatten()) {
         regions_by_id.entry(report.region.id.get()).or_insert_with(|| region(mode, &report));

@@ -158,7 +158,8 @@ impl SchedulerService {
 
     /// Records the consumption of existing groups, and grants tokens to them.
     async fn grant(self, all: TokenBucketsRequest) -> Result<TokenBucketsResponse, Status> {
-        let (client, mut responses) = (all.client_unique_id, Vec::new());
+        let client = all.client_unique_id;
+        let mut responses = Vec::new();
         let period = Duration::from_millis(all.target_request_period_ms);
         for request in all.requests {
             let TokenBucketRequest { resource_group_name: name, keyspace_id, .. } = request;
@@ -166,7 +167,8 @@ impl SchedulerService {
             let Some(limit) = group.as_ref().and_then(limit) else { continue };
             let Consumption { r_r_u: read, w_r_u: written } =
                 request.consumption_since_last_request.unwrap_or_default();
-            let (key, consumed) = (key(keyspace_id, &name), quota::Consumption { read, written });
+            let key = key(keyspace_id, &name);
+            let consumed = quota::Consumption { read, written };
             self.scheduler.on_consumption(&key, consumed);
             if request.is_background {
                 continue;

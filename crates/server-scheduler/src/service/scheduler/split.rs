@@ -28,7 +28,8 @@ pub(super) async fn ids(
             return Ok(AskBatchSplitResponse { header, ids: Vec::new() });
         }
     };
-    let (count, peers) = (request.split_count, region.peers.len());
+    let count = request.split_count;
+    let peers = region.peers.len();
     let (header, first) = service.respond(service.scheduler.split_ids(&region, count).await)?;
     let ids = first.map_or_else(Vec::new, |first| {
         let mut ids = first..;
@@ -87,7 +88,8 @@ fn send_instructions(service: &SchedulerService, keys: &[&Bytes]) {
     for key in keys {
         let Ok(Some(report)) = service.scheduler.region_by_key(key) else { continue };
         let Some(leader) = report.leader else { continue };
-        let (region, epoch) = (report.region.id, report.region.epoch);
+        let region = report.region.id;
+        let epoch = report.region.epoch;
         let (_, _, keys) = splits.entry(region).or_insert_with(|| (epoch, leader, Vec::new()));
         keys.push(Bytes::clone(key));
     }

@@ -72,7 +72,8 @@ async fn answer(
     responses: &mut VecDeque<TsoResponse>,
 ) -> Result<(), Status> {
     service.check(&request.header)?;
-    let (count, began) = (request.count, SystemClock.now());
+    let count = request.count;
+    let began = SystemClock.now();
     let mut respond = |count, last| {
         service.scheduler.counters().timestamp_requests.record_duration(SystemClock.now() - began);
         let timestamp = Some(timestamp_to_wire(last));

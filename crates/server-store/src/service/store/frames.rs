@@ -589,7 +589,8 @@ mod tests {
         let chunks = futures_util::stream::iter(chunks).map(Ok::<_, Status>);
         let body = Body::new(axum::body::Body::from_stream(chunks));
         let mut arrived = frames(body, true, LimitedBudget(reservations.into()));
-        let (mut early, mut whole) = (Vec::new(), Vec::new());
+        let mut early = Vec::new();
+        let mut whole = Vec::new();
         while let Some(next) = arrived.next().await {
             match next? {
                 ReadCommands::Early(position, command, _) => early.push((position, *command)),

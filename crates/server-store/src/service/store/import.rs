@@ -94,9 +94,11 @@ impl ImportSst for ImportService {
         self.methods.check_cluster(&context)?;
         let range = self.methods.executor.txn_range(&Key(start_key), &Key(end_key));
         let range = range.ok_or_else(|| Status::invalid_argument("the range is reversed"))?;
-        let (methods, target) = (self.methods.clone(), self.methods.target(&context));
+        let methods = self.methods.clone();
+        let target = self.methods.target(&context);
         let pages = stream::try_unfold(Some(range), move |range| {
-            let (methods, target) = (methods.clone(), target.clone());
+            let methods = methods.clone();
+            let target = target.clone();
             async move {
                 let Some(range) = range else { return Ok(None) };
                 let find = FindDuplicates { range, after: Timestamp(min_commit_ts), key_only };

@@ -51,9 +51,10 @@ fn range(
     permission: Permission,
     (start, end): (&[u8], &[u8]),
 ) -> Result<(), String> {
-    match user.allows_range(mode, permission, start, end) {
-        true => Ok(()),
-        false => Err(format!("{} all {mode} keys of this range", verb(permission))),
+    if user.allows_range(mode, permission, start, end) {
+        Ok(())
+    } else {
+        Err(format!("{} all {mode} keys of this range", verb(permission)))
     }
 }
 

@@ -146,7 +146,8 @@ impl Methods {
         if request.start_key.is_empty() || request.end_key.is_empty() {
             return Err(Refusal::OpenRange)?;
         }
-        let (start, end) = (request.start_key.into(), request.end_key.into());
+        let start = request.start_key.into();
+        let end = request.end_key.into();
         self.executor.destroy_range(&start, &end).await?;
         Ok(UnsafeDestroyRangeResponse::default())
     }

@@ -22,10 +22,8 @@ impl Methods {
         let target = self.target(&request.context);
         let mode = if request.is_raw_kv { KeyMode::Raw } else { KeyMode::Txn };
         // Older clients send a single key in its own field, which takes precedence.
-        let keys = match request.split_key.is_empty() {
-            true => request.split_keys,
-            false => vec![request.split_key],
-        };
+        let keys =
+            if request.split_key.is_empty() { request.split_keys } else { vec![request.split_key] };
         let keys: Vec<_> = keys.into_iter().map(Into::into).collect();
         let regions = self.executor.split(&target, mode, &keys).await?;
         let regions: Vec<_> = regions.iter().map(|region| region_for(mode, region)).collect();

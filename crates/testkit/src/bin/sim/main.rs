@@ -65,12 +65,13 @@ fn main() -> ExitCode {
                 if options.twice {
                     let _ = simulate_seed(seed, workload, &options, &second_trace);
                 }
-                match options.twice && second_trace.hash() != hash {
-                    true => RunFailure(format!(
+                if options.twice && second_trace.hash() != hash {
+                    RunFailure(format!(
                         "not deterministic: the second run has the hash {}",
                         second_trace.hash()
-                    )),
-                    false => continue,
+                    ))
+                } else {
+                    continue;
                 }
             }
             Err(failure) => failure,

@@ -88,12 +88,11 @@ impl SimEtcdMember {
         let (member, caller) = (&self.member, &Caller::default());
         let (header, result) = match call {
             EtcdCall::Kv(Operation::RequestRange(it)) => {
-                let response = match it.range_end.is_empty() {
-                    true => member.range(caller, it).await?,
-                    false => {
-                        let parts = Vec::from_iter(member.range_encoded(caller, it).await?);
-                        RangeResponse::decode(&parts.concat()[..])?
-                    }
+                let response = if it.range_end.is_empty() {
+                    member.range(caller, it).await?
+                } else {
+                    let parts = Vec::from_iter(member.range_encoded(caller, it).await?);
+                    RangeResponse::decode(&parts.concat()[..])?
                 };
                 (response.header, OperationResult::ResponseRange(response))
             }
@@ -128,9 +127,10 @@ impl SimEtcdMember {
         is_new: bool,
         requests: Vec<RequestUnion>,
     ) -> EtcdResult<Vec<WatchResponse>> {
-        let mut stream = match is_new {
-            true => WatchStream::new(self.member.clone()),
-            false => self.streams().remove(&number).ok_or(EtcdError::STOPPED)?,
+        let mut stream = if is_new {
+            WatchStream::new(self.member.clone())
+        } else {
+            self.streams().remove(&number).ok_or(EtcdError::STOPPED)?
         };
         for request in requests {
             match request {

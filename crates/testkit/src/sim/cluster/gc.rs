@@ -77,9 +77,10 @@ pub(super) async fn advance_safe_point(
         let Ok(now) = client.timestamp().await else { continue };
         let from = now.physical_ms().saturating_sub(lifetime.as_millis() as u64);
         let target = Timestamp::new(from, 0);
-        let settled = match flaw::has(TxnFlaw::SafePointIgnoresLocks) {
-            true => Ok(target),
-            false => client.resolve_locks(target).await,
+        let settled = if flaw::has(TxnFlaw::SafePointIgnoresLocks) {
+            Ok(target)
+        } else {
+            client.resolve_locks(target).await
         };
         if let Ok(settled) = settled {
             // A lost reply is harmless: the next run advances the safe point again.

@@ -338,9 +338,10 @@ impl StoreProcess {
             // task obsolete.
             let is_large =
                 task.queue() == TaskQueue::Data && self.rng.happens(Probability::percent(10));
-            let time = match is_large {
-                true => self.rng.duration(&REQUEST_DELAY),
-                false => log_uniform_delay(&mut self.rng, 21),
+            let time = if is_large {
+                self.rng.duration(&REQUEST_DELAY)
+            } else {
+                log_uniform_delay(&mut self.rng, 21)
             };
             let due = now + time;
             self.tasks.push_back((self.apply_batches, due, task));
@@ -524,13 +525,12 @@ impl StoreProcess {
         match sending.builder.next_chunk() {
             Ok(Some(chunk)) => {
                 let bytes = chunk.encoded().clone();
-                let content = match is_first {
-                    true => {
-                        let envelope = std::slice::from_ref(&sending.envelope);
-                        let frame = wire::encode_frames(envelope, FRAME_MAX).swap_remove(0);
-                        PacketContent::First(frame, bytes)
-                    }
-                    false => PacketContent::Next(bytes),
+                let content = if is_first {
+                    let envelope = std::slice::from_ref(&sending.envelope);
+                    let frame = wire::encode_frames(envelope, FRAME_MAX).swap_remove(0);
+                    PacketContent::First(frame, bytes)
+                } else {
+                    PacketContent::Next(bytes)
                 };
                 output.snapshot_packets.push((to, SnapshotPacket { stream, content }));
             }

@@ -351,14 +351,15 @@ impl SchedulerStub {
             return Ok(());
         };
         let voters = |record: &RegionRecord| record.membership.voters().len();
-        match voters(record) < voters(&known.record).min(self.replicas) {
-            true => Err(format!(
+        if voters(record) < voters(&known.record).min(self.replicas) {
+            Err(format!(
                 "region {} is left with {} of {} voters",
                 record.region.id,
                 voters(record),
                 voters(&known.record)
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -193,9 +193,10 @@ impl SingleKeyTxnClient {
             assertion_level: Default::default(),
             skip_constraint_check: false,
             for_update_ts,
-            pessimistic_actions: match for_update_ts.is_zero() {
-                true => Vec::new(),
-                false => vec![PessimisticAction::PessimisticCheck],
+            pessimistic_actions: if for_update_ts.is_zero() {
+                Vec::new()
+            } else {
+                vec![PessimisticAction::PessimisticCheck]
             },
             expected_for_update: Default::default(),
             mode: match start_ts.0 / 2 % 3 {

@@ -135,9 +135,10 @@ impl Watcher {
         let mut history = self.workload.history();
         history.seen.add(&header);
         if self.is_audit {
-            let audited = match response.canceled {
-                true => Err(format!("the audit was cancelled: {response:?}")),
-                false => history.audit(&response.events, self.client.clock.now()),
+            let audited = if response.canceled {
+                Err(format!("the audit was cancelled: {response:?}"))
+            } else {
+                history.audit(&response.events, self.client.clock.now())
             };
             if let Err(violation) = audited {
                 self.workload.violation().get_or_insert(violation);
