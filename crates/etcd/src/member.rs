@@ -386,11 +386,13 @@ impl EtcdMember {
         caller: &Caller,
         operation: Operation,
     ) -> EtcdResult<(i64, OperationResult)> {
-        match any(&operation, &mut |it| {
+        let has_writes = any(&operation, &mut |it| {
             matches!(it, Operation::RequestPut(_) | Operation::RequestDeleteRange(_))
-        }) {
-            true => self.write(caller, operation).await,
-            false => self.read(caller, operation).await,
+        });
+        if has_writes {
+            self.write(caller, operation).await
+        } else {
+            self.read(caller, operation).await
         }
     }
 

@@ -197,6 +197,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
+    use crate::grpc::is_gzip;
 
     fn compress(bytes: &[u8]) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());

@@ -263,7 +263,6 @@ impl StoreConfig {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
     use crate::limits::STORE_WORKING_BYTES;

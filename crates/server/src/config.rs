@@ -41,6 +41,7 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
 
     #[test]
     fn the_scheduler_reference_file_is_the_default() {

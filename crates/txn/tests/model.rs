@@ -731,7 +731,7 @@ fn prewrite_of(step: &Step) -> Prewrite {
         start_ts: start_ts(*txn),
         lock_ttl_ms: 3_000,
         txn_size: 3,
-        min_commit_ts: if sets_min_commit_ts { start_ts(*txn).next() } else { Timestamp::ZERO },
+        min_commit_ts: if *sets_min_commit_ts { start_ts(*txn).next() } else { Timestamp::ZERO },
         assertion_level: AssertionLevel::Off,
         skip_constraint_check: false,
         for_update_ts: Timestamp::ZERO,

@@ -16,7 +16,7 @@ use kiva_kv::{CommandContext, Error, Refusal};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::{CommitMode, Get, MutationOp, Prewrite, PrewriteReply};
 
-use crate::support::{self, Store, block_on, prewrite};
+use crate::support::{Store, block_on, prewrite};
 
 const REGION: RegionId = RegionId::new(2).expect("not zero");
 

@@ -12,7 +12,7 @@ use kiva_kv::limits::PRIMARY_WAIT_MAX;
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{CheckStatus, Get, MutationOp, Prewrite, Rollback, TxnStatus};
 
-use crate::support::{self, Store, block_on, lock_request, prewrite};
+use crate::support::{Store, block_on, lock_request, prewrite};
 
 /// Start of the transactions and TTL of their locks, in milliseconds.
 const START_MS: u64 = 10_000;

@@ -15,7 +15,7 @@ use kiva_txn::{
     BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
 };
 
-use crate::support::{self, InlinePool, SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
+use crate::support::{InlinePool, SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
 
 /// Pool that holds its jobs until the test releases them.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use kiva_api::store::{RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Key, KeyRange, Timestamp};
 
-use crate::support::{self, Store, block_on};
+use crate::support::{Store, block_on};
 
 /// Executes a step, and returns its reply with the task that it has spawned.
 fn run(store: &Store, step: RawSnapshotStep) -> (RawSnapshotReply, Option<BoxFuture<'static, ()>>) {

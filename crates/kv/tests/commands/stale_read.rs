@@ -7,7 +7,7 @@ use kiva_base::{Clock, Moment, RaftTerm, RegionError, RegionId, Timestamp};
 use kiva_kv::{CommandContext, Error};
 use kiva_txn::{Commit, Get, MutationOp};
 
-use crate::support::{self, Store, block_on, prewrite};
+use crate::support::{Store, block_on, prewrite};
 
 const REGION: RegionId = RegionId::new(2).expect("not zero");
 

@@ -16,7 +16,7 @@ use kiva_kv::{ApiVersion, CommandContext, Error};
 use kiva_raftlog::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY};
 use kiva_txn::{Commit, CommitMode, MutationOp, Prewrite, ScanLock};
 
-use crate::support::{self, Store, block_on, lock_request, prewrite};
+use crate::support::{Store, block_on, lock_request, prewrite};
 
 /// Engine that fails the test if it is written to during a write stall.
 struct StallableEngine {

@@ -15,7 +15,7 @@ use kiva_raftstore::proposal_quota::QuotaPermit;
 use kiva_raftstore::transport::{Content, Envelope};
 
 use crate::cluster::machine::CountingEngine;
-use crate::cluster::{self, REGION, TestCluster, peer, region_id};
+use crate::cluster::{REGION, TestCluster, peer, region_id};
 
 type Answer = oneshot::Receiver<Result<(), ProposalError>>;
 

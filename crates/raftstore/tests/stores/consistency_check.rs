@@ -9,7 +9,7 @@ use kiva_raftstore::digest::DigestFilter;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 
-use crate::cluster::{self, REGION, TestCluster, peer, region_id};
+use crate::cluster::{REGION, TestCluster, peer, region_id};
 
 /// Creates one region on this many stores, with frequent consistency checks. The first store leads,
 /// and all have a key.

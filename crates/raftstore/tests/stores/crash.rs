@@ -28,9 +28,7 @@ use kiva_raftstore::meta;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::{Machine, MachinePart};
-use crate::cluster::{
-    self, REGION, TestCluster, bootstrap_region, peer, peer_id, region_id, store_id,
-};
+use crate::cluster::{REGION, TestCluster, bootstrap_region, peer, peer_id, region_id, store_id};
 
 /// Store that crashes.
 const STORE: u64 = 1;

@@ -10,7 +10,7 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use kiva_raftstore::proposal::ProposalError;
 
-use crate::cluster::{self, TestCluster};
+use crate::cluster::TestCluster;
 
 /// Observer with in-memory state, which it returns once.
 #[derive(Default)]

@@ -19,7 +19,7 @@ use kiva_raftstore::proposal_quota::QuotaPermit;
 use kiva_raftstore::transport::{Content, Envelope, Feedback};
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{self, TestCluster, peer, peer_id, region_id, store_id};
+use crate::cluster::{TestCluster, peer, peer_id, region_id, store_id};
 
 type Answer = oneshot::Receiver<Result<(), ProposalError>>;
 

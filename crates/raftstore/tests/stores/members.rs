@@ -16,7 +16,7 @@ use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
-use crate::cluster::{self, REGION, TestCluster, peer, peer_id, region_id};
+use crate::cluster::{REGION, TestCluster, peer, peer_id, region_id};
 
 /// Returns a later peer on the same store.
 fn again(store: u64, life: u64) -> Peer {

@@ -7,7 +7,7 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{self, TestCluster, full_region, put};
+use crate::cluster::{TestCluster, full_region, put};
 
 const REPORT_TICKS: u32 = 20;
 

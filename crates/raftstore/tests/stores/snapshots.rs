@@ -14,7 +14,7 @@ use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{self, TestCluster, peer, peer_id, region_id, store_id};
+use crate::cluster::{TestCluster, peer, peer_id, region_id, store_id};
 
 /// Number of applied entries above which the log is compacted.
 const ENTRIES_MAX: u64 = 10;

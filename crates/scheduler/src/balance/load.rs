@@ -191,9 +191,10 @@ fn plan_move(
         LoadKind::Read => least(&mut free.filter(can_lead))?,
         LoadKind::Written => least(&mut free)?,
     };
-    let plan = match report.leader.is_some_and(|leader| leader.id == old.id) {
-        true if can_lead(&to) => OperatorPlan::MoveLeader { old, store: to },
-        _ => OperatorPlan::ReplacePeer { old, store: to },
+    let plan = if report.leader.is_some_and(|leader| leader.id == old.id) && can_lead(&to) {
+        OperatorPlan::MoveLeader { old, store: to }
+    } else {
+        OperatorPlan::ReplacePeer { old, store: to }
     };
     found(to, plan)
 }

@@ -12,8 +12,7 @@ use kiva_auth::{AuthPolicy, UserRights};
 use kiva_net::{Identity, IdentityKind};
 use tracing::info;
 
-use super::AccessDenied;
-use super::classes::{self, CallClass};
+use super::{AccessDenied, CallClass, classes};
 
 /// Policy that one server enforces. Clones share it.
 #[derive(Clone, Default)]

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use axum::http::HeaderValue;
 use axum::routing::{get, post};
 use flate2::write::GzEncoder;
 use futures_util::{FutureExt, StreamExt, stream};

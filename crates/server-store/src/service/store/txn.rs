@@ -11,11 +11,10 @@ use kiva_api::store::{
     PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock,
 };
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
-use kiva_base::{KeyRange, Timestamp};
+use kiva_base::Timestamp;
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{DeleteVersions, Dispatch, Error};
 use kiva_proto::kvrpcpb::*;
-use kiva_txn::{FindLocks, Resolve};
 
 use super::{MethodFuture, Methods};
 use crate::limits::RESOURCE_TAG_SIZE_MAX;
