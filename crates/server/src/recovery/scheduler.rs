@@ -52,7 +52,7 @@ pub enum SchedulerRecoveryError {
     Running {
         /// Name of the member.
         name: String,
-        /// Its address for other members.
+        /// Address for other members.
         address: String,
     },
     /// A file operation has failed.
