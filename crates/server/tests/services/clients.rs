@@ -23,7 +23,7 @@ use prost::Message;
 use tonic::transport::Channel;
 use tower::Service;
 
-use crate::cluster::{self, Cluster, get, put};
+use crate::cluster::{Cluster, get, put};
 
 /// Frame of commands, with their positions as ids.
 fn frame(commands: impl IntoIterator<Item = Command>) -> BatchCommandsRequest {

@@ -8,7 +8,7 @@ use kiva_proto::kvrpcpb::*;
 use kiva_proto::metapb::Region;
 use kiva_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, ScanRegionsRequest};
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::Cluster;
 
 /// Prewrite of a single put.
 fn prewrite(context: &Context, key: &str, value: &str, start_version: u64) -> PrewriteRequest {

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::cluster::{self, Cluster, get, put};
+use crate::cluster::{Cluster, get, put};
 
 /// Prewrites a value to each key; the first key is the primary.
 async fn prewrite(store: &TikvClient<Channel>, context: &Context, keys: &[&str], start: u64) {

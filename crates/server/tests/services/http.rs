@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::Cluster;
 
 /// Returns the status and the JSON body of a response. The content type is that of `curl -d`.
 fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, Value) {

@@ -5,7 +5,7 @@ use kiva_base::api_version::KeyMode;
 use kiva_client::{Client, Key, KeyRange, KvPair, Options, Wire};
 use kiva_proto::kvrpcpb::ScanLockRequest;
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::Cluster;
 
 const KEYS: usize = 1_000;
 /// Makes about twenty flushes, so most keys are on the store long before the commit.

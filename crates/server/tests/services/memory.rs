@@ -24,7 +24,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 use tower::Service;
 
-use crate::cluster::{self, Cluster, get, put};
+use crate::cluster::{Cluster, get, put};
 
 /// Waits for a connection to be ready, and creates a request for it.
 async fn request(

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::cluster::{self, Cluster, get, put};
+use crate::cluster::{Cluster, get, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_are_in_the_fields_that_clients_check() {
