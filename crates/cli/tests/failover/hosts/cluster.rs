@@ -181,10 +181,12 @@ impl HostCluster {
         let host = self.addresses().iter().position(|address| *address == leader.client_address);
         let host = (host.ok_or("unknown member")? + usize::from(spares_the_scheduler)) % HOSTS;
 
+        // All leaders move at once: the scheduler undoes a single move that leaves stores uneven.
+        let mut moved = Ok(());
         for (step, key) in REGION_KEYS.into_iter().enumerate() {
-            self.lead_from((host + step) % HOSTS, key.into(), &scheduler).await?;
+            moved = moved.and(self.lead_from((host + step) % HOSTS, key.into(), &scheduler).await);
         }
-        Ok(host)
+        moved.map(|()| host)
     }
 
     /// Succeeds if a healthy region starts at `key` and has its leader on `host`. Otherwise takes
