@@ -1,6 +1,6 @@
 //! Scheduler members and stores of one process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all, select_all};
+use kiva_base::PeerRole;
 use kiva_client::ApiVersion;
 use kiva_net::Listener;
 use kiva_server::config::{SchedulerConfig, StoreConfig};
@@ -155,8 +156,20 @@ impl Servers {
     /// would never resolve.
     pub fn check_majorities(&self) -> Result<(), ClusterOpenError> {
         let running = Vec::from_iter(self.stores().map(RunningStore::id));
-        let missing = self.schedulers.iter().flat_map(|member| member.missing_stores(&running));
-        let missing = Vec::from_iter(missing.map(|id| id.to_string()));
+        let mut missing = BTreeSet::new();
+        for saved in self.schedulers.iter().flat_map(RunningScheduler::regions) {
+            // The scheduler saves regions in the background, so a replica may know of later peers.
+            let applied = self.stores().filter_map(|store| store.region(saved.id));
+            let latest = applied.max_by_key(|region| region.epoch.conf_ver);
+            let later = latest.as_deref().filter(|it| it.epoch.conf_ver > saved.epoch.conf_ver);
+            let peers = later.unwrap_or(&saved).peers.iter();
+            let voters = peers.filter(|peer| peer.role == PeerRole::Voter).map(|peer| peer.store);
+            let (up, down): (Vec<_>, Vec<_>) = voters.partition(|store| running.contains(store));
+            if up.len() <= down.len() {
+                missing.extend(down);
+            }
+        }
+        let missing = Vec::from_iter(missing.iter().map(ToString::to_string));
         if missing.is_empty() {
             return Ok(());
         }

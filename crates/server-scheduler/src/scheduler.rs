@@ -21,14 +21,13 @@ mod status_page;
 mod upgrade;
 mod users;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use kiva_base::{KeyRange, PeerRole, StoreId};
+use kiva_base::{KeyRange, Region};
 use kiva_engine::EngineError;
 use kiva_net::Listener;
 use kiva_raftlog::LogOpenError;
@@ -232,20 +231,10 @@ impl RunningScheduler {
         }
     }
 
-    /// Returns the stores without which a region has no majority while only `running` are up. Empty
-    /// on a member that does not lead.
-    pub fn missing_stores(&self, running: &[StoreId]) -> BTreeSet<StoreId> {
-        let regions = self.scheduler().and_then(|it| it.regions(&KeyRange::ALL, usize::MAX).ok());
-        let mut missing = BTreeSet::new();
-        for report in regions.unwrap_or_default() {
-            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
-            let (up, down): (Vec<_>, Vec<_>) =
-                voters.map(|peer| peer.store).partition(|store| running.contains(store));
-            if up.len() <= down.len() {
-                missing.extend(down);
-            }
-        }
-        missing
+    /// Returns the regions as last reported or saved. Empty on a member that does not lead.
+    pub fn regions(&self) -> Vec<Region> {
+        let reports = self.scheduler().and_then(|it| it.regions(&KeyRange::ALL, usize::MAX).ok());
+        reports.iter().flatten().map(|report| Region::clone(&report.region)).collect()
     }
 
     /// Ready when the disk has failed, a task has panicked, or the member was removed: it has to be

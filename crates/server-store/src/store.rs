@@ -17,8 +17,9 @@ mod status;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use kiva_base::{ClusterId, StoreId};
+use kiva_base::{ClusterId, Region, RegionId, StoreId};
 use kiva_engine::EngineError;
 use kiva_kv::ApiVersion;
 use kiva_net::Listener;
@@ -175,6 +176,11 @@ impl RunningStore {
     /// Probes and metrics of the store.
     pub fn monitor(&self) -> &Monitor {
         &self.monitor
+    }
+
+    /// Returns a region as the replica on this store has applied it.
+    pub fn region(&self, id: RegionId) -> Option<Arc<Region>> {
+        Some(self.replicas.router.read_delegate(id)?.info().region.clone())
     }
 
     /// API version of the cluster.

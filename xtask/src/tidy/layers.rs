@@ -57,7 +57,7 @@ const TABLE: &[Row] = &[
          server-transport server-etcd server-store server-scheduler",
     ),
     row("backup", "base client"),
-    row("node", "client net server"),
+    row("node", "base client net server"),
     row("kiva", "client node"),
     // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
     row("cli", "base proto net client status auth backup server node"),
