@@ -41,7 +41,7 @@ for n in 1 2; do
     start_member "$n" --join "$(member_address 3)"
     start_store "$n"
 done
-can_lose_a_machine() { [[ "$(status_text)" == *"1 store and 1 scheduler member."* ]]; }
+can_lose_a_machine() { [[ "$(status_text)" == *"1 store, and 1 scheduler member."* ]]; }
 wait_for "three replicas of everything" can_lose_a_machine
 healthy_again
 show "$(member_address 3)" 'pd_cluster_status.*store_up'

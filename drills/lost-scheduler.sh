@@ -25,7 +25,7 @@ took "Served again"
 step "Add members, and turn garbage collection on again"
 for n in 2 3; do start_member "$n" --join "$(member_address 1)"; done
 ctl config set gc-life-ms 600000
-can_lose_a_machine() { [[ "$(status_text)" == *"1 store and 1 scheduler member."* ]]; }
+can_lose_a_machine() { [[ "$(status_text)" == *"1 store, and 1 scheduler member."* ]]; }
 wait_for "three members" can_lose_a_machine
 healthy_again
 show "$(member_address 1)" 'pd_cluster_status.*store_up'
