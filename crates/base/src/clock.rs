@@ -8,9 +8,10 @@ mod manual;
 
 pub use manual::ManualClock;
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::ops::{Add, Sub};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 use std::time::Duration;
 
 /// A boxed future that can be polled on any thread.
@@ -64,4 +65,22 @@ pub trait Clock: Send + Sync {
     fn wall_ms(&self) -> u64;
     /// Returns a future that completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+}
+
+/// Runs `future` until the clock has advanced by `limit`; returns `None`, and drops the future,
+/// when the time is up.
+pub async fn with_timeout<T>(
+    clock: &dyn Clock,
+    limit: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let mut timer = clock.sleep(limit);
+    let mut future = pin!(future);
+    poll_fn(move |context| {
+        if let Poll::Ready(value) = future.as_mut().poll(context) {
+            return Poll::Ready(Some(value));
+        }
+        timer.as_mut().poll(context).map(|()| None)
+    })
+    .await
 }

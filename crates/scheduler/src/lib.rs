@@ -39,6 +39,7 @@
 pub mod balance;
 pub mod check;
 pub mod cluster;
+pub mod cluster_clock;
 pub mod cluster_time;
 pub mod config;
 pub mod coordinator;
@@ -51,6 +52,7 @@ pub mod keyspace;
 pub mod leadership;
 pub mod limits;
 pub mod log_loss;
+pub mod machine_monitor;
 pub mod members;
 pub mod meta_storage;
 pub mod node_report;

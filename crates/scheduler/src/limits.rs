@@ -254,6 +254,29 @@ pub const SCATTER_GROUP_TTL: Duration = Duration::from_secs(180);
 /// Characters of the name of a scatter group that count.
 pub const SCATTER_GROUP_CHARS_MAX: usize = 64;
 
+/// Time for a starting store to find a scheduler, and for a member to find the others.
+pub const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Pause before the next attempt to reach a scheduler.
+pub const SCHEDULER_RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Timeout of a call to the scheduler.
+pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval of reports of the resolved timestamp. Clients with stale reads ask for it every two
+/// seconds.
+pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between the version reports of a node: the delay of a new cluster version or a drain.
+pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
+/// not ready. Longer than a leader waits: that has a better disk to compare with.
+pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);
+
+/// Longest round trip after which the cluster time in an answer is still used.
+pub const CLUSTER_TIME_DELAY_MAX: Duration = Duration::from_secs(1);
+
 /// Time for which the reported versions of a node are valid: several reports may get lost.
 pub const VERSION_REPORT_TTL: Duration = Duration::from_secs(10);
 

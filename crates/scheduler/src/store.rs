@@ -30,6 +30,22 @@ pub struct Store {
     pub start_timestamp: i64,
 }
 
+impl Store {
+    /// Creates a store in service, of which only the address is known.
+    pub fn new(id: StoreId, address: String) -> Self {
+        Self {
+            id,
+            address,
+            peer_address: String::new(),
+            status_address: String::new(),
+            state: StoreState::Up,
+            labels: Vec::new(),
+            version: String::new(),
+            start_timestamp: 0,
+        }
+    }
+}
+
 /// Lifecycle state of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum StoreState {

@@ -1,14 +1,10 @@
 //! System clock.
 
-mod cluster;
-
 use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment};
 use rustix::time::{ClockId, clock_gettime};
-
-pub use cluster::{ClusterClock, ConfirmedClock};
 
 /// Clock of the operating system: `CLOCK_BOOTTIME` where available, because a lease must also
 /// expire while the machine sleeps, and the wall clock for timestamps and TTL.

@@ -3,6 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+pub use kiva_scheduler::limits::{
+    CLUSTER_TIME_DELAY_MAX, DISK_HUNG_AFTER, JOIN_TIMEOUT, RESOLVED_TS_INTERVAL,
+    SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL,
+};
+
 /// Largest gRPC request in bytes, and largest command of a batch stream: twice the largest entry of
 /// the Raft log. Frames of a stream have no limit.
 pub const REQUEST_SIZE_MAX: usize = 16 * 1024 * 1024;
@@ -164,9 +169,6 @@ pub const THROTTLED_LINES_MAX: usize = 256;
 /// Pause of the listener after a failed accept, for example for lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Time for a starting store to find a scheduler, and for a member to find the others.
-pub const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Interval of probes for other servers at the endpoints of a scheduler. The first one follows the
 /// first failure.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -177,31 +179,11 @@ pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a server that does not answer at its advertised address tries again and warns.
 pub const SELF_DIAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Pause before the next attempt to reach a scheduler.
-pub const SCHEDULER_RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Timeout of a call to the scheduler.
-pub const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Time for one check of a probe. A supervisor that waits for some seconds learns the reason.
 pub const PROBE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Size of a request to change the log level: room for dozens of modules.
 pub const LOG_FILTER_SIZE_MAX: usize = 4096;
-
-/// Interval of reports of the resolved timestamp. Clients with stale reads ask for it every two
-/// seconds.
-pub const RESOLVED_TS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Interval between the version reports of a node: the delay of a new cluster version or a drain.
-pub const VERSION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Time for which a write of the Raft log waits before its disk counts as hung, and the server as
-/// not ready. Longer than a leader waits: that has a better disk to compare with.
-pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(3);
-
-/// Longest round trip after which the cluster time in an answer is still used.
-pub const CLUSTER_TIME_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Default memory budget of a store in bytes where the memory of the machine is unknown, and the
 /// largest default for all stores of a cluster in one process.

@@ -11,7 +11,6 @@
 //! when it has started. So the paths answer while a server waits for others.
 
 pub mod log_level;
-mod machine;
 mod ports;
 mod probe;
 pub mod process;
@@ -36,7 +35,7 @@ use probe::ProbeCheck;
 
 pub use kiva_metrics::MetricsText;
 
-pub use machine::MachineMonitor;
+pub use kiva_scheduler::machine_monitor::MachineMonitor;
 pub use probe::Probe;
 
 /// Result of a check; the error says in a few words why it fails.
@@ -72,7 +71,7 @@ impl Monitor {
         let monitor = Self {
             parts: Arc::default(),
             ports: ports.clone(),
-            machine: Arc::default(),
+            machine: Arc::new(MachineMonitor::new(Arc::new(crate::clock::SystemClock))),
             supervisor: stop.supervisor().clone(),
             scraping: Arc::default(),
         };

@@ -1,48 +1,33 @@
-//! Status of the cluster as the leading scheduler sees it: the facts for [`kiva_status`], and the
-//! histories of one term.
+//! Status documents of the leading scheduler, with the histories of one term.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
-use kiva_base::{KeyRange, PeerRole, StoreId};
+use kiva_base::StoreId;
+use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
-use kiva_scheduler::cluster::{PeerHealth, StoreHealth};
-use kiva_scheduler::coordinator::OperatorView;
-use kiva_scheduler::gc::GcBarrier;
-use kiva_scheduler::node_report::NodeCondition;
-use kiva_scheduler::operator::{OperatorStatus, OperatorStep};
-use kiva_scheduler::operator_history::OperatorOutcome;
-use kiva_scheduler::upgrade::ClusterNode;
-use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
+use kiva_scheduler::Scheduler;
 use kiva_server_rpc::runtime::blocking;
-use kiva_status::limits::ROWS_MAX;
-use kiva_status::{
-    ActivityHistory, BarrierSummary, ClusterFacts, HeatHistory, MachineFacts, MemberState,
-    MemberSummary, OperatorSummary, RegionFacts, SlowCommand, StatusDocument, StoreActivity,
-    StoreLiveness, StoreSummary, VoterFacts, diagnose,
-};
+use kiva_status::{ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity, diagnose};
 use tokio::time::timeout;
 
-use crate::limits::{REPORT_OVERDUE, STORE_PROBE_TIMEOUT};
-
-type NodeConditions = BTreeMap<ClusterNode, NodeCondition>;
+use crate::limits::STORE_PROBE_TIMEOUT;
 
 /// Source of status documents during one term of leadership. Clones share the histories.
 ///
 /// Whatever visits all regions runs on a thread of its own, so that it delays no timestamp.
 #[derive(Clone)]
 pub(crate) struct StatusSource {
-    scheduler: Scheduler,
-    leader: StoreId,
+    leader: LeaderView,
     dialer: Dialer,
     histories: Arc<Mutex<(ActivityHistory, HeatHistory)>>,
 }
 
 impl StatusSource {
     pub(crate) fn new(scheduler: Scheduler, leader: StoreId, dialer: Dialer) -> Self {
-        Self { scheduler, leader, dialer, histories: Arc::default() }
+        Self { leader: LeaderView { scheduler, leader }, dialer, histories: Arc::default() }
     }
 
     /// Adds the report of a store, and a sample of the regions' load if one is due.
@@ -55,11 +40,11 @@ impl StatusSource {
         let this = self.clone();
         blocking(move || {
             let (commands, heat) = &mut *this.histories();
-            let now_ms = this.scheduler.time_ms();
+            let now_ms = this.leader.scheduler.time_ms();
             commands.record(store.get(), now_ms, activity);
             slow.into_iter().for_each(|command| commands.record_slow(command));
             if heat.is_due(now_ms) {
-                let mut regions = this.regions(&NodeConditions::new());
+                let mut regions = this.leader.regions(&BTreeMap::new());
                 commands.clear_outdated_load(now_ms, &mut regions);
                 heat.record(now_ms, &regions);
             }
@@ -75,7 +60,7 @@ impl StatusSource {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
             diagnose(
-                ClusterFacts { is_restoring, unreachable_stores, ..this.facts() },
+                ClusterFacts { is_restoring, unreachable_stores, ..this.leader.facts() },
                 commands,
                 heat,
             )
@@ -86,12 +71,8 @@ impl StatusSource {
     /// Returns the silent stores that may be running. Only a refused connection shows that a
     /// process has ended; a machine that is switched off looks like one behind a firewall.
     async fn unreachable_stores(&self) -> Vec<u64> {
-        let nodes = self.scheduler.node_conditions();
-        let stores = self.scheduler.stores();
-        // Another store answers at the address of a replaced one.
-        let stores = stores.iter().filter(|view| view.store.state != StoreState::Replaced);
-        let stores = stores.filter_map(|view| self.store(view, &nodes));
-        let probes = stores.filter(|it| !it.is_live() && it.regions > 0).map(|store| async move {
+        let stores = self.leader.silent_stores();
+        let probes = stores.into_iter().map(|store| async move {
             let opening = self.dialer.open(&store.address, HttpVersion::Http2);
             match timeout(STORE_PROBE_TIMEOUT, opening).await {
                 Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => None,
@@ -103,152 +84,5 @@ impl StatusSource {
 
     fn histories(&self) -> MutexGuard<'_, (ActivityHistory, HeatHistory)> {
         self.histories.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn facts(&self) -> ClusterFacts {
-        let scheduler = &self.scheduler;
-        let time_ms = self.scheduler.time_ms();
-        let nodes = scheduler.node_conditions();
-        let operators = scheduler.operators().into_iter();
-        let operators = operators.filter(|view| view.status == OperatorStatus::Running);
-        let finished = scheduler.operator_history(ROWS_MAX).into_iter();
-        let upgrade = scheduler.upgrade_status();
-        ClusterFacts {
-            is_restoring: false,
-            is_upgrading: upgrade.cluster_version < upgrade.target_version,
-            cluster_id: scheduler.cluster_id().get(),
-            time_ms,
-            members: scheduler.members().into_iter().map(|it| self.member(it)).collect(),
-            stores: scheduler.stores().iter().filter_map(|it| self.store(it, &nodes)).collect(),
-            unreachable_stores: Vec::new(),
-            machines: nodes.iter().filter_map(|(node, it)| self.machine(*node, it)).collect(),
-            location_label: scheduler.config().location_labels.first().cloned(),
-            regions: self.regions(&nodes),
-            operators: operators.map(|view| self.operator(&view)).collect(),
-            finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
-            gc_barriers: scheduler.gc_barriers().iter().map(|it| barrier(it, time_ms)).collect(),
-        }
-    }
-
-    fn member(&self, member: Member) -> MemberSummary {
-        let state = match member.id {
-            id if id == self.leader => MemberState::Leader,
-            id if !self.scheduler.is_active_member(id) => MemberState::Disconnected,
-            id if self.scheduler.is_voting_member(id) => MemberState::Follower,
-            _ => MemberState::Learner,
-        };
-        MemberSummary { name: member.name, address: member.client_address, state }
-    }
-
-    fn machine(&self, node: ClusterNode, condition: &NodeCondition) -> Option<MachineFacts> {
-        Some(MachineFacts {
-            node: match node {
-                ClusterNode::Store(id) => format!("store {id}"),
-                ClusterNode::Member(id) => {
-                    MachineFacts::member_node(&self.scheduler.member(id.get()).ok()?.name)
-                }
-            },
-            is_leader: condition.report.is_leader,
-            clock_skew_ms: condition.clock_skew_ms,
-            hung_disk: condition.report.hung_disk.as_ref().map(ToString::to_string),
-        })
-    }
-
-    fn store(&self, view: &StoreView, nodes: &NodeConditions) -> Option<StoreSummary> {
-        // The end of its heartbeat stream reveals a killed store long before its silence does. But
-        // a stream that a live store has given up may end much later.
-        let report = nodes.get(&ClusterNode::Store(view.store.id));
-        let has_hung_up = view.stream_ended > view.last_contact
-            && report.is_none_or(|report| report.age >= REPORT_OVERDUE);
-        let state = match (view.store.state, self.scheduler.store_health(view)) {
-            (StoreState::Tombstone, _) => return None,
-            (StoreState::Replaced, _) | (_, StoreHealth::Down) => StoreLiveness::Down,
-            (_, StoreHealth::Disconnected) => StoreLiveness::Disconnected,
-            _ if has_hung_up => StoreLiveness::Disconnected,
-            (StoreState::Offline, _) => StoreLiveness::Offline,
-            (StoreState::Up, _) => StoreLiveness::Up,
-        };
-        let regions = self.scheduler.store_regions(view.store.id);
-        Some(StoreSummary {
-            id: view.store.id.get(),
-            address: view.store.address.clone(),
-            labels: view.labels(),
-            state,
-            silence_s: self.scheduler.store_silence(view).as_secs(),
-            capacity_bytes: view.stats.capacity,
-            available_bytes: view.stats.available,
-            size_bytes: regions.size_bytes,
-            regions: regions.peers,
-            leaders: regions.leaders,
-            is_slow: view.stats.is_slow,
-            is_stalled: view.stats.is_busy,
-            is_draining: self.scheduler.is_draining(view.store.id),
-            activity: None,
-        })
-    }
-
-    fn regions(&self, nodes: &NodeConditions) -> Vec<RegionFacts> {
-        let leaderless = BTreeSet::from_iter(nodes.iter().flat_map(|(node, condition)| {
-            condition.report.leaderless.iter().map(|region| (*node, *region))
-        }));
-        let is_hung = |store| {
-            nodes.get(&ClusterNode::Store(store)).is_some_and(|it| it.report.hung_disk.is_some())
-        };
-        let cluster = self.scheduler.cluster_view();
-        let region = |report: Arc<RegionHeartbeat>| {
-            let voters = report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
-            let voters = voters.map(|peer| VoterFacts {
-                store: peer.store.get(),
-                is_working: report.down_seconds(peer.id).is_none()
-                    && cluster.peer_health(&report, peer) != PeerHealth::LostLog
-                    && !is_hung(peer.store),
-                is_leaderless: leaderless
-                    .contains(&(ClusterNode::Store(peer.store), report.region.id)),
-            });
-            RegionFacts {
-                id: report.region.id.get(),
-                range: report.region.range.clone(),
-                leader_store: report.leader.map(|leader| leader.store.get()),
-                voters: voters.collect(),
-                voters_wanted: cluster.desired_peers(&report.region).voters,
-                size_bytes: report.size_bytes,
-                load: report.load,
-            }
-        };
-        let regions = self.scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default();
-        regions.into_iter().map(region).collect()
-    }
-
-    fn operator(&self, view: &OperatorView) -> OperatorSummary {
-        let operator = &view.operator;
-        let region = view.operator.region.get();
-        let steps = operator.remaining_steps().iter();
-        let copies = steps.filter(|step| matches!(step, OperatorStep::AddLearner(_))).count();
-        let report = self.scheduler.region_by_id(region).ok().flatten();
-        OperatorSummary {
-            region,
-            description: operator.description.to_owned(),
-            state: operator.current_step().map(ToString::to_string).unwrap_or_default(),
-            copy_bytes: report.map_or(0, |it| it.size_bytes.saturating_mul(copies as u64)),
-            age_s: self.scheduler.operator_age(view).as_secs(),
-        }
-    }
-}
-
-fn finished_operator(outcome: OperatorOutcome, now_ms: u64) -> OperatorSummary {
-    OperatorSummary {
-        region: outcome.region.get(),
-        description: outcome.description,
-        state: format!("{:?}", outcome.status).to_lowercase(),
-        copy_bytes: 0,
-        age_s: now_ms.saturating_sub(outcome.ended_ms) / 1_000,
-    }
-}
-
-fn barrier((barrier, ttl_s): &(GcBarrier, i64), now_ms: u64) -> BarrierSummary {
-    BarrierSummary {
-        name: barrier.service.escape_ascii().to_string(),
-        age_s: now_ms.saturating_sub(barrier.safe_point.physical_ms()) / 1_000,
-        expires_in_s: u64::try_from(*ttl_s).ok().filter(|_| barrier.expires_at != u64::MAX),
     }
 }

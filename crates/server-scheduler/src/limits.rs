@@ -1,6 +1,5 @@
 //! Limits and timeouts, each with the reason for its value.
 
-use std::ops::Range;
 use std::time::Duration;
 
 /// Queued instructions for the leaders on one store. Fewer operators run at a time, and dropped
@@ -55,10 +54,6 @@ pub const RESTORE_STATE_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait of a member for the status from a leader that has stopped answering.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time without a report after which a store whose heartbeat stream has ended counts as gone: one
-/// interval and a half.
-pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
-
 /// Timeout of the connection by which the status tells a stopped store from an unreachable one.
 pub const STORE_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -68,13 +63,6 @@ pub const TIMESTAMP_REQUESTS_BATCHED_MAX: usize = 1_024;
 /// Default time from the last new binary to the automatic finish of an upgrade, in milliseconds: a
 /// day's load shows most reasons to go back.
 pub const UPGRADE_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
-
-/// Shortest and longest interval between rounds of garbage collection. A round scans every region
-/// for locks, which wakes hibernating ones.
-pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(600);
-
-/// Timeout of one request in such a round. No client waits for it.
-pub const GC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest wait of a client for requested splits: several times their duration, and less than the
 /// timeout of clients, which repeat the request for the missing ones.

@@ -2,7 +2,6 @@
 //! [connection to the scheduler](scheduler_client).
 
 pub mod config;
-mod initial_regions;
 pub mod limits;
 pub mod scheduler_client;
 pub mod service;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kiva_scheduler::limits::STORE_DOWN_MS_MIN;
 use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
 
 /// Largest value accepted from clients with a fixed response limit of 4 MiB. The remainder is for
@@ -45,25 +44,12 @@ pub const READ_QUEUE_MAX: usize = kiva_kv::limits::LONG_READS_MAX;
 /// healthy store needs some milliseconds.
 pub const SLOW_QUERY_MS: u64 = 1_000;
 
-/// Interval at which a store reports its lock waits to the scheduler. Most waits are shorter.
-pub const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Reported lock waits, those of the oldest transactions first: 200 KB. Deadlocks are detected by
-/// their youngest transaction, so with more waits some last until the lock timeout.
-pub const LOCK_WAITS_REPORTED_MAX: usize = 4_000;
-
-/// Wait for an answer of the scheduler after which a store asks the other members for the leader.
-pub const SCHEDULER_SLOW_CALL: Duration = Duration::from_millis(300);
-
 /// Timeout for a fresh timestamp, with which a store checks that a read timestamp is not in the
 /// future. Reads go on without a scheduler.
 pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time without an answer of a scheduler after which a store is not ready: three heartbeats.
 pub const SCHEDULER_SILENCE_MAX: Duration = Duration::from_secs(30);
-
-/// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
-pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which a store with TLS asks for changes of users and roles.
 pub const STORE_POLICY_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,32 +60,12 @@ pub const POLICY_JSON_SIZE_MAX: usize = 4 * kiva_auth::limits::POLICY_SIZE_MAX;
 /// Time to the first activity report of a store, so that a new cluster soon has a complete page.
 pub const FIRST_ACTIVITY_DELAY: Duration = Duration::from_secs(1);
 
-/// Interval at which a store fetches the GC safe point.
-pub const SAFE_POINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Interval of searches for orphaned locks; a command that meets one starts a search at once.
-pub const ORPHANS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Concurrent resolutions of orphaned locks, by transaction. Each takes some calls, and longer only
-/// if a region has no leader.
-pub const ORPHANS_IN_FLIGHT_MAX: usize = 16;
-
-/// Timeout of a resolution; later searches find the locks again.
-pub const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Interval of checks whether the store has become slow or fast since its last heartbeat.
-pub const SLOWNESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Longest wait of a starting store for the election of its single-peer regions. An election takes
 /// one write; after a restart the peer first waits for its old lease to expire, a second at most.
 pub const ELECTION_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Interval of checks during that wait.
 pub const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Queued requests of store loops to the scheduler; further ones are dropped and repeated. Also the
-/// capacity of the heartbeat stream.
-pub const REPORTS_QUEUED_MAX: usize = 16 * 1024;
 
 /// Memory of a store beside its block cache in bytes, however small its budget is, while many
 /// clients write values of a megabyte: some of them are in every running compaction, in memtables
@@ -118,5 +84,4 @@ pub const SYNC_DELAY_US_MAX: u64 = 1_000_000;
 /// Largest number of threads per pool. More threads than cores bring nothing.
 pub const THREADS_MAX: usize = 1024;
 
-const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());
 const _: () = assert!(STORE_WORKING_BYTES + STORE_CACHE_BYTES_MIN <= STORE_MEMORY_BYTES_MIN);

@@ -16,14 +16,14 @@ mod start;
 mod status;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use kiva_base::{ClusterId, Region, RegionId, StoreId};
+use kiva_base::{Region, RegionId, StoreId};
+use kiva_control::registration::DirectoryError;
 use kiva_engine::EngineError;
 use kiva_kv::ApiVersion;
 use kiva_net::Listener;
-use kiva_raftlog::{LogOpenError, LogWriteError};
+use kiva_raftlog::LogOpenError;
 use kiva_raftstore::meta::MetaError;
 use kiva_raftstore::open;
 use kiva_server_rpc::config::ServerConfigError;
@@ -55,9 +55,6 @@ pub enum StoreStartError {
     /// Failure to open the Raft log.
     #[error(transparent)]
     Log(#[from] LogOpenError),
-    /// Failure to write the Raft log.
-    #[error(transparent)]
-    LogWrite(#[from] LogWriteError),
     /// Failure to load the replicas.
     #[error(transparent)]
     Replicas(#[from] open::OpenStoreError),
@@ -67,41 +64,9 @@ pub enum StoreStartError {
     /// Failure of the running store.
     #[error(transparent)]
     Failed(#[from] ServerFailure),
-    /// The directory belongs to another cluster.
-    #[error(
-        "{path} belongs to cluster {found}, the scheduler's is {wanted}: give the store its own \
-         --data-dir, or the --schedulers of its cluster", path = path.display()
-    )]
-    ClusterMismatch {
-        /// Data directory.
-        path: PathBuf,
-        /// Cluster in the directory.
-        found: ClusterId,
-        /// Cluster of the scheduler.
-        wanted: ClusterId,
-    },
-    /// The directory belongs to a member of the scheduler, whose id a store may have as well.
-    #[error(
-        "{path} belongs to a member of the scheduler: give the store its own --data-dir",
-        path = path.display()
-    )]
-    MemberDirectory {
-        /// Data directory.
-        path: PathBuf,
-    },
-    /// The directory was written with another API version.
-    #[error(
-        "{path} was written with API version {found}, the cluster's is {wanted}",
-        path = path.display()
-    )]
-    ApiVersionMismatch {
-        /// Data directory.
-        path: PathBuf,
-        /// API version in the directory.
-        found: ApiVersion,
-        /// API version of the cluster.
-        wanted: ApiVersion,
-    },
+    /// The directory is not for this store.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
 }
 
 /// Handle of a running store.

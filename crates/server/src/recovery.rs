@@ -6,8 +6,8 @@
 
 mod grpc;
 mod scheduler;
-mod stores;
 
+pub use grpc::connect;
+pub use kiva_control::recovery::{StoreRecovery, StoreRecoveryError, Survey};
 pub use kiva_raftstore::recovery::{Plan, PlannedRange, PlannedStep, ReplicaState};
 pub use scheduler::{LastMember, SchedulerRecoveryError, SurvivingStore};
-pub use stores::{StoreRecovery, StoreRecoveryError, Survey};

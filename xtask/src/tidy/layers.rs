@@ -32,9 +32,10 @@ const TABLE: &[Row] = &[
     row("raftlog", "base raft"),
     row("raftstore", "base proto metrics raft engine raftlog"),
     row("kv", "base metrics api engine txn coprocessor raftstore"),
-    row("scheduler", "base auth proto metrics api engine raftstore"),
+    row("scheduler", "base auth proto metrics api engine raftlog raftstore"),
     row("etcd", "base auth proto engine raftstore"),
     row("client", "base proto net api"),
+    row("control", "base proto api status engine txn raft raftlog raftstore kv scheduler client"),
     row("server-rpc", "base proto metrics net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
     row(
@@ -44,17 +45,17 @@ const TABLE: &[Row] = &[
     row(
         "server-store",
         "base proto metrics net raft auth status api engine txn coprocessor raftlog raftstore kv \
-         scheduler client server-rpc server-transport",
+         scheduler client control server-rpc server-transport",
     ),
     row(
         "server-scheduler",
         "base proto metrics net auth status api engine raftlog raftstore kv scheduler etcd client \
-         server-rpc server-transport server-etcd",
+         control server-rpc server-transport server-etcd",
     ),
     row(
         "server",
         "base proto net raft api engine txn raftlog raftstore kv scheduler etcd client server-rpc \
-         server-transport server-etcd server-store server-scheduler",
+         control server-transport server-etcd server-store server-scheduler",
     ),
     row("backup", "base client"),
     row("node", "base client net server"),
@@ -63,7 +64,8 @@ const TABLE: &[Row] = &[
     row("cli", "base proto net client status auth backup server node"),
     row(
         "testkit",
-        "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client",
+        "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \
+         status control",
     ),
 ];
 
@@ -83,6 +85,7 @@ const RUNTIMES: [(&[&str], &[&str]); 2] = [
             "kv",
             "scheduler",
             "etcd",
+            "control",
             "testkit",
         ],
         &["tokio", "tokio-stream", "tonic", "axum", "hyper-util", "async-std", "smol"],

@@ -13,6 +13,7 @@ use super::source::Source;
 /// Crates whose modules form layers. Others are free to join.
 const ACYCLIC: &[&str] = &[
     "base",
+    "control",
     "engine",
     "raftstore",
     "server",

@@ -208,7 +208,8 @@ async fn an_interrupted_recovery_has_fenced_all_later_directories_and_goes_on() 
 
     let stores = start(copies);
     let client = Client::connect([&scheduler.address], Options::default()).await.expect("ready");
-    let recovery = StoreRecovery::new(client, Dialer::Tcp, Duration::from_secs(30)).await.unwrap();
+    let recovery =
+        kiva_server::recovery::connect(client, Dialer::Tcp, Duration::from_secs(30)).await.unwrap();
     let survey = recovery.survey(&BTreeSet::new()).await.unwrap();
     recovery.fence(&survey).await.unwrap();
     recovery.run(&survey, &survey.plan.steps[0]).await.unwrap();

@@ -24,16 +24,9 @@ impl Scheduler {
                 return Err(RequestError::StoreNotSilent(view.store.id).into());
             }
             Ok(view) => view.store,
-            Err(_) => Store {
-                id: StoreId::new(id).expect("allocated ids are not zero"),
-                address: String::new(),
-                peer_address: String::new(),
-                status_address: String::new(),
-                state: StoreState::Tombstone,
-                labels: Vec::new(),
-                version: String::new(),
-                start_timestamp: 0,
-            },
+            Err(_) => {
+                Store::new(StoreId::new(id).expect("allocated ids are not zero"), String::new())
+            }
         };
         warn!(store_id = id, "recovery: store is declared lost");
         let fenced = Store { state: StoreState::Tombstone, ..store };

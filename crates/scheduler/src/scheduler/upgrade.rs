@@ -56,6 +56,23 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Refuses the sender of a log report if its binary does not fit the cluster. Every store sends
+    /// one before its replicas start.
+    pub async fn admit_store(
+        &self,
+        store: u64,
+        binary: Option<ClusterVersion>,
+        is_start: bool,
+    ) -> Result<(), Error> {
+        let Some(store) = StoreId::new(store) else { return Ok(()) };
+        self.admit_node(Some(ClusterNode::Store(store)), binary).await?;
+        // A store with a new directory does not call its first report a start.
+        if is_start || self.describe_store(store.get()).is_ok_and(|it| it.log.position == 0) {
+            self.on_store_start(store, binary)?;
+        }
+        Ok(())
+    }
+
     /// Handles the start of a store, which ends its drain.
     ///
     /// Stores of version 1 ignore the tick of their cluster, so their leases would not agree with

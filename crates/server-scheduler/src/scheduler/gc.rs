@@ -1,198 +1,62 @@
-//! Cluster-wide garbage collection: the leading member advances the safe point, one round after
-//! another.
-//!
-//! ```text
-//!   now − gc-life-ms ──▶ limit by GC barriers ──▶ resolve older locks ──▶ safe point
-//! ```
-//!
-//! A running transaction holds the safe point back by its locks, whose TTL it renews. Stores fetch
-//! the new safe point and delete old versions independently ([`kiva_kv::gc`]).
-//!
-//! A client that runs its own garbage collection, such as TiDB, registers itself ([`GcCollector`]);
-//! only it knows how long old versions are needed, so there are no rounds then.
-//!
-//! The safe point stays once all writes lie below it: a scan for locks wakes every hibernating
-//! region, and there is nothing left to delete.
+//! Ports of the [rounds of garbage collection](kiva_control::gc) on a member.
 
 use std::future::pending;
 use std::time::Duration;
 
 use kiva_base::Timestamp;
-use kiva_base::api_version::ApiVersion;
-use kiva_client::{Client, ConnectError, Options, TxnReadError};
+use kiva_client::{ApiVersion, Client, Options};
+use kiva_control::gc::{GcError, GcPort, run_rounds};
+use kiva_control::limits::GC_INTERVAL;
 use kiva_net::Dialer;
 use kiva_scheduler::Scheduler;
-use kiva_scheduler::config::GcCollector;
 use kiva_server_etcd::EtcdHost;
+use kiva_server_rpc::clock::SystemClock;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
-use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
 use crate::tidb_txns::TidbTxn;
 
-/// Runs rounds of garbage collection whenever this member leads. Its client connects through the
-/// member's own `address`.
+/// Runs rounds whenever this member leads. Its client connects through the member's own `address`.
 pub(super) async fn run(
     mut leads: watch::Receiver<Option<Scheduler>>,
     etcd: &EtcdHost,
     dialer: Dialer,
     address: String,
 ) {
-    let members = (dialer, address);
-    let mut client = None;
-    let mut idle = GcIdleCheck::default();
-    let mut streak = FailureStreak::default();
-    // Time since the last round.
-    let mut passed = Duration::MAX;
     loop {
-        if leads.has_changed().unwrap_or_default() {
-            idle = GcIdleCheck::default();
-        }
         let own = leads.borrow_and_update().clone();
-        let Some(scheduler) = own else {
-            if leads.changed().await.is_err() {
-                // The member is shutting down.
-                return pending().await;
-            }
-            continue;
+        let rounds = async {
+            let Some(scheduler) = &own else { return pending().await };
+            let port = LeaderGc { scheduler, etcd, dialer: &dialer, address: &address };
+            run_rounds(scheduler, &port, &SystemClock, GC_INTERVAL.start).await;
         };
-        let policy = scheduler.config();
-        let gc_life = policy.gc_life;
-        let api_version = scheduler.settings().api_version;
-        let is_due = policy.gc_collector == GcCollector::Scheduler
-            && !gc_life.is_zero()
-            && scheduler.is_time_settled()
-            && api_version != ApiVersion::V1Ttl;
-        // The setting may change at any time, so it is read in every iteration.
-        let pause = (gc_life / 4).clamp(GC_INTERVAL.start, GC_INTERVAL.end);
-        if passed >= pause && is_due {
-            passed = Duration::ZERO;
-            let done =
-                advance_safe_point(&scheduler, etcd, &mut client, &mut idle, &members, gc_life)
-                    .await;
-            // After a leader change or during shutdown a failed round is no problem.
-            let is_over = leads.has_changed().unwrap_or(true);
-            let is_first = streak.is_first(done.is_err() && !is_over);
-            match done {
-                Ok(safe_point) => tracing::debug!(%safe_point, "advanced the GC safe point"),
-                Err(error) => {
-                    if is_first {
-                        tracing::warn!(%error, "garbage collection failed: keeping old versions");
-                    } else {
-                        tracing::debug!(%error, "garbage collection failed again");
-                    }
-                    client = None;
-                }
-            }
+        tokio::select! {
+            biased;
+            Ok(()) = leads.changed() => {}
+            () = rounds => {}
         }
-        sleep(GC_INTERVAL.start).await;
-        passed = passed.saturating_add(GC_INTERVAL.start);
     }
 }
 
-type GcError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Advances the safe point as far as possible and returns it.
-async fn advance_safe_point(
-    scheduler: &Scheduler,
-    etcd: &EtcdHost,
-    client: &mut Option<Client>,
-    idle: &mut GcIdleCheck,
-    members: &(Dialer, String),
-    gc_life: Duration,
-) -> Result<Timestamp, GcError> {
-    let now = scheduler.timestamps(1).await?.physical_ms();
-    let life_ms = u64::try_from(gc_life.as_millis()).unwrap_or(u64::MAX);
-    let oldest_ms = now.saturating_sub(life_ms);
-    let safe_point = scheduler.safe_point().await?;
-    let target = Timestamp::new(oldest_ms, 0).min(scheduler.gc_limit());
-    if target <= safe_point
-        || oldest_ms <= scheduler.created_ms()
-        || idle.is_over(safe_point, scheduler.last_write_ms(), now)
-    {
-        return Ok(safe_point);
-    }
-    let oldest_txn = TidbTxn::oldest(etcd, scheduler).await?;
-    let target = oldest_txn.map_or(target, |txn| target.min(txn.safe_point_max()));
-    if target <= safe_point {
-        return Ok(safe_point);
-    }
-    let api_version = scheduler.settings().api_version;
-    let client = match client {
-        Some(client) => client,
-        None => client.insert(connect(members, api_version).await?),
-    };
-    let resolved = match client.resolve_locks(target).await {
-        // In API version 2 only a client of version 1 can resolve locks outside of keyspaces. Their
-        // keys sort before all others, so a refusal further on does no harm.
-        Err(TxnReadError::Refused(_)) if api_version == ApiVersion::V2 => {
-            let _ = connect(members, ApiVersion::V1).await?.resolve_locks(target).await;
-            client.resolve_locks(target).await?
-        }
-        resolved => resolved?,
-    };
-    Ok(scheduler.collect_up_to(resolved).await?)
+struct LeaderGc<'a> {
+    scheduler: &'a Scheduler,
+    etcd: &'a EtcdHost,
+    dialer: &'a Dialer,
+    address: &'a String,
 }
 
-async fn connect(
-    (dialer, address): &(Dialer, String),
-    api_version: ApiVersion,
-) -> Result<Client, ConnectError> {
-    let options = Options { api_version, timeout: GC_TIMEOUT, ..Options::default() };
-    Client::connect_over(dialer.clone(), [address], options).await
-}
-
-/// Detects the first of several consecutive failures, which is logged as a warning.
-#[derive(Default)]
-struct FailureStreak {
-    is_failing: bool,
-}
-
-impl FailureStreak {
-    /// True for a failure after a success.
-    fn is_first(&mut self, has_failed: bool) -> bool {
-        let was_failing = std::mem::replace(&mut self.is_failing, has_failed);
-        has_failed && !was_failing
-    }
-}
-
-/// Detects that there is nothing left to collect.
-#[derive(Default)]
-struct GcIdleCheck {
-    /// Start of the observation, in Unix milliseconds. Earlier writes may be unknown to this
-    /// member.
-    since_ms: Option<u64>,
-}
-
-impl GcIdleCheck {
-    /// True when all writes lie below the safe point. The last write that stores have reported is
-    /// from `written_ms`.
-    fn is_over(&mut self, safe_point: Timestamp, written_ms: u64, now_ms: u64) -> bool {
-        let since_ms = *self.since_ms.get_or_insert(now_ms);
-        safe_point.physical_ms() > written_ms.max(since_ms)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_first_failure_in_a_row_is_reported() {
-        let mut streak = FailureStreak::default();
-        let is_reported = [false, true, true, false, true].map(|failed| streak.is_first(failed));
-        assert_eq!(is_reported, [false, true, false, false, true]);
+#[tonic::async_trait]
+impl GcPort for LeaderGc<'_> {
+    async fn timestamp(&self) -> Result<Timestamp, GcError> {
+        Ok(self.scheduler.timestamps(1).await?)
     }
 
-    #[test]
-    fn collection_ends_when_the_last_write_is_below_the_safe_point() {
-        let mut idle = GcIdleCheck::default();
-        let mut is_over =
-            |safe_point, written, now| idle.is_over(Timestamp::new(safe_point, 0), written, now);
-        assert!(!is_over(900, 0, 1_000), "another member may know of later writes");
-        assert!(!is_over(1_000, 0, 1_100));
-        assert!(is_over(1_001, 0, 1_101));
-        assert!(!is_over(1_001, 1_200, 1_300), "there is a new write");
-        assert!(is_over(1_201, 1_200, 1_400));
+    async fn safe_point_max(&self) -> Result<Timestamp, GcError> {
+        let oldest = TidbTxn::oldest(self.etcd, self.scheduler).await?;
+        Ok(oldest.map_or(Timestamp::MAX, |txn| txn.safe_point_max()))
+    }
+
+    async fn connect(&self, api_version: ApiVersion, timeout: Duration) -> Result<Client, GcError> {
+        let options = Options { api_version, timeout, ..Options::default() };
+        Ok(Client::connect_over(self.dialer.clone(), [self.address.clone()], options).await?)
     }
 }

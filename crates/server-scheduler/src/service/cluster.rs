@@ -40,7 +40,8 @@ impl Cluster for SchedulerService {
         self.check(&request.header)?;
         let ReportLogRequest { store_id, position, is_start, log_id, .. } = request;
         let report = LogReport { position, is_start, log_id };
-        let reported = match self.admit_store(&request).await {
+        let binary = ClusterVersion::new(request.binary_version);
+        let reported = match self.scheduler.admit_store(store_id, binary, is_start).await {
             Ok(()) => self.scheduler.on_log_report(store_id, report).await,
             Err(refusal) => Err(refusal),
         };

@@ -4,32 +4,13 @@ use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
 use kiva_base::codec::DecodeError;
-use kiva_base::{ClusterVersion, StoreId};
-use kiva_proto::kivapb::{
-    ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportLogRequest,
-    ReportVersionRequest, ReportVersionResponse, UpgradeResponse,
-};
-use kiva_scheduler::{Error, wire};
+use kiva_proto::kivapb::{ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportVersionRequest, ReportVersionResponse, UpgradeResponse};
+use kiva_scheduler::wire;
 use tonic::Status;
 
 use super::scheduler::SchedulerService;
 
 impl SchedulerService {
-    /// Refuses the sender of a log report if its binary does not fit the cluster. Every store sends
-    /// one before its replicas start.
-    pub(super) async fn admit_store(&self, report: &ReportLogRequest) -> Result<(), Error> {
-        let Some(store) = StoreId::new(report.store_id) else { return Ok(()) };
-        let binary = ClusterVersion::new(report.binary_version);
-        self.scheduler.admit_node(Some(ClusterNode::Store(store)), binary).await?;
-        // A store with a new directory does not call its first report a start.
-        let is_new =
-            || self.scheduler.describe_store(store.get()).is_ok_and(|it| it.log.position == 0);
-        if report.is_start || is_new() {
-            self.scheduler.on_store_start(store, binary)?;
-        }
-        Ok(())
-    }
-
     pub(super) fn on_version_report(
         &self,
         request: ReportVersionRequest,

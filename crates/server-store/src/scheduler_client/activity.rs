@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kiva_base::{Moment, StoreId};
+use kiva_control::limits::STORE_HEARTBEAT_INTERVAL;
 use kiva_kv::{CommandStage, CommandTotals, Executor, RefusalReason, SlowQuery};
 use kiva_metrics::HistogramSnapshot;
 use kiva_net::{Dialer, TlsMode};
@@ -10,11 +11,11 @@ use kiva_proto::kivapb::{ReportActivityRequest, SlowQueryReport, StageTime};
 use kiva_raftlog::Log;
 use kiva_server_rpc::clock::cpu_time;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
-use kiva_server_rpc::runtime::{Shutdown, cores};
+use kiva_server_rpc::runtime::cores;
 use tokio::time::{sleep, timeout};
 
 use super::SchedulerConnection;
-use crate::limits::{FIRST_ACTIVITY_DELAY, STORE_HEARTBEAT_INTERVAL};
+use crate::limits::FIRST_ACTIVITY_DELAY;
 
 /// Task that reports the activity of a store.
 pub(crate) struct ActivityTask {
@@ -35,25 +36,20 @@ struct ActivityTotals {
 }
 
 impl ActivityTask {
-    /// Reports at intervals until `shutdown`. A report that is lost leaves a gap in the curves.
-    pub(crate) async fn run(mut self, mut shutdown: Shutdown) {
-        let reporting = async {
-            let mut before = self.totals();
-            sleep(FIRST_ACTIVITY_DELAY).await;
-            loop {
-                let now = self.totals();
-                let report = self.report(&before, &now);
-                let sent = self.scheduler.cluster_service.report_activity(report);
-                if let Ok(Err(status)) = timeout(SCHEDULER_TIMEOUT, sent).await {
-                    tracing::debug!(%status, "failed to report the activity");
-                }
-                before = now;
-                sleep(STORE_HEARTBEAT_INTERVAL).await;
+    /// Reports at intervals, forever. A report that is lost leaves a gap in the curves.
+    pub(crate) async fn run(self) {
+        let mut service = self.scheduler.cluster_service();
+        let mut before = self.totals();
+        sleep(FIRST_ACTIVITY_DELAY).await;
+        loop {
+            let now = self.totals();
+            let report = self.report(&before, &now);
+            let sent = service.report_activity(report);
+            if let Ok(Err(status)) = timeout(SCHEDULER_TIMEOUT, sent).await {
+                tracing::debug!(%status, "failed to report the activity");
             }
-        };
-        tokio::select! {
-            () = reporting => {}
-            () = shutdown.requested() => {}
+            before = now;
+            sleep(STORE_HEARTBEAT_INTERVAL).await;
         }
     }
 

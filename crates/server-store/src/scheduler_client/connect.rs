@@ -9,14 +9,14 @@ use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::GetMembersRequest;
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_scheduler::{ClusterSettings, wire};
+use kiva_server_rpc::endpoint_probe::EndpointProbe;
+use kiva_server_rpc::http;
 use kiva_server_rpc::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use kiva_server_rpc::runtime::Shutdown;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use super::{
-    EndpointProbe, MemberChannel, SchedulerClientError, SchedulerConnection, channel, header,
-};
+use super::{MemberChannel, SchedulerClientError, SchedulerConnection, channel, header};
 
 /// Connects to the first of `endpoints` that answers. Returns the cluster's id and settings with
 /// the connection.
@@ -33,7 +33,7 @@ pub async fn connect(
         for endpoint in &endpoints {
             match connect_to(&dialer, endpoint).await {
                 Ok(found) => {
-                    found.2.channel.add_members(endpoints);
+                    found.2.channel.members.add(endpoints.iter().map(|it| http::url(it)));
                     return Ok(found);
                 }
                 Err(EndpointError::Fatal(error)) => return Err(error),
@@ -76,15 +76,14 @@ async fn connect_to(
         .connect(&address)
         .await
         .map_err(|error| EndpointError::Retry(with_causes(&error)))?;
-    let member_channel = MemberChannel::new(dialer.clone(), endpoint, channel);
-    let mut pd = PdClient::new(member_channel.clone());
+    let mut pd = PdClient::new(channel.clone());
     let members = pd.get_members(GetMembersRequest::default()).await?.into_inner();
     let cluster = members.header.as_ref().and_then(|header| ClusterId::new(header.cluster_id));
     let cluster =
         cluster.ok_or(EndpointError::Retry("it does not belong to a cluster yet".into()))?;
     let request = GetSettingsRequest { header: Some(header(cluster)) };
-    let mut cluster_service = ClusterClient::new(member_channel.clone());
-    let settings = match cluster_service.get_settings(request).await {
+    let channel = MemberChannel::new(dialer.clone(), cluster, endpoint, channel);
+    let settings = match ClusterClient::new(channel.clone()).get_settings(request).await {
         Ok(response) => response.into_inner().settings.unwrap_or_default(),
         Err(status) if status.code() == Code::Unimplemented => {
             let reason = format!("{endpoint} is not a Kiva scheduler");
@@ -98,9 +97,5 @@ async fn connect_to(
     let settings = wire::settings_from_wire(settings).map_err(|source| {
         EndpointError::Fatal(SchedulerClientError::Malformed { call: "GetSettings", source })
     })?;
-    Ok((
-        cluster,
-        settings,
-        SchedulerConnection { cluster, channel: member_channel, pd, cluster_service },
-    ))
+    Ok((cluster, settings, SchedulerConnection { channel }))
 }

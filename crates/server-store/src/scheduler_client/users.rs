@@ -9,7 +9,6 @@ use kiva_auth::{AuthPolicy, POLICY_PATH};
 use kiva_base::StoreId;
 use kiva_server_rpc::access::UserTable;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
-use kiva_server_rpc::runtime::Shutdown;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt;
 
@@ -24,19 +23,13 @@ pub(crate) struct PolicyPoller {
 }
 
 impl PolicyPoller {
-    /// Polls until `shutdown`.
-    pub(crate) async fn run(self, mut shutdown: Shutdown) {
-        let polling = async {
-            loop {
-                // After a change the next request follows at once, and confirms it.
-                if !self.poll().await {
-                    sleep(STORE_POLICY_INTERVAL).await;
-                }
+    /// Polls forever.
+    pub(crate) async fn run(self) {
+        loop {
+            // After a change the next request follows at once, and confirms it.
+            if !self.poll().await {
+                sleep(STORE_POLICY_INTERVAL).await;
             }
-        };
-        tokio::select! {
-            () = polling => {}
-            () = shutdown.requested() => {}
         }
     }
 
@@ -56,12 +49,12 @@ impl PolicyPoller {
         let request = Request::get(format!("{POLICY_PATH}{}", query.unwrap_or_default()));
         let request = request.body(tonic::body::Body::empty())?;
         let channel = &self.scheduler.channel;
-        let switches = channel.switches();
+        let switches = channel.members.switches();
         let (head, body) = channel.clone().oneshot(request).await?.into_parts();
         if head.status != StatusCode::NOT_MODIFIED {
             // The answer does not name its cluster, and the users of another must not get access.
-            channel.refresh_members(self.scheduler.cluster).await?;
-            if switches.has_changed()? {
+            channel.members.refresh().await?;
+            if channel.members.switches() != switches {
                 return Err("the member has changed during the request".into());
             }
         }

@@ -1,8 +1,10 @@
 //! Checks behind the probes of a store.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use kiva_base::Clock;
+use kiva_base::{Clock, ClusterVersion};
+use kiva_control::agent::StoreAgent;
 use kiva_raftstore::router::Router;
 use kiva_server_rpc::monitor::Monitor;
 
@@ -43,4 +45,24 @@ pub(super) fn watch_log_replay(
         }
         monitor.add_readiness(CHECK, || Ok(()));
     }
+}
+
+/// Makes the store unready during a drain, and publishes what it reports.
+pub(super) fn watch_agent(monitor: &Monitor, agent: &StoreAgent) {
+    let is_draining = agent.is_draining.clone();
+    monitor.add_readiness("drain", move || {
+        if is_draining.load(Ordering::Relaxed) {
+            Err("the store is drained for a restart".into())
+        } else {
+            Ok(())
+        }
+    });
+    let executor = agent.executor.clone();
+    monitor.add_metrics(move |out| {
+        out.gauge("kiva_cluster_version", "Cluster version in use, and that of the binary.")
+            .sample(&[("type", "in_use")], u64::from(executor.cluster_version().0))
+            .sample(&[("type", "binary")], u64::from(ClusterVersion::CURRENT.0));
+        out.gauge("kiva_peers_without_leader", "Peers of this store that wait for a leader.")
+            .sample(&[], executor.router().leaderless_regions().len());
+    });
 }

@@ -1,44 +1,47 @@
 //! Steps of a store's start, in their order.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use axum::routing::get;
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join5};
 use kiva_base::{Clock, ClusterId, ClusterVersion};
+use kiva_client::Client;
+use kiva_control::agent::{AgentOptions, StoreAgent};
+use kiva_control::error::retry_during_election;
+use kiva_control::port::{ClientFactory, LogVerdict};
+use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
+use kiva_control::report_queue::ReportQueue;
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
 use kiva_kv::import::Importer;
 use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
 use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
-use kiva_raftlog::disk::{FileDisk, FileDiskOptions};
-use kiva_raftlog::{Log, LogBatch};
-use kiva_raftstore::meta::{
-    StoreIdent, load_cluster_version, load_ident, load_region, raise_cluster_version,
-};
+use kiva_raftlog::disk::{FileDisk, FileDiskOptions, Space};
+use kiva_raftlog::Log;
+use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
-use kiva_scheduler::replica;
+use kiva_scheduler::cluster_clock::ConfirmedClock;
+use kiva_scheduler::Store;
 use kiva_server_rpc::access::UserTable;
-use kiva_server_rpc::clock::{ConfirmedClock, SystemClock};
+use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
 use kiva_server_rpc::connection_memory::StoreAdmission;
-use kiva_server_rpc::http;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::reachability::{AdvertisedAddress, warn_if_unreachable};
-use kiva_server_rpc::runtime::{
-    BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
-};
+use kiva_server_rpc::runtime::{BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn};
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_rpc::wake_batch::WakeBatch;
+use kiva_server_rpc::{REPORTED_VERSION, http};
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
@@ -49,10 +52,7 @@ use super::runtime::ReadPool;
 use super::{StoreStartError, health, status};
 use crate::config::{MemoryBudget, StoreConfig};
 use crate::limits::{ELECTION_POLL_INTERVAL, ELECTION_WAIT_MAX};
-use crate::scheduler_client::{
-    self, ActivityTask, HeartbeatTask, LogVerdict, PolicyPoller, ReportReceiver, ReportSender,
-    SchedulerConnection, StoreRegistration, VersionTask, retry_during_election,
-};
+use crate::scheduler_client::{self, ActivityTask, PolicyPoller, SchedulerConnection};
 use crate::service::health::StoreHealthReporter;
 use crate::service::recovery::RecoveryService;
 use crate::service::replicas::ReplicasService;
@@ -96,7 +96,7 @@ pub(super) struct StoreDirectory {
 /// Store as the scheduler knows it.
 pub(super) struct RegisteredStore {
     pub(super) ident: StoreIdent,
-    info: StoreRegistration,
+    info: Store,
     /// Raft tick of the cluster.
     tick: Duration,
     scheduler: SchedulerConnection,
@@ -108,7 +108,8 @@ pub(super) struct StoreReplicas {
     executor: Executor,
     importer: Importer,
     /// Reports of the loops to the scheduler.
-    reports: ReportReceiver,
+    queue: ReportQueue,
+    pool: Arc<ReadPool>,
     /// Raft tick of the loops.
     tick: Duration,
 }
@@ -161,36 +162,9 @@ impl<'a> StoreStart<'a> {
             ..Default::default()
         };
         let engine = Arc::new(TreeEngine::open(path, options)?);
-        // Refuses the directory of a later version before its records are read.
-        load_cluster_version(&*engine.snapshot())?;
-        let first = load_region(&*engine.snapshot(), replica::REGION)?;
-        if first.is_some_and(|record| replica::is_member_region(&record.region)) {
-            return Err(StoreStartError::MemberDirectory { path: self.config.data_dir.clone() });
-        }
-        let saved_ident = load_ident(&*engine.snapshot())?;
-        if let Some(ident) = saved_ident {
-            self.check_ident(ident, cluster)?;
-        }
+        let saved_ident =
+            check_directory(&self.config.data_dir, &*engine, cluster.id, cluster.api)?;
         Ok(StoreDirectory { engine, gc_filter, saved_ident })
-    }
-
-    fn check_ident(
-        &self,
-        ident: StoreIdent,
-        cluster: &FoundCluster,
-    ) -> Result<(), StoreStartError> {
-        let path = self.config.data_dir.clone();
-        let found = ident.cluster;
-        let wanted = cluster.id;
-        if found != wanted {
-            return Err(StoreStartError::ClusterMismatch { path, found, wanted });
-        }
-        let found = ident.api;
-        let wanted = cluster.api;
-        if found != wanted {
-            return Err(StoreStartError::ApiVersionMismatch { path, found, wanted });
-        }
-        Ok(())
     }
 
     /// Registers the store at its addresses, and bootstraps an empty cluster.
@@ -204,38 +178,27 @@ impl<'a> StoreStart<'a> {
     ) -> Result<RegisteredStore, StoreStartError> {
         let address = self.advertised(address);
         let status_address = status_address.map(|it| self.config.advertised_status(it, &address));
-        let info = StoreRegistration {
-            address,
-            status_address: status_address.unwrap_or_default(),
-            labels: self.config.labels.clone(),
-            started_s: self.clock.wall_ms() / 1_000,
-            data_dir: self.config.data_dir.clone(),
+        let labels = Vec::from_iter(self.config.labels.clone());
+        let start_timestamp = (self.clock.wall_ms() / 1_000).cast_signed();
+        let describe = move |id| Store {
+            peer_address: address.clone(),
+            status_address: status_address.clone().unwrap_or_default(),
+            labels: labels.clone(),
+            version: REPORTED_VERSION.into(),
+            start_timestamp,
+            ..Store::new(id, address.clone())
         };
-        let scheduler = cluster.scheduler;
-        let api = cluster.api;
-        let store = info.clone();
-        let engine: Arc<dyn Engine> = directory.engine.clone();
-        let clock = self.clock.clone();
+        let FoundCluster { id, api, tick, scheduler } = cluster;
+        let connection = scheduler.clone();
+        let engine = directory.engine.clone();
         let shutdown = self.shutdown.clone();
-        // The leader of a new scheduler may change while its members join. Each step of the
-        // registration survives a crash, and so also a repetition.
-        let registering = async move {
-            let attempt = || async {
-                let scheduler = scheduler.clone();
-                let known = load_ident(&*engine.snapshot())?;
-                scheduler_client::register_store(
-                    scheduler,
-                    store.clone(),
-                    known,
-                    api,
-                    engine.clone(),
-                )
-                .await
-            };
-            retry_during_election(&*clock, || shutdown.is_requested(), attempt).await
-        };
-        let (ident, scheduler) = background.block_on(registering)?;
-        Ok(RegisteredStore { ident, info, tick: cluster.tick, scheduler })
+        // The leader of a new scheduler may change while its members join.
+        let info = background.block_on(async move {
+            let attempt = || register_store(&connection, &*engine, api, &describe);
+            retry_during_election(&SystemClock, || shutdown.is_requested(), attempt).await
+        })?;
+        let ident = StoreIdent { cluster: id, store: info.id, api };
+        Ok(RegisteredStore { ident, info, tick, scheduler })
     }
 
     fn advertised(&self, bound: SocketAddr) -> String {
@@ -281,11 +244,14 @@ impl<'a> StoreStart<'a> {
         let mut opened =
             open::open(id, &options, &engine, log, clock.clone(), loops, &verdict.lost_peers)?;
         gc_filter.set_gc_watermark(opened.router.gc_watermark());
-        let executor = self.executor(api, version, opened.router.clone())?;
+        let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
+            .map(Arc::new)
+            .map_err(io_error("start", "the read threads"))?;
+        let executor = self.executor(api, version, opened.router.clone(), pool.clone());
         executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         opened.set_observer(&observer);
-        let (placement, reports) = ReportSender::new();
+        let queue = ReportQueue::default();
         let ports = ReplicaPorts {
             local: LocalStore { cluster, store: id },
             engine,
@@ -297,12 +263,12 @@ impl<'a> StoreStart<'a> {
                 supervisor: self.shutdown.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
-            placement,
+            placement: queue.clone(),
         };
         let running = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
         let importer =
             Importer::new(executor.clone(), self.config.data_dir.clone(), UPLOAD_BYTES_MAX);
-        Ok(StoreReplicas { running, executor, importer, reports, tick: options.tick })
+        Ok(StoreReplicas { running, executor, importer, queue, pool, tick: options.tick })
     }
 
     fn open_log(&self) -> Result<kiva_raftlog::OpenedLog, StoreStartError> {
@@ -313,8 +279,6 @@ impl<'a> StoreStart<'a> {
         Ok(Log::open(Arc::new(disk), kiva_raftlog::Options::default())?)
     }
 
-    /// Asks the scheduler whether this is the log that the store has used last, and saves the id
-    /// that another log gets.
     fn report_log(
         &self,
         background: &BackgroundRuntime,
@@ -322,25 +286,15 @@ impl<'a> StoreStart<'a> {
         opened: &kiva_raftlog::OpenedLog,
         saved_ident: Option<StoreIdent>,
     ) -> Result<LogVerdict, StoreStartError> {
-        let saved_id = opened.ident.as_deref().and_then(|bytes| bytes.try_into().ok());
-        let saved_id = saved_id.map_or(0, u64::from_be_bytes);
-        let found_id = saved_ident.map(|_| saved_id);
+        let report = first_log_report(opened, saved_ident.is_some());
         let scheduler = store.scheduler.clone();
         let id = store.ident.store;
-        let position = opened.position;
-        let clock = self.clock.clone();
+        let log = opened.log.clone();
         let shutdown = self.shutdown.clone();
-        let verdict = background.block_on(async move {
-            let report = || async { scheduler.clone().report_log(id, position, found_id).await };
-            retry_during_election(&*clock, || shutdown.is_requested(), report).await
-        })?;
-        if verdict.log_id != saved_id && verdict.log_id != 0 {
-            let mut batch = LogBatch::new();
-            batch.save_ident(&verdict.log_id.to_be_bytes());
-            let written = opened.log.write(&batch)?;
-            opened.log.sync(&written)?;
-        }
-        Ok(verdict)
+        Ok(background.block_on(async move {
+            let attempt = || verify_log(&scheduler, id, &log, report);
+            retry_during_election(&SystemClock, || shutdown.is_requested(), attempt).await
+        })?)
     }
 
     fn executor(
@@ -348,9 +302,8 @@ impl<'a> StoreStart<'a> {
         api: ApiVersion,
         cluster_version: ClusterVersion,
         router: Router,
-    ) -> Result<Executor, StoreStartError> {
-        let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
-            .map_err(io_error("start", "the read threads"))?;
+        pool: Arc<ReadPool>,
+    ) -> Executor {
         let options = kiva_kv::Options {
             slow_query_threshold: self.config.slow_query_threshold(),
             write_memory_max: as_usize(self.memory.requests),
@@ -363,7 +316,7 @@ impl<'a> StoreStart<'a> {
             ..kiva_kv::Options::new(random_seed())
         };
         let clock = self.monitor.machine.clock.clone();
-        Ok(Executor::new(api, router, clock, Arc::new(pool), options))
+        Executor::new(api, router, clock, pool, options)
     }
 
     /// Fetches the users and roles, so that the first clients need not try again.
@@ -487,33 +440,9 @@ impl<'a> StoreStart<'a> {
         store: RegisteredStore,
         replicas: StoreReplicas,
     ) -> RunningReplicas {
-        let users = self.policy_poller(&store).map(|poller| poller.run(self.shutdown.clone()));
+        let users = OptionFuture::from(self.policy_poller(&store).map(PolicyPoller::run));
         let RegisteredStore { ident, info, scheduler, .. } = store;
-        let StoreReplicas { running, executor, importer, reports, .. } = replicas;
-        let leaders = wait_for_leaders(running.router.clone(), self.clock.clone());
-        let schedulers = self.schedulers.clone();
-        let shutdown = &self.shutdown;
-        let reachability_check = {
-            let dialer = self.dialer.clone();
-            let advertised = info.address.clone();
-            let others = schedulers.clone();
-            async move { warn_if_unreachable(&dialer, &advertised, &others).await }
-        };
-        let gc = scheduler_client::run_gc(scheduler.clone(), executor.clone(), shutdown.clone());
-        let gc = join(gc, remove_abandoned_uploads(importer, self.clock.clone(), shutdown.clone()));
-        let orphans = scheduler_client::resolve_orphan_locks(
-            scheduler.clone(),
-            self.dialer.clone(),
-            schedulers,
-            executor.clone(),
-            shutdown.clone(),
-        );
-        let deadlocks = scheduler_client::break_deadlocks(
-            scheduler.clone(),
-            ident.store,
-            executor.clone(),
-            shutdown.clone(),
-        );
+        let StoreReplicas { running, executor, importer, queue, pool, .. } = replicas;
         let activity = ActivityTask {
             scheduler: scheduler.clone(),
             store: ident.store,
@@ -521,44 +450,37 @@ impl<'a> StoreStart<'a> {
             log: running.log.clone(),
             dialer: self.dialer.clone(),
         };
-        let versions = VersionTask {
-            scheduler: scheduler.clone(),
-            store: ident.store,
-            executor: executor.clone(),
-            is_draining: Arc::default(),
-            machine: self.monitor.machine.clone(),
-            leaderless: BTreeSet::new(),
-        };
-        versions.register(&self.monitor);
-        let heartbeats = HeartbeatTask {
-            scheduler,
-            ident,
-            store_info: info,
-            router: running.router.clone(),
+        let data_dir = self.config.data_dir.clone();
+        let agent = StoreAgent {
+            scheduler: Arc::new(scheduler),
+            store: info,
+            executor,
             log: running.log.clone(),
             snapshots: running.snapshots.clone(),
-            clock: self.clock.clone(),
-            reports,
-            executor,
-            logged_failure: None,
+            queue,
+            machine: self.monitor.machine.clone(),
+            disk_space: Box::new(move || disk_space(&data_dir)),
+            pool,
+            is_draining: Arc::default(),
+            options: AgentOptions::default(),
         };
-        let reports = scheduler_client::run_heartbeats(heartbeats, shutdown.clone());
-        let activity = activity.run(shutdown.clone());
-        let versions = versions.run(shutdown.clone());
-        background.spawn(shutdown.supervisor().task("the background work of the store", async {
-            let users = OptionFuture::from(users);
-            tokio::join!(
-                reports,
-                activity,
-                versions,
-                users,
-                deadlocks,
-                gc,
-                orphans,
-                reachability_check
-            );
-        }));
-        background.block_on(leaders);
+        health::watch_agent(&self.monitor, &agent);
+        let dialer = self.dialer.clone();
+        let schedulers = self.schedulers.clone();
+        let mut shutdown = self.shutdown.clone();
+        let work = async move {
+            let reachability = warn_if_unreachable(&dialer, &agent.store.address, &schedulers);
+            let cleanup = agent.clean_up(client_factory(dialer.clone(), schedulers.clone()));
+            let uploads = remove_abandoned_uploads(importer);
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                () = agent.report() => shutdown.supervisor().fail("the registration of the store"),
+                _ = join5(cleanup, activity.run(), users, uploads, reachability) => {}
+            }
+        };
+        background.spawn(self.shutdown.supervisor().task("the background work of the store", work));
+        background.block_on(wait_for_leaders(running.router.clone(), self.clock.clone()));
         running
     }
 }
@@ -574,15 +496,25 @@ async fn wait_for_leaders(router: Router, clock: Arc<dyn Clock>) {
     }
 }
 
-/// Looks for abandoned uploads until the shutdown.
-async fn remove_abandoned_uploads(importer: Importer, clock: Arc<dyn Clock>, mut stop: Shutdown) {
+async fn remove_abandoned_uploads(importer: Importer) {
     loop {
-        tokio::select! {
-            biased;
-            () = stop.requested() => return,
-            () = clock.sleep(UPLOAD_IDLE_MAX / 5) => importer.remove_abandoned().await,
-        }
+        SystemClock.sleep(UPLOAD_IDLE_MAX / 5).await;
+        importer.remove_abandoned().await;
     }
+}
+
+fn client_factory(dialer: Dialer, schedulers: Vec<String>) -> ClientFactory {
+    Box::new(move |api_version, timeout| {
+        let options = kiva_client::Options { api_version, timeout, ..Default::default() };
+        Box::pin(Client::connect_over(dialer.clone(), schedulers.clone(), options))
+    })
+}
+
+fn disk_space(path: &Path) -> Space {
+    Space::at_path(path).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the disk capacity");
+        Space { total: 0, free: 0 }
+    })
 }
 
 fn as_usize(of_memory: u64) -> usize {

@@ -1,9 +1,12 @@
 //! Calls of a recovery to stores and to the scheduler.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_api::placement::StoreInfo;
 use kiva_base::{ClusterId, RegionId, StoreId, Timestamp};
+use kiva_client::Client;
+use kiva_control::recovery::{RecoveryCallError, RecoveryPort, StoreRecovery, StoreRecoveryError};
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::recovery_client::RecoveryClient;
@@ -16,35 +19,50 @@ use kiva_raft::{EntryId, Index, Term};
 use kiva_raftstore::meta::decode_region;
 use kiva_raftstore::recovery::{Rebuild, ReplicaState};
 use kiva_scheduler::wire;
+use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::http;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::limits::{REBUILD_TIMEOUT, REPLICA_LIST_BYTES_MAX};
 
-/// Caller of one cluster. Each call has a connection of its own.
-pub(super) struct RecoveryCalls {
-    pub(super) dialer: Dialer,
-    pub(super) cluster: ClusterId,
-    /// Client addresses of the scheduler's members.
-    pub(super) schedulers: Vec<String>,
-    pub(super) timeout: Duration,
+/// Prepares the recovery of the client's cluster. `timeout` limits all calls but rebuilds.
+pub async fn connect(
+    client: Client,
+    dialer: Dialer,
+    timeout: Duration,
+) -> Result<StoreRecovery, StoreRecoveryError> {
+    let mut list = client.scheduler().members().await?;
+    list.members.sort_by_key(|member| Some(member.id) != list.leader);
+    let schedulers = list.members.into_iter().flat_map(|member| member.client_urls).collect();
+    let calls = Box::new(RecoveryCalls { dialer, cluster: list.cluster, schedulers, timeout });
+    Ok(StoreRecovery { client, calls, clock: Arc::new(SystemClock) })
 }
 
-impl RecoveryCalls {
-    pub(super) async fn list_replicas(
+/// Caller of one cluster. Each call has a connection of its own.
+struct RecoveryCalls {
+    dialer: Dialer,
+    cluster: ClusterId,
+    /// Client addresses of the scheduler's members.
+    schedulers: Vec<String>,
+    timeout: Duration,
+}
+
+#[tonic::async_trait]
+impl RecoveryPort for RecoveryCalls {
+    async fn list_replicas(
         &self,
         store: &StoreInfo,
-    ) -> Result<Vec<ReplicaState>, Status> {
+    ) -> Result<Vec<ReplicaState>, RecoveryCallError> {
         let client = RecoveryClient::new(self.connect(&store.address, self.timeout).await?);
         let mut client = client.max_decoding_message_size(REPLICA_LIST_BYTES_MAX);
         let answer = client.list_replicas(ListReplicasRequest { target: self.target(store) });
-        let replicas = answer.await?.into_inner().replicas;
+        let replicas = answer.await.map_err(call_error)?.into_inner().replicas;
         let decoded: Option<_> = replicas.iter().map(|it| decode_replica(store.id, it)).collect();
-        decoded.ok_or_else(|| Status::internal("malformed list of replicas"))
+        decoded.ok_or_else(|| RecoveryCallError::Unanswered("malformed list of replicas".into()))
     }
 
-    pub(super) async fn rebuild(&self, store: &StoreInfo, rebuild: &Rebuild) -> Result<(), Status> {
+    async fn rebuild(&self, store: &StoreInfo, rebuild: Rebuild) -> Result<(), RecoveryCallError> {
         let request = RebuildRequest {
             target: self.target(store),
             source_id: rebuild.source.map_or(0, |(region, _)| region.get()),
@@ -52,30 +70,43 @@ impl RecoveryCalls {
             regions: rebuild.regions.iter().map(wire::region_to_wire).collect(),
         };
         let channel = self.connect(&store.address, REBUILD_TIMEOUT).await?;
-        RecoveryClient::new(channel).rebuild(request).await.map(drop)
+        RecoveryClient::new(channel).rebuild(request).await.map(drop).map_err(call_error)
     }
 
-    pub(super) async fn allocate_id(&self) -> Result<u64, Status> {
+    async fn allocate_id(&self) -> Result<u64, RecoveryCallError> {
         let request = AllocIdRequest { header: self.header(), count: 1 };
-        let answer = PdClient::new(self.scheduler().await?).alloc_id(request).await?.into_inner();
+        let answer = PdClient::new(self.scheduler().await?)
+            .alloc_id(request)
+            .await
+            .map_err(call_error)?
+            .into_inner();
         check(answer.header).map(|()| answer.id)
     }
 
-    pub(super) async fn fence(&self, store: StoreId) -> Result<(), Status> {
+    async fn fence(&self, store: StoreId) -> Result<(), RecoveryCallError> {
         let request = DescribeStoreRequest { header: self.header(), store_id: store.get() };
-        let answer = ClusterClient::new(self.scheduler().await?).fence_store(request).await?;
+        let answer = ClusterClient::new(self.scheduler().await?)
+            .fence_store(request)
+            .await
+            .map_err(call_error)?;
         check(answer.into_inner().header)
     }
 
-    pub(super) async fn fence_log(&self, store: StoreId) -> Result<(), Status> {
+    async fn fence_log(&self, store: StoreId) -> Result<(), RecoveryCallError> {
         let request = DescribeStoreRequest { header: self.header(), store_id: store.get() };
-        let answer = ClusterClient::new(self.scheduler().await?).fence_log(request).await?;
+        let answer = ClusterClient::new(self.scheduler().await?)
+            .fence_log(request)
+            .await
+            .map_err(call_error)?;
         check(answer.into_inner().header)
     }
+}
 
+impl RecoveryCalls {
     /// Connects to the first member that accepts the connection.
-    async fn scheduler(&self) -> Result<Channel, Status> {
-        let mut connected = Err(Status::unavailable("the scheduler has no members"));
+    async fn scheduler(&self) -> Result<Channel, RecoveryCallError> {
+        let mut connected =
+            Err(RecoveryCallError::Unanswered("the scheduler has no members".into()));
         for address in &self.schedulers {
             if connected.is_err() {
                 connected = self.connect(address, self.timeout).await;
@@ -84,8 +115,12 @@ impl RecoveryCalls {
         connected
     }
 
-    async fn connect(&self, address: &str, timeout: Duration) -> Result<Channel, Status> {
-        let failed = |error| Status::unavailable(kiva_net::root_cause(&error));
+    async fn connect(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Channel, RecoveryCallError> {
+        let failed = |error| RecoveryCallError::Unanswered(kiva_net::root_cause(&error));
         let url = http::url(self.dialer.strip_https(address));
         let endpoint = ConnectionDeadlines::CONTROL.endpoint(url).map_err(failed)?.timeout(timeout);
         self.dialer.connect(&endpoint).await.map_err(failed)
@@ -100,9 +135,21 @@ impl RecoveryCalls {
     }
 }
 
-fn check(header: Option<ResponseHeader>) -> Result<(), Status> {
+fn call_error(status: Status) -> RecoveryCallError {
+    use tonic::Code::*;
+    let message = status.message().to_owned();
+    match status.code() {
+        Unimplemented | PermissionDenied | Unauthenticated | ResourceExhausted | DataLoss => {
+            RecoveryCallError::Refused(message)
+        }
+        FailedPrecondition => RecoveryCallError::Precondition(message),
+        _ => RecoveryCallError::Unanswered(message),
+    }
+}
+
+fn check(header: Option<ResponseHeader>) -> Result<(), RecoveryCallError> {
     let error = header.and_then(|header| header.error);
-    error.map_or(Ok(()), |error| Err(Status::failed_precondition(error.message)))
+    error.map_or(Ok(()), |error| Err(RecoveryCallError::Precondition(error.message)))
 }
 
 fn decode_replica(store: StoreId, replica: &SurvivingReplica) -> Option<ReplicaState> {

@@ -21,7 +21,7 @@ use kiva_server::clock::SystemClock;
 use kiva_server::config::SchedulerConfig;
 use kiva_server::runtime::{self, ShutdownTrigger};
 use kiva_server::scheduler::{self, RunningScheduler};
-use kiva_server::scheduler_client::{self, StoreRegistration};
+use kiva_server::scheduler_client;
 
 /// Engine that simulates a crash of its process at one of its operations.
 struct CrashingEngine {
@@ -107,20 +107,12 @@ impl TestScheduler {
                 .await;
         let (_, settings, placement) = joined.unwrap();
         let api = settings.api_version;
-        let store_info = StoreRegistration {
-            address: format!("{name}:1"),
-            status_address: format!("{name}:2"),
-            labels: Default::default(),
-            started_s: 1,
-            data_dir: PathBuf::new(),
-        };
-        let known = load_ident(&*engine.snapshot()).unwrap();
+        let describe = |id| kiva_scheduler::Store::new(id, format!("{name}:1"));
         let crashing = CrashingEngine {
             engine: engine.clone(),
             operations_left: AtomicUsize::new(operations),
         };
-        let settling =
-            scheduler_client::register_store(placement, store_info, known, api, Arc::new(crashing));
+        let settling = scheduler_client::register_store(&placement, &crashing, api, &describe);
         match AssertUnwindSafe(settling).catch_unwind().await {
             Ok(settled) => settled.map(|_| true).unwrap(),
             Err(payload) => {

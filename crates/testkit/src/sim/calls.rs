@@ -6,12 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
-use kiva_base::Clock;
+pub use kiva_base::clock::with_timeout;
 
 use super::Host;
 
@@ -150,27 +148,10 @@ impl<Q, A> Drop for CallGuard<Q, A> {
     }
 }
 
-/// Runs `future` until the clock has advanced by `limit`; returns `None`, and drops the future,
-/// when the time is up.
-pub async fn with_timeout<T>(
-    clock: &dyn Clock,
-    limit: Duration,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    let mut timer = clock.sleep(limit);
-    let mut future = pin!(future);
-    poll_fn(move |context| {
-        if let Poll::Ready(value) = future.as_mut().poll(context) {
-            return Poll::Ready(Some(value));
-        }
-        timer.as_mut().poll(context).map(|()| None)
-    })
-    .await
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Duration;
 
     use super::super::{SimExecutor, SimRng, SimTime};
     use super::*;

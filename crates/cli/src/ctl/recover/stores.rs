@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use kiva_base::StoreId;
 use kiva_client::{ApiVersion, Client, SettledTxn};
-use kiva_server::recovery::{PlannedRange, PlannedStep, StoreRecovery, StoreRecoveryError, Survey};
+use kiva_server::recovery::{PlannedRange, PlannedStep, StoreRecoveryError, Survey};
 use serde_json::json;
 
 use super::Consent;
@@ -42,7 +42,8 @@ pub(super) async fn run(
     let api_version = client.scheduler().api_version().await?;
     let options = kiva_client::Options { api_version, ..connection.options() };
     let client = connection.connect(options).await?;
-    let recovery = StoreRecovery::new(client.clone(), connection.dialer()?, connection.timeout);
+    let recovery =
+        kiva_server::recovery::connect(client.clone(), connection.dialer()?, connection.timeout);
     let recovery = recovery.await?;
     let lost = BTreeSet::from_iter(args.lost.iter().copied());
     let spinner = progress::counting().with_message("asking the stores for their replicas");

@@ -3,19 +3,14 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kiva_base::{
-    Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId,
-    Timestamp,
-};
+use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId, Timestamp};
 use kiva_engine::WriteBatch;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::state::{ClusterMeta, StateCommand};
-use kiva_scheduler::{
-    ClusterSettings, Error, Instruction, Member, RegionHeartbeat, Scheduler, Store, StoreState,
-};
+use kiva_scheduler::{ClusterSettings, Error, Instruction, Member, RegionHeartbeat, Scheduler, Store};
 
 use super::SimConfig;
 use super::message::StoreReply;
@@ -64,16 +59,7 @@ pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
     let cluster = ClusterId::new(7).expect("not zero");
     let meta = ClusterMeta { cluster, settings: ClusterSettings::default(), created_ms: 0 };
     let store = StoreId::new(900).expect("not zero");
-    let store = Store {
-        id: store,
-        address: "store:1".to_owned(),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
-        labels: Vec::new(),
-        version: String::new(),
-        start_timestamp: 0,
-    };
+    let store = Store::new(store, "store:1".into());
     let first = StateCommand::Bootstrap { store, region: Box::new(region(1)) };
     let member = |id: &StoreId| {
         StateCommand::PutMember(Member {

@@ -1,19 +1,17 @@
 //! Recovery of regions, from outside of the cluster: survey, fence, rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::future::join_all;
 use kiva_api::placement::{StoreInfo, StoreStatus};
-use kiva_base::{KeyRange, PeerId, RegionId, StoreId};
+use kiva_base::{Clock, KeyRange, PeerId, RegionId, StoreId};
 use kiva_client::{Client, SchedulerError};
-use kiva_net::Dialer;
-use kiva_raftstore::recovery::{Plan, PlannedStep, Unsettled, plan};
+use kiva_raftstore::recovery::{Plan, PlannedStep, Rebuild, ReplicaState, Unsettled, plan};
 use kiva_scheduler::limits::STORE_DISCONNECTED;
-use tokio::time::sleep;
-use tonic::{Code, Status};
 
-use super::grpc::RecoveryCalls;
 use crate::limits::{RECOVERY_SETTLE_TIME, RECOVERY_SURVEYS_MAX};
 
 /// Error of a recovery. Each step is atomic, so it can be run again.
@@ -41,12 +39,12 @@ pub enum StoreRecoveryError {
     #[error("{0}: wait, and check that no store runs on a directory from before a recovery")]
     Unsettled(#[from] Unsettled),
     /// A call has failed.
-    #[error("{what}: {}", status.message())]
+    #[error("{what}: {error}")]
     Call {
         /// Purpose of the call.
         what: String,
         /// Error of the call.
-        status: Status,
+        error: RecoveryCallError,
     },
 }
 
@@ -64,26 +62,49 @@ pub struct Survey {
     pub has_unknown_keys: bool,
 }
 
+/// Failure of a call during a recovery.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryCallError {
+    /// The process is gone, or another one has its address.
+    #[error("{0}")]
+    Unanswered(String),
+    /// The process runs, and cannot serve the call. It must not count as lost.
+    #[error("{0}")]
+    Refused(String),
+    /// The state of the cluster does not allow the call at present.
+    #[error("{0}")]
+    Precondition(String),
+}
+
+/// Calls of a recovery that clients lack.
+#[async_trait]
+pub trait RecoveryPort: Send + Sync {
+    /// Returns the replicas of a store.
+    async fn list_replicas(
+        &self,
+        store: &StoreInfo,
+    ) -> Result<Vec<ReplicaState>, RecoveryCallError>;
+    /// Replaces a replica of a store by new regions.
+    async fn rebuild(&self, store: &StoreInfo, rebuild: Rebuild) -> Result<(), RecoveryCallError>;
+    /// Allocates an id.
+    async fn allocate_id(&self) -> Result<u64, RecoveryCallError>;
+    /// Makes a silent store a tombstone.
+    async fn fence(&self, store: StoreId) -> Result<(), RecoveryCallError>;
+    /// Keeps the peers of a store's displaced log excluded.
+    async fn fence_log(&self, store: StoreId) -> Result<(), RecoveryCallError>;
+}
+
 /// Recovery of the regions of one cluster.
 pub struct StoreRecovery {
-    client: Client,
-    calls: RecoveryCalls,
+    /// Client of the cluster.
+    pub client: Client,
+    /// Connection to its stores and its scheduler.
+    pub calls: Box<dyn RecoveryPort>,
+    /// Clock for pauses.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl StoreRecovery {
-    /// Prepares the recovery of the client's cluster. `timeout` limits all calls but rebuilds.
-    pub async fn new(
-        client: Client,
-        dialer: Dialer,
-        timeout: Duration,
-    ) -> Result<Self, StoreRecoveryError> {
-        let mut list = client.scheduler().members().await?;
-        list.members.sort_by_key(|member| Some(member.id) != list.leader);
-        let schedulers = list.members.into_iter().flat_map(|member| member.client_urls).collect();
-        let calls = RecoveryCalls { dialer, cluster: list.cluster, schedulers, timeout };
-        Ok(Self { client, calls })
-    }
-
     /// Asks all stores for their replicas until two plans in a row agree. Changes nothing.
     ///
     /// Every store has to answer or to be in `lost`: one that is merely stopped may have the best
@@ -91,7 +112,7 @@ impl StoreRecovery {
     pub async fn survey(&self, lost: &BTreeSet<StoreId>) -> Result<Survey, StoreRecoveryError> {
         let mut before = self.survey_once(lost).await?;
         for _ in 1..RECOVERY_SURVEYS_MAX {
-            sleep(RECOVERY_SETTLE_TIME).await;
+            self.clock.sleep(RECOVERY_SETTLE_TIME).await;
             match (self.survey_once(lost).await?, before) {
                 (Ok(now), Ok(before)) if now.plan.has_same_steps(&before.plan) => return Ok(now),
                 (now, _) => before = now,
@@ -120,11 +141,11 @@ impl StoreRecovery {
                     replicas.extend(found);
                     survivors.insert(store.id, store);
                 }
-                Err(status) if is_refusal(&status) => {
-                    return Err(failed(format!("store {}", store.id))(status));
+                Err(error @ RecoveryCallError::Refused(_)) => {
+                    return Err(failed(format!("store {}", store.id))(error));
                 }
-                Err(status) => {
-                    absent.insert(store.id, format!("{}: {}", store.address, status.message()));
+                Err(error) => {
+                    absent.insert(store.id, format!("{}: {error}", store.address));
                 }
             }
         }
@@ -190,12 +211,10 @@ impl StoreRecovery {
         let mut waited = Duration::ZERO;
         loop {
             match self.calls.fence(store).await {
-                Err(status)
-                    if status.code() == Code::FailedPrecondition
-                        && waited <= STORE_DISCONNECTED => {}
+                Err(RecoveryCallError::Precondition(_)) if waited <= STORE_DISCONNECTED => {}
                 done => return done.map_err(failed(format!("cannot fence store {store}"))),
             }
-            sleep(pause).await;
+            self.clock.sleep(pause).await;
             waited += pause;
         }
     }
@@ -207,28 +226,19 @@ impl StoreRecovery {
             ids.push(self.allocate_ids().await.map_err(failed("cannot allocate ids".into()))?);
         }
         let store = &survey.survivors[&step.store];
-        let rebuilt = self.calls.rebuild(store, &step.to_rebuild(ids)).await;
+        let rebuilt = self.calls.rebuild(store, step.to_rebuild(ids)).await;
         rebuilt.map_err(failed(format!("store {}", store.id)))
     }
 
-    async fn allocate_ids(&self) -> Result<(RegionId, PeerId), Status> {
+    async fn allocate_ids(&self) -> Result<(RegionId, PeerId), RecoveryCallError> {
         let region = RegionId::new(self.calls.allocate_id().await?);
         let peer = PeerId::new(self.calls.allocate_id().await?);
-        region.zip(peer).ok_or_else(|| Status::internal("an id is 0"))
+        region.zip(peer).ok_or_else(|| RecoveryCallError::Refused("an id is 0".into()))
     }
 }
 
-/// Returns true for the answer of a running store, which must not count as lost.
-fn is_refusal(status: &Status) -> bool {
-    use Code::*;
-    matches!(
-        status.code(),
-        Unimplemented | PermissionDenied | Unauthenticated | ResourceExhausted | DataLoss
-    )
-}
-
-fn failed(what: String) -> impl FnOnce(Status) -> StoreRecoveryError {
-    move |status| StoreRecoveryError::Call { what, status }
+fn failed(what: String) -> impl FnOnce(RecoveryCallError) -> StoreRecoveryError {
+    move |error| StoreRecoveryError::Call { what, error }
 }
 
 fn describe_silent(stores: &BTreeMap<StoreId, String>) -> String {

@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kiva_base::Clock;
+use kiva_metrics::MetricsText;
 use kiva_raftlog::Log;
-use kiva_scheduler::node_report::{HungDisk, NodeReport};
 
-use super::MetricsText;
-use crate::clock::{ClusterClock, SystemClock};
+use crate::cluster_clock::ClusterClock;
 use crate::limits::DISK_HUNG_AFTER;
+use crate::node_report::{HungDisk, NodeReport};
 
 /// Observer of the Raft logs and the clock of one server.
-#[derive(Default)]
 pub struct MachineMonitor {
     /// Clock that follows the cluster time.
     pub clock: Arc<ClusterClock>,
@@ -24,6 +23,12 @@ pub struct MachineMonitor {
 }
 
 impl MachineMonitor {
+    /// Creates the observer of a machine with this system clock.
+    pub fn new(system: Arc<dyn Clock>) -> Self {
+        let clock = Arc::new(ClusterClock::new(system));
+        Self { clock, logs: Mutex::default(), was_hung: false.into() }
+    }
+
     /// Watches the writes of the log in the directory at `path`.
     pub fn add_log(&self, path: &Path, log: Log) {
         let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -32,7 +37,7 @@ impl MachineMonitor {
 
     /// Returns the disk on which a write has been waiting for [`DISK_HUNG_AFTER`], if any.
     pub fn hung_disk(&self) -> Option<HungDisk> {
-        let now = SystemClock.now();
+        let now = self.clock.now();
         let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         let waits = logs.iter().map(|(path, log)| (log.slow_store().longest_wait(now), path));
         let (waited, path) = waits.max().filter(|(waited, _)| *waited >= DISK_HUNG_AFTER)?;
@@ -47,10 +52,15 @@ impl MachineMonitor {
             (true, None) => tracing::info!("the disk responds again"),
             _ => {}
         }
-        NodeReport { wall_ms: Some(SystemClock.wall_ms()), hung_disk, ..NodeReport::default() }
+        NodeReport {
+            wall_ms: Some(self.clock.system.wall_ms()),
+            hung_disk,
+            ..NodeReport::default()
+        }
     }
 
-    pub(super) fn write_metrics(&self, out: &mut MetricsText) {
+    /// Writes the state of disks and clock.
+    pub fn write_metrics(&self, out: &mut MetricsText) {
         out.gauge("kiva_disk_hung", "1 while a write of the Raft log does not finish.")
             .sample(&[], u8::from(self.hung_disk().is_some()));
         out.gauge("kiva_clock_offset_seconds", "Lead of the system clock over the cluster time.")

@@ -1,4 +1,4 @@
-//! Clock of a node that follows the [cluster time](kiva_scheduler::cluster_time).
+//! Clock of a node that follows the [cluster time](crate::cluster_time).
 //!
 //! A store expires raw values by its clock, and deletes them. So a step of the system clock counts
 //! only once the scheduler has confirmed it. Between two answers the time runs on with the
@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment};
-use kiva_scheduler::cluster_time::{agree, offset_ms};
 
-use super::SystemClock;
+use crate::cluster_time::{agree, offset_ms};
 use crate::limits::CLUSTER_TIME_DELAY_MAX;
 
 /// System clock whose wall time is corrected by the scheduler.
-#[derive(Default)]
-pub struct ClusterClock<C = SystemClock> {
-    system: C,
+pub struct ClusterClock {
+    pub(crate) system: Arc<dyn Clock>,
     /// Wall time at the start of the monotonic clock; 0 before the first answer.
     wall_at_start_ms: AtomicU64,
     /// Lead of the system clock over the last answer.
@@ -28,9 +26,13 @@ pub struct ClusterClock<C = SystemClock> {
 
 /// View of a [`ClusterClock`] for deleting data: before the first answer its wall time is 0, at
 /// which nothing has expired.
-pub struct ConfirmedClock<C = SystemClock>(pub Arc<ClusterClock<C>>);
+pub struct ConfirmedClock(pub Arc<ClusterClock>);
 
-impl<C: Clock> ClusterClock<C> {
+impl ClusterClock {
+    pub(crate) fn new(system: Arc<dyn Clock>) -> Self {
+        Self { system, wall_at_start_ms: 0.into(), offset_ms: 0.into(), is_skewed: false.into() }
+    }
+
     /// Handles the time in the answer to a request that was `sent` then; 0 if it has none.
     pub fn on_cluster_time(&self, time_ms: u64, sent: Moment) {
         let now = self.system.now();
@@ -64,7 +66,7 @@ impl<C: Clock> ClusterClock<C> {
     }
 }
 
-impl<C: Clock> Clock for ClusterClock<C> {
+impl Clock for ClusterClock {
     fn now(&self) -> Moment {
         self.system.now()
     }
@@ -78,7 +80,7 @@ impl<C: Clock> Clock for ClusterClock<C> {
     }
 }
 
-impl<C: Clock> Clock for ConfirmedClock<C> {
+impl Clock for ConfirmedClock {
     fn now(&self) -> Moment {
         self.0.now()
     }
@@ -107,11 +109,12 @@ mod tests {
 
     #[test]
     fn a_step_of_the_system_clock_counts_once_the_cluster_confirms_it() {
-        let clock = ClusterClock::<ManualClock>::default();
-        clock.system.set_wall_ms(TIME_MS);
+        let system = Arc::new(ManualClock::default());
+        let clock = ClusterClock::new(system.clone());
+        system.set_wall_ms(TIME_MS);
         clock.on_cluster_time(TIME_MS + 20, clock.now());
-        clock.system.set_wall_ms(TIME_MS + HOUR_MS);
-        clock.system.advance(Duration::from_secs(1));
+        system.set_wall_ms(TIME_MS + HOUR_MS);
+        system.advance(Duration::from_secs(1));
         assert_eq!(clock.wall_ms(), TIME_MS + 1_000);
         clock.on_cluster_time(TIME_MS + 1_000, clock.now());
         assert_eq!((clock.wall_ms(), clock.offset_ms()), (TIME_MS + 1_000, 3_600_000));
@@ -121,12 +124,13 @@ mod tests {
 
     #[test]
     fn nothing_is_deleted_by_an_unconfirmed_clock() {
-        let clock = Arc::new(ClusterClock::<ManualClock>::default());
+        let system = Arc::new(ManualClock::default());
+        let clock = Arc::new(ClusterClock::new(system.clone()));
         let confirmed = ConfirmedClock(clock.clone());
         let sent = clock.now();
         clock.on_cluster_time(0, sent);
-        clock.system.advance(2 * CLUSTER_TIME_DELAY_MAX);
-        clock.system.set_wall_ms(TIME_MS + HOUR_MS);
+        system.advance(2 * CLUSTER_TIME_DELAY_MAX);
+        system.set_wall_ms(TIME_MS + HOUR_MS);
         clock.on_cluster_time(TIME_MS, sent);
         assert_eq!((clock.wall_ms(), confirmed.wall_ms()), (TIME_MS + HOUR_MS, 0));
         clock.on_cluster_time(TIME_MS, clock.now());

@@ -1,0 +1,93 @@
+//! Work of a running store with the scheduler: heartbeats, reports, and cleanup after transactions.
+
+mod cleanup;
+mod heartbeats;
+mod node_reports;
+mod requests;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use kiva_base::Clock;
+use kiva_base::clock::BoxFuture;
+use kiva_kv::{BlockingPool, Executor};
+use kiva_raftlog::Log;
+use kiva_raftlog::disk::Space;
+use kiva_raftstore::snapshot::SnapshotDir;
+use kiva_scheduler::Store;
+use kiva_scheduler::machine_monitor::MachineMonitor;
+
+use crate::limits::{SAFE_POINT_POLL_INTERVAL, STORE_HEARTBEAT_INTERVAL};
+use crate::port::{ClientFactory, SchedulerCalls};
+use crate::report_queue::ReportQueue;
+
+/// Agent of one store.
+pub struct StoreAgent {
+    /// Connection to the scheduler.
+    pub scheduler: Arc<dyn SchedulerCalls>,
+    /// The store as it has registered.
+    pub store: Store,
+    /// Executor of its commands.
+    pub executor: Executor,
+    /// Its Raft log.
+    pub log: Log,
+    /// Received snapshots; unused ones are removed with every heartbeat.
+    pub snapshots: SnapshotDir,
+    /// Reports and requests of the store loops.
+    pub queue: ReportQueue,
+    /// Clock and disks.
+    pub machine: Arc<MachineMonitor>,
+    /// Returns the capacity of the data directory.
+    pub disk_space: Box<dyn Fn() -> Space + Send + Sync>,
+    /// Threads that may wait for the disk.
+    pub pool: Arc<dyn BlockingPool>,
+    /// True while the scheduler drains this store.
+    pub is_draining: Arc<AtomicBool>,
+    /// Intervals.
+    pub options: AgentOptions,
+}
+
+/// Intervals of an agent, which a simulation shortens.
+#[derive(Clone, Copy, Debug)]
+pub struct AgentOptions {
+    /// Interval of store heartbeats without changes.
+    pub heartbeat_interval: Duration,
+    /// Interval at which the GC safe point is fetched.
+    pub safe_point_interval: Duration,
+}
+
+impl Default for AgentOptions {
+    fn default() -> Self {
+        Self {
+            heartbeat_interval: STORE_HEARTBEAT_INTERVAL,
+            safe_point_interval: SAFE_POINT_POLL_INTERVAL,
+        }
+    }
+}
+
+impl StoreAgent {
+    /// Reports the store, its regions and its machine, and passes operator steps to the store
+    /// loops. Returns when the store has to stop, because a recovery has declared it lost.
+    pub async fn report(&self) {
+        first_of([Box::pin(self.run_heartbeats()), Box::pin(self.report_node())]).await;
+    }
+
+    /// Deletes old versions, breaks deadlocks and resolves orphaned locks, forever.
+    pub async fn clean_up(&self, connect: ClientFactory) {
+        let orphans = Box::pin(self.resolve_orphan_locks(connect));
+        first_of([orphans, Box::pin(self.collect_garbage()), Box::pin(self.break_deadlocks())])
+            .await;
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        &*self.machine.clock
+    }
+}
+
+/// Runs tasks concurrently until one of them ends.
+async fn first_of<T, const N: usize>(tasks: [BoxFuture<'_, T>; N]) -> T {
+    FuturesUnordered::from_iter(tasks).next().await.expect("there is a task")
+}

@@ -1,0 +1,61 @@
+//! Reports of a store's versions and its machine. The answers have the cluster version, the cluster
+//! time, and the state of a drain.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use futures_channel::oneshot;
+use kiva_api::placement::VersionReport;
+use kiva_base::ClusterVersion;
+use kiva_raftstore::meta::raise_cluster_version;
+use kiva_scheduler::limits::VERSION_REPORT_INTERVAL;
+use kiva_scheduler::node_report::NodeReport;
+
+use super::StoreAgent;
+use crate::port::NodeVerdict;
+
+impl StoreAgent {
+    pub(super) async fn report_node(&self) {
+        let mut were_leaderless = BTreeSet::new();
+        loop {
+            let in_use = self.executor.cluster_version();
+            let versions = VersionReport { binary: ClusterVersion::CURRENT, in_use };
+            // An election that is over within a second is not worth a report.
+            let regions = BTreeSet::from_iter(self.executor.router().leaderless_regions());
+            let leaderless = regions.intersection(&were_leaderless).copied().collect();
+            were_leaderless = regions;
+            let sent = self.clock().now();
+            let machine = NodeReport { leaderless, ..self.machine.report() };
+            let answer = self.scheduler.report_node(self.store.id, versions, machine).await;
+            // An older leader lacks the call, and knows of no drain.
+            let NodeVerdict { time_ms, cluster_version, is_draining } = answer
+                .inspect_err(|error| tracing::debug!(%error, "versions not reported"))
+                .unwrap_or_default();
+            self.machine.clock.on_cluster_time(time_ms, sent);
+            match (self.is_draining.swap(is_draining, Ordering::Relaxed), is_draining) {
+                (false, true) => tracing::info!("draining: leaders move to other stores"),
+                (true, false) => tracing::info!("the drain has ended"),
+                _ => {}
+            }
+            if let Some(version) = cluster_version.filter(|version| *version > in_use) {
+                self.raise_version(version).await;
+            }
+            self.clock().sleep(VERSION_REPORT_INTERVAL).await;
+        }
+    }
+
+    /// Makes the version durable before anything is written that needs it.
+    async fn raise_version(&self, version: ClusterVersion) {
+        let engine = self.executor.router().engine().clone();
+        let (done, saved) = oneshot::channel();
+        self.pool.run(Box::new(move || drop(done.send(raise_cluster_version(&*engine, version)))));
+        match saved.await {
+            Ok(Ok(version)) => {
+                self.executor.raise_cluster_version(version);
+                tracing::info!(%version, "raised the cluster version");
+            }
+            Ok(Err(error)) => tracing::warn!(%error, "cannot save the cluster version"),
+            Err(oneshot::Canceled) => {}
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Cluster-wide garbage collection: the leading member advances the safe point, one round after
+//! another.
+//!
+//! ```text
+//!   now − gc-life-ms ──▶ limit by GC barriers ──▶ resolve older locks ──▶ safe point
+//! ```
+//!
+//! A running transaction holds the safe point back by its locks, whose TTL it renews. Stores fetch
+//! the new safe point and delete old versions independently ([`kiva_kv::gc`]).
+//!
+//! A client that runs its own garbage collection, such as TiDB, registers itself ([`GcCollector`]);
+//! only it knows how long old versions are needed, so there are no rounds then.
+//!
+//! The safe point stays once all writes lie below it: a scan for locks wakes every hibernating
+//! region, and there is nothing left to delete.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kiva_base::{Clock, Timestamp};
+use kiva_client::{ApiVersion, Client, TxnReadError};
+use kiva_scheduler::Scheduler;
+use kiva_scheduler::config::GcCollector;
+use kiva_txn::flaw::{self, TxnFlaw};
+
+use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
+
+/// Error of a round.
+pub type GcError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Surroundings of the rounds.
+#[async_trait]
+pub trait GcPort: Sync {
+    /// Allocates a timestamp from the oracle of the clients.
+    async fn timestamp(&self) -> Result<Timestamp, GcError>;
+    /// Returns the highest safe point that the registered transactions of clients allow.
+    async fn safe_point_max(&self) -> Result<Timestamp, GcError>;
+    /// Connects a client with a request timeout to the cluster.
+    async fn connect(&self, api: ApiVersion, timeout: Duration) -> Result<Client, GcError>;
+}
+
+/// Runs rounds, at least `interval_min` apart, during one term of the scheduler. Never returns.
+pub async fn run_rounds(
+    scheduler: &Scheduler,
+    port: &dyn GcPort,
+    clock: &dyn Clock,
+    interval_min: Duration,
+) {
+    let mut client = None;
+    let mut idle = GcIdleCheck::default();
+    let mut streak = FailureStreak::default();
+    // Time since the last round.
+    let mut passed = Duration::MAX;
+    loop {
+        // The settings may change at any time.
+        let config = scheduler.config();
+        let is_due = config.gc_collector == GcCollector::Scheduler
+            && !config.gc_life.is_zero()
+            && passed >= (config.gc_life / 4).min(GC_INTERVAL.end)
+            && scheduler.is_time_settled()
+            && scheduler.settings().api_version != ApiVersion::V1Ttl;
+        if is_due {
+            passed = Duration::ZERO;
+            let done =
+                advance_safe_point(scheduler, port, &mut client, &mut idle, config.gc_life).await;
+            client.take_if(|_| done.is_err());
+            // After a leader change a failed round is no problem.
+            let is_first = streak.is_first(done.is_err() && scheduler.is_open());
+            match done {
+                Ok(safe_point) => tracing::debug!(%safe_point, "advanced the GC safe point"),
+                Err(error) if is_first => {
+                    tracing::warn!(%error, "garbage collection failed: keeping old versions");
+                }
+                Err(error) => tracing::debug!(%error, "garbage collection failed again"),
+            }
+        }
+        clock.sleep(interval_min).await;
+        passed = passed.saturating_add(interval_min);
+    }
+}
+
+/// Advances the safe point as far as possible and returns it.
+async fn advance_safe_point(
+    scheduler: &Scheduler,
+    port: &dyn GcPort,
+    client: &mut Option<Client>,
+    idle: &mut GcIdleCheck,
+    gc_life: Duration,
+) -> Result<Timestamp, GcError> {
+    let now = port.timestamp().await?.physical_ms();
+    let life_ms = u64::try_from(gc_life.as_millis()).unwrap_or(u64::MAX);
+    let oldest_ms = now.saturating_sub(life_ms);
+    let safe_point = scheduler.safe_point().await?;
+    let target = Timestamp::new(oldest_ms, 0).min(scheduler.gc_limit());
+    if target <= safe_point
+        || oldest_ms <= scheduler.created_ms()
+        || idle.is_over(safe_point, scheduler.last_write_ms(), now)
+    {
+        return Ok(safe_point);
+    }
+    let target = target.min(port.safe_point_max().await?);
+    if target <= safe_point {
+        return Ok(safe_point);
+    }
+    if flaw::has(TxnFlaw::SafePointIgnoresLocks) {
+        return Ok(scheduler.collect_up_to(target).await?);
+    }
+    let api_version = scheduler.settings().api_version;
+    let client = match client {
+        Some(client) => client,
+        None => client.insert(port.connect(api_version, GC_TIMEOUT).await?),
+    };
+    let resolved = match client.resolve_locks(target).await {
+        // In API version 2 only a client of version 1 can resolve locks outside of keyspaces. Their
+        // keys sort before all others, so a refusal further on does no harm.
+        Err(TxnReadError::Refused(_)) if api_version == ApiVersion::V2 => {
+            let _ = port.connect(ApiVersion::V1, GC_TIMEOUT).await?.resolve_locks(target).await;
+            client.resolve_locks(target).await?
+        }
+        resolved => resolved?,
+    };
+    Ok(scheduler.collect_up_to(resolved).await?)
+}
+
+/// Detects the first of several consecutive failures, which is logged as a warning.
+#[derive(Default)]
+struct FailureStreak {
+    is_failing: bool,
+}
+
+impl FailureStreak {
+    /// True for a failure after a success.
+    fn is_first(&mut self, has_failed: bool) -> bool {
+        let was_failing = std::mem::replace(&mut self.is_failing, has_failed);
+        has_failed && !was_failing
+    }
+}
+
+/// Detects that there is nothing left to collect.
+#[derive(Default)]
+struct GcIdleCheck {
+    /// Start of the observation, in Unix milliseconds. Earlier writes may be unknown to this
+    /// member.
+    since_ms: Option<u64>,
+}
+
+impl GcIdleCheck {
+    /// True when all writes lie below the safe point. The last write that stores have reported is
+    /// from `written_ms`.
+    fn is_over(&mut self, safe_point: Timestamp, written_ms: u64, now_ms: u64) -> bool {
+        let since_ms = *self.since_ms.get_or_insert(now_ms);
+        safe_point.physical_ms() > written_ms.max(since_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_failure_in_a_row_is_reported() {
+        let mut streak = FailureStreak::default();
+        let is_reported = [false, true, true, false, true].map(|failed| streak.is_first(failed));
+        assert_eq!(is_reported, [false, true, false, false, true]);
+    }
+
+    #[test]
+    fn collection_ends_when_the_last_write_is_below_the_safe_point() {
+        let mut idle = GcIdleCheck::default();
+        let mut is_over =
+            |safe_point, written, now| idle.is_over(Timestamp::new(safe_point, 0), written, now);
+        assert!(!is_over(900, 0, 1_000), "another member may know of later writes");
+        assert!(!is_over(1_000, 0, 1_100));
+        assert!(is_over(1_001, 0, 1_101));
+        assert!(!is_over(1_001, 1_200, 1_300), "there is a new write");
+        assert!(is_over(1_201, 1_200, 1_400));
+    }
+}

@@ -1,0 +1,25 @@
+//! The control plane: protocols by which stores, the scheduler and tools keep a cluster together.
+//!
+//! | process | protocol |
+//! |---|---|
+//! | store | [`registration`] at its start, then the [`agent`]'s reports, with [`failover`] |
+//! | leader of the scheduler | rounds of [`gc`], the facts of the [`status`] |
+//! | `kiva ctl recover` | [`recovery`] of regions without a majority |
+//!
+//! Time comes from a [`Clock`](kiva_base::Clock), and other processes are behind ports. The servers
+//! implement these with gRPC, the simulator with its own network, so both run the same decisions.
+//! A protocol that never ends is stopped by dropping its future.
+
+pub mod agent;
+pub mod error;
+pub mod failover;
+pub mod gc;
+mod initial_regions;
+pub mod limits;
+pub mod port;
+pub mod recovery;
+pub mod registration;
+pub mod report_queue;
+mod signal;
+pub mod status;
+pub mod wire;

@@ -1,0 +1,61 @@
+//! Limits and timeouts, each with the reason for its value.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use kiva_scheduler::limits::STORE_DOWN_MS_MIN;
+
+/// Interval at which a store reports its lock waits to the scheduler. Most waits are shorter.
+pub const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Reported lock waits, those of the oldest transactions first: 200 KB. Deadlocks are detected by
+/// their youngest transaction, so with more waits some last until the lock timeout.
+pub const LOCK_WAITS_REPORTED_MAX: usize = 4_000;
+
+/// Wait for an answer of the scheduler after which a store asks the other members for the leader.
+pub const SCHEDULER_SLOW_CALL: Duration = Duration::from_millis(300);
+
+/// Interval of store heartbeats without changes. Leaders send the heartbeats of regions.
+pub const STORE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a store fetches the GC safe point.
+pub const SAFE_POINT_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Interval of searches for orphaned locks; a command that meets one starts a search at once.
+pub const ORPHANS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Concurrent resolutions of orphaned locks, by transaction. Each takes some calls, and longer only
+/// if a region has no leader.
+pub const ORPHANS_IN_FLIGHT_MAX: usize = 16;
+
+/// Timeout of a resolution; later searches find the locks again.
+pub const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval of checks whether the store has become slow or fast since its last heartbeat.
+pub const SLOWNESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Queued requests of store loops to the scheduler; further ones are dropped and repeated. Also the
+/// capacity of the heartbeat stream.
+pub const REPORTS_QUEUED_MAX: usize = 16 * 1024;
+
+/// Interval of warnings about stale replicas that are kept. Each asks again every few seconds.
+pub const STALE_REPLICA_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Time without a report after which a store whose heartbeat stream has ended counts as gone: one
+/// interval and a half.
+pub const REPORT_OVERDUE: Duration = Duration::from_millis(1_500);
+
+/// Shortest and longest interval between rounds of garbage collection. A round scans every region
+/// for locks, which wakes hibernating ones.
+pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(600);
+
+/// Timeout of one request in such a round. No client waits for it.
+pub const GC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time between two surveys of a recovery: enough for an election and a split.
+pub(crate) const RECOVERY_SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// Surveys after which a recovery gives up on a cluster that keeps changing.
+pub(crate) const RECOVERY_SURVEYS_MAX: u32 = 15;
+
+const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());

@@ -1,0 +1,101 @@
+//! Ports to the scheduler, and to the cluster as a client.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use kiva_api::placement::VersionReport;
+use kiva_base::clock::BoxFuture;
+use kiva_base::error::WaitFor;
+use kiva_base::{ClusterVersion, KeyRange, Region, RegionId, StoreId, Timestamp};
+use kiva_client::{ApiVersion, Client, ConnectError};
+use kiva_raftstore::lost_peers::LostPeers;
+use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
+use kiva_raftstore::split::NewRegionIds;
+use kiva_scheduler::log_loss::LogReport;
+use kiva_scheduler::node_report::NodeReport;
+use kiva_scheduler::{Store, StoreStats};
+
+use crate::error::CallResult;
+use crate::failover::MemberFailover;
+
+/// Connects a client with an API version and a request timeout to the local cluster.
+pub type ClientFactory = Box<
+    dyn Fn(ApiVersion, Duration) -> BoxFuture<'static, Result<Client, ConnectError>> + Send + Sync,
+>;
+
+/// Operator steps on a heartbeat stream.
+pub type CommandStream = BoxStream<'static, CallResult<PlacementCommand>>;
+
+/// Calls of a store to the scheduler. Each goes through [`MemberFailover::call`], and times out.
+#[async_trait]
+pub trait SchedulerCalls: Send + Sync {
+    /// Returns the choice among the scheduler's members.
+    fn members(&self) -> &MemberFailover;
+    /// Allocates an id.
+    async fn alloc_id(&self) -> CallResult<u64>;
+    /// Returns true if the cluster has its first region.
+    async fn is_bootstrapped(&self) -> CallResult<bool>;
+    /// Registers the first region. Has no effect if the cluster has one already.
+    async fn bootstrap(&self, store: Store, region: Region) -> CallResult<()>;
+    /// Registers a store.
+    async fn put_store(&self, store: Store) -> CallResult<()>;
+    /// Returns the region with this id.
+    async fn region(&self, id: RegionId) -> CallResult<Option<Region>>;
+    /// Returns the region that contains a stored key.
+    async fn region_with(&self, key: Bytes) -> CallResult<Option<Region>>;
+    /// Returns true if replicas are known to serve these keys.
+    async fn is_range_served(&self, range: KeyRange) -> CallResult<bool>;
+    /// Allocates ids for the new regions of a split.
+    async fn split_ids(&self, request: SplitIdRequest) -> CallResult<Vec<NewRegionIds>>;
+    /// Allocates a timestamp.
+    async fn timestamp(&self) -> CallResult<Timestamp>;
+    /// Returns the GC safe point.
+    async fn safe_point(&self) -> CallResult<Timestamp>;
+    /// Opens a heartbeat stream. The scheduler ends it when it has processed all `reports`.
+    async fn open_stream(
+        &self,
+        reports: BoxStream<'static, RegionReport>,
+    ) -> CallResult<CommandStream>;
+    /// Sends a store heartbeat. The only refusal that counts is that of a tombstone.
+    async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> CallResult<()>;
+    /// Reports the position at which the Raft log ends.
+    async fn report_log(&self, store: StoreId, report: LogReport) -> CallResult<LogVerdict>;
+    /// Reports the timestamp up to which all replicas can serve stale reads.
+    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> CallResult<()>;
+    /// Reports lock waits, and returns the cycles that this store should break.
+    async fn report_waits(
+        &self,
+        store: StoreId,
+        waits: Vec<WaitFor>,
+    ) -> CallResult<Vec<Vec<WaitFor>>>;
+    /// Reports the versions of a store, and the state of its machine.
+    async fn report_node(
+        &self,
+        store: StoreId,
+        versions: VersionReport,
+        machine: NodeReport,
+    ) -> CallResult<NodeVerdict>;
+}
+
+/// Answer of the scheduler to a log report.
+pub struct LogVerdict {
+    /// Peers of this store that may have lost votes and acknowledged entries.
+    pub lost_peers: LostPeers,
+    /// Id that the log has to save; zero for none.
+    pub log_id: u64,
+    /// Version of the cluster, unless the scheduler is too old to have one.
+    pub cluster_version: Option<ClusterVersion>,
+}
+
+/// Answer of the scheduler to a node report.
+#[derive(Default)]
+pub struct NodeVerdict {
+    /// Cluster time in Unix milliseconds; zero while it is unsettled.
+    pub time_ms: u64,
+    /// Version of the cluster.
+    pub cluster_version: Option<ClusterVersion>,
+    /// True while the scheduler drains the store.
+    pub is_draining: bool,
+}
