@@ -16,6 +16,7 @@ use kiva_base::clock::BoxFuture;
 use kiva_kv::{BlockingPool, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::Space;
+use kiva_raftstore::flaw::StoreFlaws;
 use kiva_raftstore::snapshot::SnapshotDir;
 use kiva_scheduler::Store;
 use kiva_scheduler::machine_monitor::MachineMonitor;
@@ -46,17 +47,19 @@ pub struct StoreAgent {
     pub pool: Arc<dyn BlockingPool>,
     /// True while the scheduler drains this store.
     pub is_draining: Arc<AtomicBool>,
-    /// Intervals.
+    /// Settings.
     pub options: AgentOptions,
 }
 
-/// Intervals of an agent, which a simulation shortens.
+/// Settings of an agent that only a simulation changes.
 #[derive(Clone, Copy, Debug)]
 pub struct AgentOptions {
     /// Interval of store heartbeats without changes.
     pub heartbeat_interval: Duration,
     /// Interval at which the GC safe point is fetched.
     pub safe_point_interval: Duration,
+    /// Seeded bugs of a test.
+    pub flaws: StoreFlaws,
 }
 
 impl Default for AgentOptions {
@@ -64,6 +67,7 @@ impl Default for AgentOptions {
         Self {
             heartbeat_interval: STORE_HEARTBEAT_INTERVAL,
             safe_point_interval: SAFE_POINT_POLL_INTERVAL,
+            flaws: StoreFlaws::NONE,
         }
     }
 }

@@ -13,7 +13,10 @@ use kiva_scheduler::operator_history::OperatorOutcome;
 use kiva_scheduler::upgrade::ClusterNode;
 use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
 use kiva_status::limits::ROWS_MAX;
-use kiva_status::{BarrierSummary, ClusterFacts, MachineFacts, MemberState, MemberSummary, OperatorSummary, RegionFacts, StoreLiveness, StoreSummary, VoterFacts};
+use kiva_status::{
+    BarrierSummary, ClusterFacts, MachineFacts, MemberState, MemberSummary, OperatorSummary,
+    RegionFacts, StoreLiveness, StoreSummary, VoterFacts,
+};
 
 use crate::limits::REPORT_OVERDUE;
 

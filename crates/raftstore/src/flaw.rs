@@ -101,6 +101,16 @@ pub enum StoreFlaw {
     LeaderMemoryLost,
     /// A leader is not told the timestamps of follower reads.
     FollowerReadTsLost,
+    /// A confirmed read takes its snapshot after the replica was deleted.
+    ReadOfDeletedReplica,
+    /// A store that starts from an older copy deletes its replicas at once.
+    ExcludedReplicaDeleted,
+    /// A voter is removed without an answer from a majority of the remaining ones.
+    VotersUnchecked,
+    /// The heartbeat stream stays with a scheduler member that other calls have left.
+    StreamStaysOnOldMember,
+    /// A peer without a leader is removed if the scheduler does not know its region yet.
+    UnreportedRegionRemoved,
 }
 
 /// Set of seeded bugs of a store.
@@ -115,7 +125,7 @@ pub(crate) fn has_no_tombstone(flaws: StoreFlaws, tombstone: &Tombstone) -> bool
 #[cfg(feature = "seeded-bugs")]
 impl StoreFlaw {
     /// Bugs found by the simulated cluster. The others have a test in `tests` that detects them.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 42] = [
         Self::ReadBeforeTermStart,
         Self::LeaseAcrossTransfer,
         Self::LeaseAfterPause,
@@ -153,5 +163,10 @@ impl StoreFlaw {
         Self::DigestOfLaterState,
         Self::SnapshotWithoutGcWatermark,
         Self::FollowerReadTsLost,
+        Self::ReadOfDeletedReplica,
+        Self::ExcludedReplicaDeleted,
+        Self::VotersUnchecked,
+        Self::StreamStaysOnOldMember,
+        Self::UnreportedRegionRemoved,
     ];
 }

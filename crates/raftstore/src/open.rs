@@ -13,6 +13,7 @@ use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_raftlog::{Damage, Log, OpenedLog};
 
 use crate::apply::ApplyLoop;
+use crate::flaw::StoreFlaw;
 use crate::gc_watermark::GcWatermark;
 use crate::lost_peers::LostPeers;
 use crate::mailbox::{Inbox, Mailbox, loop_of};
@@ -149,7 +150,8 @@ pub fn open(
         let is_dead = tombstones
             .get(&region)
             .is_some_and(|tombstone| peer.is_none_or(|peer| tombstone.covers(peer.id)));
-        if is_dead || peer.is_none() {
+        let deletes_lost = options.flaws.has(StoreFlaw::ExcludedReplicaDeleted);
+        if is_dead || peer.is_none_or(|peer| deletes_lost && lost_peers.contains(peer.id)) {
             finish_removal(&**engine, &record)?;
             continue;
         }

@@ -700,7 +700,11 @@ impl PeerFsm {
 
     /// Leaves the group for good, and answers all waiters.
     fn stop(&mut self, phase: PeerPhase, out: &mut Outbox) {
-        self.read_delegate.invalidate();
+        if self.flaws.has(StoreFlaw::ReadOfDeletedReplica) {
+            self.read_delegate.end_lease();
+        } else {
+            self.read_delegate.invalidate();
+        }
         self.hot.phase = phase;
         self.incoming_snapshot = None;
         let gone = RegionError::RegionNotFound { region: self.region.get() };

@@ -16,6 +16,8 @@ pub enum SchedulerFlaw {
     UnsavedSafePoint,
     /// Outdated region heartbeats are accepted.
     AcceptedStaleReport,
+    /// A silent store is banned for good when another one starts at its address.
+    AddressBansStore,
     /// A peer is removed before its replacement is added.
     RemovalBeforeAddition,
     /// Data moves to any store that has less, however small the difference.

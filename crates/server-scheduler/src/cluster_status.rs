@@ -10,7 +10,10 @@ use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::Scheduler;
 use kiva_server_rpc::runtime::blocking;
-use kiva_status::{ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity, diagnose};
+use kiva_status::{
+    ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity,
+    diagnose,
+};
 use tokio::time::timeout;
 
 use crate::limits::STORE_PROBE_TIMEOUT;

@@ -184,6 +184,13 @@ fn placement_keeps_all_replicas_and_settles() {
     pass(0..seeds().div_ceil(20), WorkloadKind::Placement);
 }
 
+/// Wrong directories, lost majorities and half-dead machines cost no acknowledged write, the status
+/// agrees with the facts, and every repair ends with a healthy cluster.
+#[test]
+fn the_cluster_survives_its_administrator() {
+    pass(0..seeds().div_ceil(5), WorkloadKind::Operations);
+}
+
 /// Two processes, because differences between processes must not matter.
 #[test]
 fn a_seed_gives_the_same_run_in_another_process() {

@@ -35,7 +35,13 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
         StoreFlaw::SnapshotKeepsOldRange
         | StoreFlaw::SplitKeepsRange
         | StoreFlaw::ApplyStateForgotten => WorkloadKind::Splits,
-        StoreFlaw::NewMemberToldRemoved => WorkloadKind::Membership,
+        StoreFlaw::ExcludedReplicaDeleted
+        | StoreFlaw::VotersUnchecked
+        | StoreFlaw::StreamStaysOnOldMember => WorkloadKind::Operations,
+        StoreFlaw::UnreportedRegionRemoved => WorkloadKind::Splits,
+        StoreFlaw::NewMemberToldRemoved | StoreFlaw::ReadOfDeletedReplica => {
+            WorkloadKind::Membership
+        }
         StoreFlaw::SnapshotWithoutGcWatermark | StoreFlaw::FollowerReadTsLost => WorkloadKind::Bank,
         _ => WorkloadKind::ALL[(seed % WorkloadKind::ALL.len() as u64) as usize],
     }
@@ -137,9 +143,12 @@ fn every_seeded_bug_of_placement_is_found() {
     }
     // The same bugs, with simulated stores.
     find_bugs(&SchedulerFlaw::IN_PLACEMENT, |flaw, seed| {
-        let change =
-            |config: &mut SimConfig| config.real_scheduler = Some(SchedulerFlaws::one(flaw));
+        let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
         failure(seed, WorkloadKind::Placement, Duration::from_secs(6), change)
+    });
+    find_bugs(&[SchedulerFlaw::AddressBansStore], |flaw, seed| {
+        let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
+        failure(seed, WorkloadKind::Operations, Duration::from_secs(20), change)
     });
 }
 

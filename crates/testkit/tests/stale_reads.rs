@@ -29,7 +29,7 @@ fn stale_reads_are_equal_and_final() {
             let mut config = SimConfig::random(&sim.rng);
             config.changes_members = kind == WorkloadKind::Membership;
             config.uses_transactions = true;
-            let mut cluster = SimCluster::new(&sim, config);
+            let mut cluster = SimCluster::new(&mut sim, config);
             let profile = kind.fault_profile(seed, FAULT_TIME);
             let summary =
                 run_workload(&mut cluster, &mut sim, &*kind.workload(), &profile, RECOVERY_TIME)?;

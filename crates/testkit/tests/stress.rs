@@ -115,7 +115,7 @@ impl StressCase {
         config.options.log_gc_ticks = 1;
         config.options.log_entries_max = self.compact.unwrap_or(128_000);
         let workload = Append::new(Options { clients: self.clients, ..Options::default() });
-        let mut cluster = SimCluster::new(&sim, config);
+        let mut cluster = SimCluster::new(&mut sim, config);
         let summary =
             run_workload(&mut cluster, &mut sim, &workload, &self.profile, RECOVERY_TIME)?;
         cluster.check_invariants().map_err(RunFailure)?;

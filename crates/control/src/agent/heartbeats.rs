@@ -8,6 +8,7 @@ use futures_channel::mpsc;
 use futures_util::TryStreamExt;
 use kiva_base::clock::with_timeout;
 use kiva_base::{KeyRange, RegionId, Timestamp};
+use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::placement::RegionReport;
 use kiva_scheduler::StoreStats;
 use kiva_scheduler::limits::{RESOLVED_TS_INTERVAL, SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT};
@@ -73,6 +74,9 @@ impl StoreAgent {
         let member = self.scheduler.members().choose().await?;
         let superseded = async {
             self.scheduler.members().superseded(member).await;
+            if self.options.flaws.has(StoreFlaw::StreamStaysOnOldMember) {
+                return std::future::pending().await;
+            }
             Err(broken("its member does not answer, or no longer leads"))
         };
         first_of([Box::pin(self.run_stream(latest, was_accepted)), Box::pin(superseded)]).await

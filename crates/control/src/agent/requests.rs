@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use kiva_base::{Moment, Peer, Region};
+use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{PlacementCommand, SplitIdRequest};
 
@@ -67,6 +68,9 @@ impl StoreAgent {
     ) -> CallResult<Option<PlacementCommand>> {
         if let Some(known) = self.scheduler.region(record.region.id).await? {
             return Ok(PlacementCommand::for_known_region(&known, peer));
+        }
+        if self.options.flaws.has(StoreFlaw::UnreportedRegionRemoved) {
+            return Ok(PlacementCommand::for_replaced_region(record, peer, u64::MAX));
         }
         let owner = self.scheduler.region_with(record.region.range.start().clone()).await?;
         // The region may have been reported between the two calls.

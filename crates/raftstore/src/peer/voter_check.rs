@@ -12,6 +12,7 @@ use kiva_raft::{MembershipChange, NodeId, Round, Term};
 
 use super::PeerFsm;
 use crate::command::ChangePeers;
+use crate::flaw::StoreFlaw;
 use crate::message::{AdminCommand, AdminRequest};
 use crate::options::Options;
 
@@ -56,7 +57,7 @@ impl PeerFsm {
         };
         let alive = check.voters.iter().filter(is_alive).count();
         let voters = check.voters.len();
-        if alive > voters / 2 {
+        if alive > voters / 2 || self.flaws.has(StoreFlaw::VotersUnchecked) {
             if let Some(check) = self.voter_check.take() {
                 self.execute_admin(check.request);
             }

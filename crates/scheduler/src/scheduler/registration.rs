@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::Scheduler;
 use crate::cluster::ClusterView;
 use crate::error::{Error, RequestError};
+use crate::flaw::SchedulerFlaw;
 use crate::state::{State, StateCommand};
 use crate::store::{Store, StoreState};
 
@@ -35,6 +36,17 @@ impl Scheduler {
             Some(StoreState::Offline) => StoreState::Offline,
             Some(StoreState::Up | StoreState::Replaced) | None => StoreState::Up,
         };
+        if self.shared.flaws.has(SchedulerFlaw::AddressBansStore) {
+            for other in self.stores().into_iter().map(|view| view.store) {
+                if other.address == store.address
+                    && other.id != store.id
+                    && !cluster.is_connected(other.id)
+                {
+                    let banned = Store { state: StoreState::Tombstone, ..other };
+                    self.save(&mut writer, StateCommand::PutStore(banned)).await?;
+                }
+            }
+        }
         let replaced = replaced_stores(&store, &self.shared.state(), &cluster)?;
         let id = store.id;
         for other in replaced {

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
 use kiva_base::codec::DecodeError;
-use kiva_proto::kivapb::{ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportVersionRequest, ReportVersionResponse, UpgradeResponse};
+use kiva_proto::kivapb::{
+    ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportVersionRequest,
+    ReportVersionResponse, UpgradeResponse,
+};
 use kiva_scheduler::wire;
 use tonic::Status;
 

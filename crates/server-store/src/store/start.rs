@@ -22,23 +22,25 @@ use kiva_kv::import::Importer;
 use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
 use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
-use kiva_raftlog::disk::{FileDisk, FileDiskOptions, Space};
 use kiva_raftlog::Log;
+use kiva_raftlog::disk::{FileDisk, FileDiskOptions, Space};
 use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
-use kiva_scheduler::cluster_clock::ConfirmedClock;
 use kiva_scheduler::Store;
+use kiva_scheduler::cluster_clock::ConfirmedClock;
 use kiva_server_rpc::access::UserTable;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
 use kiva_server_rpc::connection_memory::StoreAdmission;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::reachability::{AdvertisedAddress, warn_if_unreachable};
-use kiva_server_rpc::runtime::{BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn};
+use kiva_server_rpc::runtime::{
+    BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
+};
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_rpc::wake_batch::WakeBatch;
 use kiva_server_rpc::{REPORTED_VERSION, http};

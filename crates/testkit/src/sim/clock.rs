@@ -21,7 +21,7 @@ use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment};
 
 /// Unix time in milliseconds at which every simulation begins: 2023-11-14 22:13:20 UTC.
-const WALL_START_MS: u64 = 1_700_000_000_000;
+pub const WALL_START_MS: u64 = 1_700_000_000_000;
 
 /// Unit of clock rates: a clock that drifts by this many millionths stands still, or runs at double
 /// speed.

@@ -2,8 +2,8 @@
 //! seed.
 //!
 //! Every store runs the real code: its store loop, its apply loop, its Raft log on a simulated
-//! disk, `data` in the memory engine, and the executor of commands. Disks, clocks, the network and
-//! the scheduler are simulated.
+//! disk, `data` in the memory engine, the executor of commands, and the agent that talks to the
+//! scheduler. Disks, clocks and the network are simulated.
 //!
 //! ```text
 //!   clients ──RPCs──▶ store 1 ◀──Raft messages, snapshots──▶ store 2 …  each arrow: SimNetwork
@@ -16,14 +16,17 @@
 //! syncs a log, applies entries, or runs a background task or maintenance. Between steps, faults
 //! happen and clients are polled ([`super::runner`]).
 
+mod administrator;
 mod client;
 mod client_ports;
 mod config;
+mod control_ports;
 mod crash_injection;
 mod disk_faults;
 mod etcd_member;
+mod facts;
 mod final_state;
-mod gc;
+mod handle;
 mod invariants;
 mod key_coverage;
 mod large_txn;
@@ -31,11 +34,12 @@ mod machine;
 mod message;
 mod placement_changes;
 mod process;
-mod real_scheduler;
+mod random_placement;
 mod run_seed;
+mod scheduler;
 mod scheduler_member;
-mod scheduler_stub;
 mod single_key_txn;
+mod startup;
 mod store_checks;
 mod tso;
 
@@ -45,7 +49,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Clock, Moment, RegionId, StoreId};
-use kiva_raftstore::placement::PlacementCommand;
+use kiva_control::gc::run_rounds;
 use kiva_raftstore::wire;
 
 pub use self::config::SimConfig;
@@ -54,16 +58,17 @@ pub use self::run_seed::{WorkloadKind, simulate};
 use self::client::{RegionDirectory, SimClient, serve};
 use self::client_ports::SimPorts;
 use self::crash_injection::CrashInjector;
-use self::gc::{GcContext, SharedSafePoint, advance_safe_point};
+use self::handle::ClusterHandle;
 use self::invariants::InvariantChecker;
 use self::machine::Machine;
 use self::message::{ClusterMsg, RequestBody, SnapshotPacket, StoreReply, StoreRequest};
 use self::process::ProcessOutput;
-use self::real_scheduler::RealScheduler;
-use self::scheduler_stub::SchedulerStub;
+use self::random_placement::RandomPlacement;
+use self::scheduler::{REPLICAS, SimScheduler, accepted};
 use self::single_key_txn::SingleKeyTxnClient;
 use self::tso::SimTso;
 use super::calls::{CallId, RpcCall, RpcCalls};
+use super::executor::stall;
 use super::network::MessageCounts;
 use super::{
     Delivery, DiskFault, Fault, Host, LinkConditions, LocalClock, Probability, SimContext,
@@ -76,8 +81,8 @@ const REGION: RegionId = RegionId::new(1).expect("not zero");
 
 /// Host name of the scheduler.
 const SCHEDULER: Host = Host::Scheduler(1);
-/// Host name of the worker that advances the safe point.
-const GC_WORKER: Host = Host::Scheduler(2);
+/// Shortest interval of GC rounds.
+const GC_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Start of injected crashes that spare a majority: by then a leader is elected and clients are
 /// working.
@@ -97,9 +102,14 @@ pub struct SimCluster {
     snapshot_net: SimNetwork<SnapshotPacket>,
     /// RPCs among clients, stores and the scheduler.
     rpc_net: SimNetwork<ClusterMsg>,
-    scheduler: SchedulerStub,
+    scheduler: SimScheduler,
+    placement: RandomPlacement,
     tso: SimTso,
-    safe_point: SharedSafePoint,
+    handle: ClusterHandle,
+    /// Accurate clock of the clients.
+    clock: LocalClock,
+    /// True once the schedule of faults has ended.
+    have_faults_ended: bool,
     directory: RegionDirectory,
     calls: RpcCalls<StoreRequest, StoreReply>,
     spawner: SimSpawner,
@@ -111,8 +121,8 @@ pub struct SimCluster {
     crash_injector: CrashInjector,
     /// Requests to be cancelled by a disconnect of their callers.
     disconnects: BTreeMap<(Moment, TaskId), (Host, CallId)>,
-    disconnected: u64,
-    delayed_requests: u64,
+    /// Faults beside those of the schedule, by name.
+    counts: BTreeMap<&'static str, u64>,
 }
 
 /// Possible step of the cluster.
@@ -131,18 +141,17 @@ enum SimStep {
     BackgroundTask(usize),
     Maintenance(usize),
     ExpireStreams(usize),
-    Patrol,
+    Action,
 }
 
 impl SimCluster {
     /// Creates and bootstraps a cluster.
-    pub fn new(sim: &SimContext, config: SimConfig) -> Self {
+    pub fn new(sim: &mut SimContext, config: SimConfig) -> Self {
         let ids: Vec<_> =
             (1..=config.stores).map(|id| StoreId::new(id).expect("ids start at one")).collect();
         let directory = RegionDirectory::default();
-        let regions = config.split_keys.len() as u64 + 1;
-        let peers = regions * config.stores;
-        let scheduler = SchedulerStub::new(directory.clone(), ids.clone(), peers, regions, 1);
+        // Without a spare store a peer that has lost its log goes before its successor comes.
+        let keeps_voters = config.scheduler_places && !config.has_administrator;
         let mut cluster = Self {
             rng: sim.rng.stream("world"),
             time: sim.time.clone(),
@@ -150,9 +159,15 @@ impl SimCluster {
             raft_net: SimNetwork::new(sim.rng.stream("frames"), LinkConditions::GOOD),
             snapshot_net: SimNetwork::new(sim.rng.stream("streams"), LinkConditions::GOOD),
             rpc_net: SimNetwork::new(sim.rng.stream("door"), LinkConditions::GOOD),
-            scheduler,
+            scheduler: SimScheduler::new(7, sim.time.clock(), &config),
+            placement: RandomPlacement::new(
+                directory.clone(),
+                if keeps_voters { REPLICAS } else { 0 },
+            ),
             tso: SimTso::new(config.tso_clock_step),
-            safe_point: SharedSafePoint::default(),
+            handle: ClusterHandle::default(),
+            clock: sim.time.clock(),
+            have_faults_ended: false,
             directory,
             calls: RpcCalls::default(),
             spawner: sim.executor.spawner(Host::Simulator),
@@ -166,39 +181,33 @@ impl SimCluster {
                 config.injected_crash_modes.clone(),
             ),
             disconnects: BTreeMap::new(),
-            disconnected: 0,
-            delayed_requests: 0,
+            counts: BTreeMap::new(),
             config,
         };
         let regions = cluster.config.regions(&ids);
-        if let Some(flaws) = cluster.config.real_scheduler {
-            let clock: LocalClock = sim.time.clock();
-            cluster.scheduler.use_real_scheduler(RealScheduler::new(
-                Arc::new(clock),
-                &regions[0],
-                flaws,
-            ));
-        }
-        regions.iter().for_each(|region| cluster.directory.set(region.clone(), None));
         for id in ids {
             let rng = sim.rng.numbered_stream("machine", id.get());
-            let spawner = sim.executor.spawner(Host::Store(id));
-            let gc = GcContext {
-                safe_point: cluster.safe_point.clone(),
-                client: cluster.client_ports(GC_WORKER, 1_000 + id.get()).connect(),
-            };
-            let mut machine =
-                Machine::new(id, sim.time.clock(), gc, rng, spawner, cluster.calls.clone());
-            machine.bootstrap(&regions, &cluster.config);
-            machine.start(&cluster.config, sim.time.now(), &mut cluster.invariants);
+            let mut machine = Machine::new(Host::Store(id), sim.time.clock(), rng);
+            if !cluster.config.has_administrator {
+                machine.dir.id = id;
+                machine.bootstrap(&regions, &cluster.config);
+            }
             cluster.machines.push(machine);
         }
-        if let Some(lifetime) = cluster.config.version_lifetime {
-            let client = cluster.client_ports(GC_WORKER, 0).connect();
-            let task =
-                advance_safe_point(client, sim.time.clock(), sim.rng.stream("collect"), lifetime);
-            cluster.spawner.for_host(GC_WORKER).start("gc worker", task);
+        let ports = cluster.client_ports(SCHEDULER, 0);
+        if cluster.config.has_administrator {
+            let work =
+                administrator::run(ports.clone(), cluster.hosts(), sim.rng.stream("administrator"));
+            sim.executor.start(SCHEDULER, "administrator", work);
+        } else {
+            accepted(cluster.scheduler.adopt(&regions[0]));
+            regions.into_iter().for_each(|region| cluster.directory.set(region, None));
         }
+        cluster.hosts().into_iter().for_each(|host| cluster.start_process(host, sim));
+        cluster.start_patrol();
+        sim.executor.start(SCHEDULER, "GC rounds", async move {
+            run_rounds(&ports.leader().await, &ports, &ports.clock, GC_INTERVAL).await;
+        });
         cluster
     }
 
@@ -220,24 +229,29 @@ impl SimCluster {
         SimPorts {
             host,
             calls: self.calls.clone(),
-            directory: self.directory.clone(),
-            tso: self.tso.clone(),
-            safe_point: self.safe_point.clone(),
-            clock: self.time.clock(),
+            handle: self.handle.clone(),
+            clock: self.clock.clone(),
             spawner: self.spawner.for_host(host),
             rng: Arc::new(Mutex::new(self.rng.numbered_stream("door", number))),
         }
     }
 
-    fn position(host: Host) -> Option<usize> {
-        match host {
-            Host::Store(id) => Some(id.get() as usize - 1),
-            _ => None,
-        }
+    fn position(host: Host) -> usize {
+        let Host::Store(number) = host else { panic!("{host} is not the machine of a store") };
+        number.get() as usize - 1
+    }
+
+    /// Returns the machine that has the directory of a store.
+    fn store(&self, id: StoreId) -> Option<&Machine> {
+        self.machines.iter().find(|machine| machine.dir.id == id)
+    }
+
+    fn count(&mut self, fault: &'static str, count: u64) {
+        *self.counts.entry(fault).or_default() += count;
     }
 
     fn machine(&mut self, host: Host) -> &mut Machine {
-        let position = Self::position(host).expect("only stores have faults");
+        let position = Self::position(host);
         &mut self.machines[position]
     }
 
@@ -251,7 +265,7 @@ impl SimCluster {
             || (is_due(self.snapshot_net.next_at()) && take(SimStep::SnapshotPacket))
             || (is_due(self.rpc_net.next_at()) && take(SimStep::Message))
             || (is_due(self.next_disconnect()) && take(SimStep::Disconnect))
-            || (is_due(self.scheduler.patrol_at()) && take(SimStep::Patrol))
+            || (!self.handle.queue().is_empty() && take(SimStep::Action))
             || self.machines.iter().enumerate().any(|(position, machine)| {
                 if is_due(machine.next_crash_or_restart())
                     && take(SimStep::CrashOrRestart(position))
@@ -285,17 +299,21 @@ impl SimCluster {
         self.rpc_net.send(self.time.now(), from, to, ClusterMsg::Reply(call, reply));
     }
 
-    fn send_step(&mut self, to: Host, step: PlacementCommand, sim: &SimContext) {
-        self.trace(sim, SCHEDULER, format_args!("sends {step:?}"));
-        self.rpc_net.send(self.time.now(), SCHEDULER, to, ClusterMsg::SchedulerStep(step));
-    }
-
     fn execute(&mut self, step: SimStep, sim: &mut SimContext) {
         let now = self.time.now();
         match step {
             SimStep::SendRequests => {
                 while let Some(RpcCall { id, from, to, request }) = self.calls.next_request() {
-                    self.rpc_net.send(now, from, to, ClusterMsg::Request(id, Box::new(request)));
+                    let Host::Store(store) = to else { unreachable!("requests go to stores") };
+                    match self.store(store).map(|machine| machine.host) {
+                        Some(to) => self.rpc_net.send(
+                            now,
+                            from,
+                            to,
+                            ClusterMsg::Request(id, Box::new(request)),
+                        ),
+                        None => self.reply(to, from, id, StoreReply::Refused),
+                    }
                 }
             }
             SimStep::SendReplies => {
@@ -313,17 +331,14 @@ impl SimCluster {
             SimStep::Disconnect => {
                 if let Some(((_, task), (host, call))) = self.disconnects.pop_first() {
                     self.trace(sim, host, format_args!("aborts a disconnected request"));
-                    self.disconnected += 1;
+                    self.count("disconnected clients", 1);
                     self.running_commands.remove(&call);
                     sim.executor.drop_task(task);
                 }
             }
-            SimStep::Patrol => {
-                let alive = self.machines.iter().filter(|machine| machine.running().is_some());
-                let alive: Vec<_> = alive.map(|machine| machine.id).collect();
-                for (store, step) in self.scheduler.patrol(now, &alive) {
-                    self.send_step(Host::Store(store), step, sim);
-                }
+            SimStep::Action => {
+                let action = self.handle.queue().pop_front();
+                action.expect("an action is queued")(self, sim);
             }
             SimStep::CrashOrRestart(position) => self.crash_or_restart(position, sim),
             SimStep::Iterate(position) => self.iterate(position, sim),
@@ -381,7 +396,12 @@ impl SimCluster {
         self.trace(sim, host, format_args!("{action}"));
         let process = self.machines[position].process.as_mut().expect("the process is running");
         match run(process, &mut self.invariants) {
-            Ok(()) => self.maybe_crash(position),
+            Ok(()) => {
+                if process.events.contains(&process::PEER_DELETED) {
+                    self.check_last_copy();
+                }
+                self.maybe_crash(position);
+            }
             Err(error) => self.end_process(position, error, sim),
         }
     }
@@ -473,7 +493,9 @@ impl SimCluster {
         let has_ticked = local >= process.store.next_tick();
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
-        self.delayed_requests += std::mem::take(&mut process.delayed_count);
+        if let delayed @ 1.. = std::mem::take(&mut process.delayed_count) {
+            self.count("delayed requests", delayed);
+        }
         match output {
             Ok(output) => {
                 self.send(host, output);
@@ -487,22 +509,12 @@ impl SimCluster {
     fn send(&mut self, from: Host, output: ProcessOutput) {
         let now = self.time.now();
         for (to, frame) in output.frames {
-            self.raft_net.send(now, from, Host::Store(to), frame);
+            let Some(to) = self.store(to).map(|machine| machine.host) else { continue };
+            self.raft_net.send(now, from, to, frame);
         }
         for (to, packet) in output.snapshot_packets {
-            self.snapshot_net.send(now, from, Host::Store(to), packet);
-        }
-        for report in output.reports {
-            self.rpc_net.send(now, from, SCHEDULER, ClusterMsg::RegionReport(report));
-        }
-        for (record, peer) in output.stale_peer_checks {
-            self.rpc_net.send(now, from, SCHEDULER, ClusterMsg::StalePeerCheck(record, peer));
-        }
-        for request in output.split_requests {
-            self.rpc_net.send(now, from, SCHEDULER, ClusterMsg::SplitRequest(request));
-        }
-        if let Some(sent_at) = output.timestamp_request {
-            self.rpc_net.send(now, from, SCHEDULER, ClusterMsg::TimestampRequest(sent_at));
+            let Some(to) = self.store(to).map(|machine| machine.host) else { continue };
+            self.snapshot_net.send(now, from, to, packet);
         }
     }
 
@@ -521,7 +533,7 @@ impl SimCluster {
         let Some(Delivery { from, to, message, .. }) = self.snapshot_net.deliver(now) else {
             return;
         };
-        let Host::Store(from) = from else { return };
+        let from = self.machine(from).dir.id;
         self.trace(sim, to, format_args!("receives snapshot stream {}", message.stream));
         let machine = self.machine(to);
         let local = machine.clock.now();
@@ -535,37 +547,8 @@ impl SimCluster {
         match message {
             ClusterMsg::Request(call, request) => self.serve(from, to, call, *request, sim),
             ClusterMsg::Reply(call, reply) => self.calls.reply(call, reply),
-            ClusterMsg::RegionReport(report) => match self.scheduler.on_report(report, now) {
-                Ok(Some((store, step))) => {
-                    self.send_step(Host::Store(store), step, sim);
-                }
-                Ok(None) => {}
-                Err(error) => self.invariants.fail(error),
-            },
-            ClusterMsg::StalePeerCheck(record, peer) => {
-                if let Some(step) = self.scheduler.on_stale_peer_check(&record, peer) {
-                    self.send_step(Host::Store(peer.store), step, sim);
-                }
-            }
-            ClusterMsg::SplitRequest(request) => {
-                if let Some(step) = self.scheduler.on_split_request(&request) {
-                    self.send_step(from, step, sim);
-                }
-            }
-            ClusterMsg::TimestampRequest(sent_at) => {
-                let ts = match self.config.version_lifetime {
-                    // Clients draw timestamps from the same TSO.
-                    Some(_) => self.tso.draw(now, 1),
-                    None => self.tso.next(),
-                };
-                let reply = ClusterMsg::Timestamp(sent_at, ts);
-                self.rpc_net.send(now, SCHEDULER, from, reply);
-            }
-            ClusterMsg::Timestamp(sent_at, ts) => {
-                if let Some(process) = &self.machine(to).process {
-                    process.router.on_timestamp(sent_at, ts);
-                }
-            }
+            ClusterMsg::RegionReport(term, _) if term != self.scheduler.term => {}
+            ClusterMsg::RegionReport(_, report) => self.on_report(from, report, sim),
             ClusterMsg::SchedulerStep(step) => {
                 let hosts_scheduler = self.config.hosts_scheduler;
                 let Some(process) = &self.machine(to).process else { return };
@@ -574,7 +557,11 @@ impl SimCluster {
                         let removal = process.scheduler.clone().remove_member(member);
                         sim.executor.start(to, "member removal", removal);
                     }
-                    None => process.router.on_placement_command(step),
+                    None => drop(
+                        self.scheduler
+                            .stream(to)
+                            .map(|it| it.commands.unbounded_send(Ok(step)).is_ok()),
+                    ),
                 }
             }
         }
@@ -595,7 +582,7 @@ impl SimCluster {
                 | RequestBody::ScanChanges(_)
                 | RequestBody::RawSnapshot(_)
         );
-        let machine = &self.machines[Self::position(host).expect("requests go to stores")];
+        let machine = &self.machines[Self::position(host)];
         if let RequestBody::IsRunning(command) = request.body {
             if machine.running().is_some() {
                 let is_alive = self.running_commands.contains_key(&command);
@@ -616,7 +603,7 @@ impl SimCluster {
             self.running_commands.insert(call, (host, client));
         }
         let (replies, spawner) = (Arc::clone(&self.replies), sim.executor.spawner(host));
-        let task = sim.executor.start(host, "request", async move {
+        let work = async move {
             let reply = match (request, etcd) {
                 (StoreRequest { body: RequestBody::Etcd(call), .. }, Some(etcd)) => {
                     StoreReply::Etcd(Box::new(etcd.serve(*call).await))
@@ -630,7 +617,20 @@ impl SimCluster {
             };
             let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
             replies.push_back((host, client, call, reply));
-        });
+        };
+        let task =
+            if self.rng.happens(self.config.task_stalls) {
+                self.count("stalled tasks", 1);
+                let wake = [1, 1, 2, 3][self.rng.index(4)];
+                // A caller waits for a second, so only shorter stalls can show a wrong answer.
+                let longest_ms = [1_000, 1_000, 5_000][self.rng.index(3)];
+                let delay = Duration::from_millis(self.rng.number(300..longest_ms));
+                let clock = self.clock.clone();
+                sim.executor
+                    .start(host, "request", async move { stall(work, wake, delay, &clock).await })
+            } else {
+                sim.executor.start(host, "request", work)
+            };
         if self.rng.happens(self.config.disconnects) {
             let at = self.time.now() + crash_injection::log_uniform_delay(&mut self.rng, 18);
             self.disconnects.insert((at, task), (host, call));
@@ -640,12 +640,15 @@ impl SimCluster {
     fn recover_all(&mut self, sim: &mut SimContext) {
         let now = self.time.now();
         self.crash_injector.disable();
-        (self.config.request_delays, self.config.disconnects) =
-            (Probability::NEVER, Probability::NEVER);
+        self.have_faults_ended = true;
+        self.config.request_delays = Probability::NEVER;
+        self.config.disconnects = Probability::NEVER;
+        self.config.task_stalls = Probability::NEVER;
+
         self.raft_net.heal();
         self.snapshot_net.heal();
         self.set_links(&LinkConditions::GOOD);
-        self.scheduler.drop_goals();
+        self.placement.drop_goals();
         self.end_exclusions(sim);
         for machine in &mut self.machines {
             if machine.is_paused {
@@ -656,8 +659,8 @@ impl SimCluster {
             machine.clock.set_drift(0);
             machine.clear_faults();
             machine.recover(now);
-            machine.start(&self.config, now, &mut self.invariants);
         }
+        self.hosts().into_iter().for_each(|host| self.start_process(host, sim));
     }
 
     fn set_links(&mut self, link: &LinkConditions) {
@@ -728,8 +731,7 @@ impl SystemUnderTest for SimCluster {
         let crashes = self.machines.iter().filter_map(Machine::next_crash_or_restart);
         let networks =
             [self.raft_net.next_at(), self.snapshot_net.next_at(), self.rpc_net.next_at()];
-        let others = [self.next_disconnect(), self.scheduler.patrol_at()];
-        let others = networks.into_iter().chain(others).flatten();
+        let others = networks.into_iter().chain([self.next_disconnect()]).flatten();
         machines.chain(crashes).chain(others).min()
     }
 
@@ -744,14 +746,13 @@ impl SystemUnderTest for SimCluster {
             }
             Fault::StopProcess(host, StopMode::DiskLoss) => self.lose_disk(*host, sim),
             Fault::StopProcess(host, mode) => {
-                let position = Self::position(*host).expect("only stores have faults");
+                let position = Self::position(*host);
                 self.machines[position].stop(*mode, &mut self.invariants);
                 self.disconnect(*host, sim);
             }
             Fault::StartProcess(host) => {
                 sim.executor.resume(*host);
-                let position = Self::position(*host).expect("only stores have faults");
-                self.machines[position].start(&self.config, now, &mut self.invariants);
+                self.start_process(*host, sim);
             }
             Fault::PauseProcess(host) => {
                 // A stopped process cannot be paused.
@@ -790,14 +791,15 @@ impl SystemUnderTest for SimCluster {
             }
             Fault::Disk(host, fault) => self.machine(*host).inject_disk_fault(*fault, now),
             Fault::DiskRecovers(host) => {
-                let position = Self::position(*host).expect("only stores have faults");
+                let position = Self::position(*host);
                 let machine = &mut self.machines[position];
                 machine.recover(now);
                 if machine.failure.is_some() {
                     sim.executor.resume(*host);
-                    machine.start(&self.config, now, &mut self.invariants);
+                    self.start_process(*host, sim);
                 }
             }
+            Fault::ChangePlacement(_) if self.config.scheduler_places => {}
             Fault::ChangePlacement(seed) => self.change_placement(*seed),
             Fault::RecoverAll => self.recover_all(sim),
         }
@@ -812,7 +814,9 @@ impl SystemUnderTest for SimCluster {
     }
 
     fn check_settled(&self) -> Result<(), String> {
-        self.scheduler.check_real_scheduler()?;
+        if self.config.scheduler_places {
+            self.check_placement()?;
+        }
         self.check_converged()
     }
 
@@ -825,18 +829,17 @@ impl SystemUnderTest for SimCluster {
     fn fault_counts(&self) -> Vec<(&'static str, u64)> {
         let networks = [self.raft_net.counts(), self.snapshot_net.counts(), self.rpc_net.counts()];
         let sum = |of: fn(&MessageCounts) -> u64| networks.iter().map(of).sum();
-        vec![
+        let counts = [
             ("lost messages", sum(|counts| counts.lost)),
             ("delayed messages", sum(|counts| counts.delayed)),
             ("duplicated messages", sum(|counts| counts.duplicated)),
             ("reordered messages", sum(|counts| counts.reordered)),
             ("elections", self.invariants.leader_count()),
-            ("splits", self.scheduler.regions_created().saturating_sub(1)),
-            ("merges", self.scheduler.merges()),
+            ("splits", self.placement.regions_created().saturating_sub(1)),
+            ("merges", self.placement.merges()),
             ("injected crashes", self.crash_injector.crashes()),
-            ("disconnected clients", self.disconnected),
-            ("delayed requests", self.delayed_requests),
-        ]
+        ];
+        counts.into_iter().chain(self.counts.clone()).collect()
     }
 
     fn describe(&self) -> String {
@@ -845,8 +848,9 @@ impl SystemUnderTest for SimCluster {
             match &machine.process {
                 Some(process) => {
                     text += &format!(
-                        "{} {}\n",
+                        "{}, store {}, {}\n",
                         machine.host,
+                        machine.dir.id,
                         if process.is_idle() { "idle" } else { "busy" }
                     );
                     for status in process.store.statuses() {
@@ -856,8 +860,8 @@ impl SystemUnderTest for SimCluster {
                 None => text += &format!("{} is down: {:?}\n", machine.host, machine.failure),
             }
         }
-        for record in self.scheduler.records() {
-            let leader = self.scheduler.leader(record.region.id);
+        for record in self.placement.records() {
+            let leader = self.placement.leader(record.region.id);
             text += &format!("scheduler: {record:?}, leader {leader:?}\n");
         }
         text

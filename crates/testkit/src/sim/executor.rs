@@ -7,11 +7,13 @@
 //! at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::pin::Pin;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
+use kiva_base::Clock;
 use kiva_base::clock::BoxFuture;
 
 use super::{Host, SimRng};
@@ -205,6 +207,27 @@ impl SimSpawner {
     }
 }
 
+/// Runs `task`, but leaves it unpolled for `delay` after it was woken for the `wake`th time, like a
+/// thread that is not scheduled.
+pub async fn stall<T>(
+    task: impl Future<Output = T>,
+    mut wake: u64,
+    delay: Duration,
+    clock: &dyn Clock,
+) -> T {
+    let mut task = pin!(task);
+    let before = poll_fn(|context| {
+        let Some(left) = wake.checked_sub(1) else { return Poll::Ready(None) };
+        wake = left;
+        task.as_mut().poll(context).map(Some)
+    });
+    if let Some(output) = before.await {
+        return output;
+    }
+    clock.sleep(delay).await;
+    task.await
+}
+
 /// Waker that marks a task as ready.
 struct TaskWaker {
     id: TaskId,
@@ -223,10 +246,6 @@ impl Wake for TaskWaker {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use kiva_base::Clock;
-
     use super::super::SimTime;
     use super::*;
 

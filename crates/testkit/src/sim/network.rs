@@ -193,6 +193,19 @@ impl<M: Clone> SimNetwork<M> {
         self.schedule(now, &link, delivery);
     }
 
+    /// Draws the time that a message takes on a connection that repeats lost packets.
+    pub fn stream_delay(&mut self) -> Duration {
+        let link = &self.default_conditions;
+        let range = if self.rng.happens(link.long_delay_probability) {
+            &link.long_delay
+        } else if self.rng.happens(link.loss) || self.rng.happens(link.delay_probability) {
+            &link.delay
+        } else {
+            &link.latency
+        };
+        self.rng.duration(range)
+    }
+
     fn schedule(&mut self, now: Moment, link: &LinkConditions, delivery: Delivery<M>) {
         let mut due = now + self.rng.duration(&link.latency);
         let (is_late, is_very_late) = (

@@ -15,6 +15,7 @@ usage: sim [--seed N=1] [--seeds K=1] [--workload NAME|all] [--seconds N=30] [--
   --seeds     number of seeds
   --workload  WORKLOADS, or all of these in turn;
               bank, large-bank, lists: transactions;
+              operations: mistakes of an administrator, half-dead machines;
               feed: change feed;
               raw-snapshots: snapshots of raw keys;
               schedule (or scheduler): scheduler members;

@@ -4,6 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use kiva_api::placement::StoreDetail;
 use kiva_api::store::{
     ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
     ScanChanges,
@@ -14,14 +16,14 @@ use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
     StorePort, StoreStatus,
 };
-use kiva_client::{Client, Options, Ports, ReadFrom};
+use kiva_client::{ApiVersion, Client, Options, Ports, ReadFrom};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 
-use super::client::RegionDirectory;
-use super::gc::SharedSafePoint;
+use super::SimCluster;
+use super::handle::ClusterHandle;
 use super::message::{RequestBody, StoreReply, StoreRequest};
-use super::tso::SimTso;
+use super::scheduler::accepted;
 use crate::sim::calls::{CallId, RpcCalls, with_timeout};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::workload::manual_large_txn::LargeTxnRequest;
@@ -42,9 +44,7 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_millis(400), Duration::
 pub(super) struct SimPorts {
     pub(super) host: Host,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
-    pub(super) directory: RegionDirectory,
-    pub(super) tso: SimTso,
-    pub(super) safe_point: SharedSafePoint,
+    pub(super) handle: ClusterHandle,
     pub(super) clock: LocalClock,
     pub(super) spawner: SimSpawner,
     pub(super) rng: Arc<Mutex<SimRng>>,
@@ -58,7 +58,7 @@ impl SimPorts {
         let clock = Arc::new(ports.clock.clone());
         let ports =
             Ports { stores: ports.clone(), scheduler: ports.clone(), clock, spawn: ports.clone() };
-        let connected = poll_once(Client::with_ports(ports, options));
+        let connected = Client::with_ports(ports, options).now_or_never();
         connected
             .expect("the connection needs no request to the scheduler")
             .expect("the options are valid")
@@ -70,13 +70,13 @@ impl SimPorts {
 
     fn call_scheduler<T: Send + 'static>(
         &self,
-        answer: impl FnOnce(&Self) -> T + Send + 'static,
+        answer: impl FnOnce(&SimCluster) -> T + Send + 'static,
     ) -> SchedulerFuture<T> {
         let ports = self.clone();
         let mut rng = SimRng::from_seed(self.next_seed());
         Box::pin(async move {
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
-            let answer = answer(&ports);
+            let answer = ports.handle.run(|cluster, _| answer(cluster)).await;
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
             Ok(answer)
         })
@@ -127,15 +127,6 @@ impl SimPorts {
                 return answer.unwrap_or(StoreReply::Unknown);
             }
         }
-    }
-}
-
-fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
-    let mut future = std::pin::pin!(future);
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    match future.as_mut().poll(&mut context) {
-        std::task::Poll::Ready(output) => Some(output),
-        std::task::Poll::Pending => None,
     }
 }
 
@@ -310,18 +301,18 @@ pub(super) fn call_error(error: Error) -> CallError {
 
 impl SchedulerPort for SimPorts {
     fn timestamps(&self, count: u32) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(move |ports| ports.tso.draw(ports.clock.now(), count))
+        self.call_scheduler(move |cluster| cluster.tso.draw(cluster.time.now(), count))
     }
 
     fn region_by_key(&self, key: Bytes) -> SchedulerFuture<Option<RegionInfo>> {
-        self.call_scheduler(move |ports| {
-            ports.directory.all().into_iter().find(|it| it.region.contains(&key))
+        self.call_scheduler(move |cluster| {
+            cluster.directory.all().into_iter().find(|it| it.region.contains(&key))
         })
     }
 
     fn region_by_id(&self, id: RegionId) -> SchedulerFuture<Option<RegionInfo>> {
-        self.call_scheduler(move |ports| {
-            ports.directory.all().into_iter().find(|it| it.region.id == id)
+        self.call_scheduler(move |cluster| {
+            cluster.directory.all().into_iter().find(|it| it.region.id == id)
         })
     }
 
@@ -332,8 +323,8 @@ impl SchedulerPort for SimPorts {
         limit: u32,
     ) -> SchedulerFuture<Vec<RegionInfo>> {
         let range = kiva_base::KeyRange::new(start, end).expect("start and end are in order");
-        self.call_scheduler(move |ports| {
-            let mut found = ports.directory.all();
+        self.call_scheduler(move |cluster| {
+            let mut found = cluster.directory.all();
             found.retain(|it| it.region.range.overlaps(&range));
             found.sort_by(|a, b| a.region.range.start().cmp(b.region.range.start()));
             found.truncate(limit as usize);
@@ -342,20 +333,23 @@ impl SchedulerPort for SimPorts {
     }
 
     fn store(&self, id: StoreId) -> SchedulerFuture<Option<StoreInfo>> {
-        self.call_scheduler(move |_| {
-            Some(StoreInfo {
-                id,
-                address: format!("s{id}"),
-                state: StoreStatus::Up,
-                version: String::new(),
-                status_address: String::new(),
-                labels: Vec::new(),
-            })
-        })
+        self.call_scheduler(move |cluster| Some(describe(cluster, id)?.store))
+    }
+
+    fn describe_store(&self, id: StoreId) -> SchedulerFuture<Option<StoreDetail>> {
+        self.call_scheduler(move |cluster| describe(cluster, id))
+    }
+
+    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
+        Box::pin(std::future::ready(Ok(ApiVersion::V1)))
     }
 
     fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
-        self.call_scheduler(|_| Vec::new())
+        self.call_scheduler(|cluster| {
+            let all = cluster.scheduler.leader.stores().into_iter();
+            let all = all.filter_map(|view| Some(describe(cluster, view.store.id)?.store));
+            all.filter(|store| store.state != StoreStatus::Tombstone).collect()
+        })
     }
 
     fn members(&self) -> SchedulerFuture<MemberList> {
@@ -368,16 +362,29 @@ impl SchedulerPort for SimPorts {
     }
 
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(|ports| ports.safe_point.get())
+        self.call_scheduler(|cluster| accepted(cluster.scheduler.leader.safe_point()))
     }
 
     fn advance_safe_point(&self, to: Timestamp) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(move |ports| ports.safe_point.move_to(to))
+        self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.collect_up_to(to)))
     }
 
-    fn update_gc_barrier(&self, name: String, ts: Timestamp, _: i64) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(move |ports| ports.safe_point.set_barrier(name, ts))
+    fn update_gc_barrier(
+        &self,
+        name: String,
+        ts: Timestamp,
+        ttl: i64,
+    ) -> SchedulerFuture<Timestamp> {
+        self.call_scheduler(move |cluster| {
+            let leader = &cluster.scheduler.leader;
+            accepted(leader.update_service_safe_point(name.into(), ttl, ts)).0.safe_point
+        })
     }
+}
+
+fn describe(cluster: &SimCluster, store: StoreId) -> Option<StoreDetail> {
+    let found = cluster.scheduler.leader.describe_store(store.get()).ok()?;
+    StoreDetail::decode(kiva_scheduler::wire::describe_store_to_wire(&found)).ok()
 }
 
 impl Spawn for SimPorts {

@@ -35,10 +35,20 @@ pub struct SimConfig {
     pub hosts_scheduler: bool,
     /// The stores host the members of etcd's group, with these settings.
     pub etcd: Option<kiva_etcd::Options>,
-    /// Seeded bugs of the scheduler's members.
+    /// Seeded bugs of the scheduler.
     pub scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws,
-    /// Runs the real scheduler, with these seeded bugs, instead of the stub.
-    pub real_scheduler: Option<kiva_scheduler::flaw::SchedulerFlaws>,
+    /// The scheduler places the regions, instead of random draws.
+    pub scheduler_places: bool,
+    /// Time after which the scheduler replaces the peers of a silent store.
+    pub store_down: Duration,
+    /// Interval of store heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Stores start from empty directories, and an administrator makes mistakes.
+    pub has_administrator: bool,
+    /// There are no faults beside the administrator's, so the status has time to become right.
+    pub is_calm: bool,
+    /// Probability that the task of a request is woken, and then not polled for a long time.
+    pub task_stalls: Probability,
     /// Regions are split, at random and when they have grown.
     pub splits: bool,
     /// Lifetime of old versions; `None` disables garbage collection.
@@ -91,7 +101,11 @@ impl SimConfig {
             hosts_scheduler: false,
             etcd: None,
             scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws::NONE,
-            real_scheduler: None,
+            scheduler_places: false,
+            store_down: Duration::from_secs(3),
+            heartbeat_interval: Duration::from_secs(1),
+            has_administrator: false,
+            is_calm: false,
             splits: false,
             version_lifetime: None,
             recent_commits_size_max: 1 << 20,
@@ -103,6 +117,7 @@ impl SimConfig {
             spares_majority: false,
             injected_crash_modes: Vec::new(),
             tso_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
+            task_stalls: Probability::percent([0, 0, 2][rng.index(3)]),
         }
     }
 
@@ -152,6 +167,22 @@ impl SimConfig {
         });
     }
 
+    /// Adds an administrator. Half of the clusters have the product's own intervals.
+    pub fn add_administrator(&mut self, rng: &SimRng, is_calm: bool) {
+        self.has_administrator = true;
+        self.scheduler_places = true;
+        self.spares_majority = true;
+        self.is_calm = is_calm;
+        self.options.region_bounds = key_bounds(100);
+        self.options.safe_ts_ticks = Options::new(0).safe_ts_ticks;
+        // Simulated streams lose reports on poor links, and real ones do not.
+        self.options.report_ticks = if is_calm { Options::new(0).report_ticks } else { 40 };
+        if rng.stream("intervals").happens(Probability::percent(50)) {
+            self.store_down = kiva_scheduler::ScheduleConfig::default().store_down;
+            self.heartbeat_interval = kiva_control::limits::STORE_HEARTBEAT_INTERVAL;
+        }
+    }
+
     /// Enables garbage collection with a short version lifetime, so that reads of collected
     /// versions occur.
     pub fn enable_gc(&mut self, rng: &SimRng) {
@@ -165,9 +196,13 @@ impl SimConfig {
         let mut rng = rng.stream("splits");
         let keys = [10, 40, 1_000_000][rng.index(3)];
         self.splits = true;
-        self.options.region_bounds = SizeBounds {
-            max: Size { bytes: u64::MAX, keys },
-            piece: Size { bytes: u64::MAX, keys: keys * 7 / 10 },
-        };
+        self.options.region_bounds = key_bounds(keys);
+    }
+}
+
+fn key_bounds(keys: u64) -> SizeBounds {
+    SizeBounds {
+        max: Size { bytes: u64::MAX, keys },
+        piece: Size { bytes: u64::MAX, keys: keys * 7 / 10 },
     }
 }

@@ -2,6 +2,7 @@
 
 use super::SimCluster;
 use super::machine::Machine;
+use super::scheduler::accepted;
 use crate::sim::{Fault, Host, SimContext, StopMode, SystemUnderTest};
 
 impl SimCluster {
@@ -23,11 +24,11 @@ impl SimCluster {
     }
 
     pub(super) fn lose_disk(&mut self, host: Host, sim: &mut SimContext) {
-        let below = self.scheduler.peers_created() + 1;
+        let below = accepted(self.scheduler.leader.ids(1));
         let machine = self.machine(host);
-        let id = machine.id;
+        let id = machine.dir.id;
         machine.lose_disk(below);
-        self.scheduler.on_disk_lost(id, below);
+        self.placement.on_disk_lost(id, below);
         self.invariants.on_disk_lost(id, below);
         self.disconnect(host, sim);
     }
@@ -46,7 +47,7 @@ impl SimCluster {
     /// Returns true when every region certainly survives the loss of one disk: all peers are up and
     /// know the same members, and no membership change is pending.
     pub(super) fn tolerates_lost_disk(&self) -> bool {
-        let known = |region| self.scheduler.record(region);
+        let known = |region| self.placement.record(region);
         let is_stable = |machine: &Machine| {
             machine.running().is_some_and(|process| {
                 process.store.statuses().all(|status| {
@@ -58,8 +59,8 @@ impl SimCluster {
             })
         };
         self.machines.iter().all(|machine| !machine.is_excluded && is_stable(machine))
-            && !self.scheduler.has_goals()
+            && !self.placement.has_goals()
             && self.covers_all()
-            && self.scheduler.records().all(|it| self.scheduler.tolerates_lost_disk(it.region.id))
+            && self.placement.records().all(|it| self.placement.tolerates_lost_disk(it.region.id))
     }
 }

@@ -10,6 +10,7 @@ use kiva_raftstore::meta::{self, RegionRecord};
 
 use super::SimCluster;
 use super::invariants::has_orphaned_data;
+use super::scheduler::REPLICAS;
 use crate::sim::SimContext;
 
 impl SimCluster {
@@ -20,9 +21,10 @@ impl SimCluster {
             |record: &RegionRecord| !record.membership.is_joint() && record.merge.is_none();
         let is_idle = |machine: &super::Machine| machine.running().is_some_and(|it| it.is_idle());
         if !self.machines.iter().all(is_idle)
-            || self.scheduler.has_goals()
+            || self.placement.has_goals()
+            || self.scheduler.is_busy()
             || !self.covers_all()
-            || !self.scheduler.records().all(is_settled)
+            || !self.placement.records().all(is_settled)
         {
             return false;
         }
@@ -33,7 +35,7 @@ impl SimCluster {
             for status in process.store.statuses() {
                 // A peer that never had data has none to delete.
                 let Some(here) = &status.record else { continue };
-                let known = self.scheduler.record(here.region.id);
+                let known = self.placement.record(here.region.id);
                 if known.is_none_or(|it| it.region.peers.iter().all(|it| it.id != status.peer.id)) {
                     return false;
                 }
@@ -46,26 +48,24 @@ impl SimCluster {
                     && applied.windows(2).all(|pair| pair[0] == pair[1])
             })
         };
-        // Background tasks that never end: the member of the scheduler or of etcd on each store,
-        // the worker that advances the safe point, and on each store one that removes old versions
-        // and one that resolves abandoned locks.
+        // Tasks that never end: on each store its agent, and a member of the scheduler or of etcd;
+        // on the scheduler the patrol and the GC rounds.
         let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
         let members = if has_members { self.machines.len() } else { 0 };
-        let collectors =
-            if self.config.version_lifetime.is_some() { 2 * self.machines.len() + 1 } else { 0 };
-        self.scheduler.records().all(is_applied_everywhere)
-            && sim.executor.count_of(|host| !host.is_client()) == members + collectors
+        let others = self.machines.len() + 2;
+        self.placement.records().all(is_applied_everywhere)
+            && sim.executor.count_of(|host| !host.is_client()) == members + others
     }
 
     /// Checks that every store has exactly the regions that the scheduler expects, with the same
     /// data on all replicas, and no data of removed peers.
     pub(super) fn check_converged(&self) -> Result<(), String> {
         for machine in &self.machines {
-            let (host, view) = (machine.host, machine.engine.snapshot());
+            let (host, view) = (machine.host, machine.dir.engine.snapshot());
             let here = meta::load_regions(&*view).map_err(|error| error.to_string())?;
             let is_member = |(record, _): &(RegionRecord, _)| {
-                let known = self.scheduler.record(record.region.id);
-                known.is_some_and(|it| it.region.peer_on(machine.id).is_some())
+                let known = self.placement.record(record.region.id);
+                known.is_some_and(|it| it.region.peer_on(machine.dir.id).is_some())
             };
             if has_orphaned_data(&*view) || !here.iter().all(is_member) {
                 return Err(format!("{host} has data or metadata of a removed peer"));
@@ -82,12 +82,12 @@ impl SimCluster {
                 ));
             }
         }
-        for record in self.scheduler.records() {
+        for record in self.placement.records() {
             let region = &record.region;
-            let members = self.machines.iter().filter(|it| region.peer_on(it.id).is_some());
+            let members = self.machines.iter().filter(|it| region.peer_on(it.dir.id).is_some());
             let mut found = Vec::new();
             for machine in members {
-                let view = machine.engine.snapshot();
+                let view = machine.dir.engine.snapshot();
                 if self.config.uses_transactions {
                     self.invariants.check_stale_reads_are_final(&*view)?;
                 }
@@ -101,9 +101,21 @@ impl SimCluster {
         Ok(())
     }
 
+    /// Checks that the scheduler knows every region as it is, with all its replicas.
+    pub(super) fn check_placement(&self) -> Result<(), String> {
+        let mut reported = Vec::from_iter(self.placement.records().map(|it| it.region.clone()));
+        reported.sort_by(|one, other| one.range.start().cmp(other.range.start()));
+        let known = Vec::from_iter(self.scheduler.regions().iter().map(|it| it.region.clone()));
+        if known != reported {
+            return Err(format!("the scheduler has regions {known:?}, expected {reported:?}"));
+        }
+        let wrong = known.iter().find(|region| region.peers.len() != REPLICAS);
+        wrong.map_or(Ok(()), |region| Err(format!("wrong number of peers: {region:?}")))
+    }
+
     /// Returns true when the regions known to the scheduler cover every key exactly once.
     pub(super) fn covers_all(&self) -> bool {
-        let mut ranges: Vec<_> = self.scheduler.records().map(|it| &it.region.range).collect();
+        let mut ranges: Vec<_> = self.placement.records().map(|it| &it.region.range).collect();
         ranges.sort_by_key(|range| range.start().clone());
         let is_seamless = ranges.windows(2).all(|pair| pair[0].end() == pair[1].start());
         let is_open = |bound: Option<&Bytes>| bound.is_some_and(Bytes::is_empty);

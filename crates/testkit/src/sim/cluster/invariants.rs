@@ -15,6 +15,7 @@
 //! | at most one leaseholder per key | after every iteration |
 //! | stale reads are equal on all replicas and final | when the safe ts advances, at the end |
 //! | regions cover all keys in every version, without gap or overlap | when a region changes |
+//! | the last copy of a key is never deleted | after a deletion, when a store starts |
 //! | no data of removed peers remains | after it was deleted, at the end |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,7 @@ use super::key_coverage::KeyCoverage;
 /// Data is compared at every index that is a multiple of this.
 const COMPARISON_INTERVAL: u64 = 8;
 /// Milliseconds longer than any run.
-const AFTER_ANY_RUN_MS: u64 = 1 << 40;
+const AFTER_ANY_RUN_MS: u64 = 1 << 44;
 
 /// Creates a filter that skips data that a store may drop by itself, such as expired values; an
 /// option of `kiva_raftstore`.

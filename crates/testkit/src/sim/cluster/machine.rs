@@ -4,26 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{Clock, Moment, StoreId};
+use kiva_base::{Moment, StoreId};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
 use kiva_kv::{ApiVersion, GcCompactionFilter};
-use kiva_raftlog::Log;
 use kiva_raftlog::disk::{Disk, DiskFile, DiskOperation, FileName, MemoryDisk, OpenMode};
 use kiva_raftstore::meta;
-use kiva_raftstore::options::Options;
-use kiva_raftstore::snapshot::SnapshotDir;
 
-use super::SimConfig;
 use super::crash_injection::PlannedCrash;
-use super::etcd_member::EtcdConnection;
-use super::gc::{GcContext, remove_old_versions, resolve_abandoned_locks};
 use super::invariants::InvariantChecker;
-use super::message::{StoreReply, StoreRequest};
-use super::process::{ProcessOptions, StoreProcess};
-use super::scheduler_member;
-use crate::sim::calls::RpcCalls;
-use crate::sim::{DiskFault, Host, LocalClock, Probability, SimRng, SimSpawner, StopMode};
+use super::process::StoreProcess;
+use super::{SimConfig, scheduler_member};
+use crate::sim::{DiskFault, Host, LocalClock, Probability, SimRng, StopMode};
 
 /// Duration of a sync.
 const SYNC_TIME: std::ops::Range<Duration> = Duration::from_micros(100)..Duration::from_millis(5);
@@ -35,29 +27,22 @@ const NEVER: Duration = Duration::from_secs(1_000_000);
 
 /// Machine that runs one store.
 pub(super) struct Machine {
-    pub(super) id: StoreId,
     pub(super) host: Host,
     pub(super) clock: LocalClock,
-    /// Disk of the Raft log.
-    pub(super) log_disk: MemoryDisk,
-    /// Disk of received snapshots.
-    pub(super) snapshot_disk: MemoryDisk,
-    pub(super) engine: MemoryEngine,
-    /// Compaction filter of the engine.
-    compaction_filter: Arc<GcCompactionFilter>,
+    pub(super) dir: Directory,
+    /// The right directory, while the machine has another one.
+    pub(super) shelved: Option<Directory>,
+    /// True while the process registers, before it opens its replicas.
+    pub(super) is_starting: bool,
+    /// True while the administrator keeps the process stopped.
+    pub(super) is_held: bool,
     pub(super) process: Option<StoreProcess>,
     pub(super) is_paused: bool,
     /// True after a power failure: clients get no error from a closed connection.
     pub(super) has_lost_power: bool,
     /// Error that ended the process, if any.
     pub(super) failure: Option<String>,
-    /// Context of the tasks that resolve abandoned locks and remove old versions.
-    gc: GcContext,
     rng: SimRng,
-    /// Spawner of the store's background tasks.
-    spawner: SimSpawner,
-    /// RPCs to other stores.
-    calls: RpcCalls<StoreRequest, StoreReply>,
     extra_sync_time: Duration,
     is_log_stalled: bool,
     /// True while the engine stalls writes: committed entries wait.
@@ -70,39 +55,65 @@ pub(super) struct Machine {
     /// True when a received snapshot was damaged: the process may end when it reads it.
     has_damaged_snapshot: bool,
     /// Peers with ids below this were on an earlier disk.
-    lost_below: u64,
+    pub(super) lost_below: u64,
     /// True if the next start is taken for one from an older copy of the directory.
     pub(super) will_be_excluded: bool,
     /// True if the last start was: the process has excluded all its replicas.
     pub(super) is_excluded: bool,
 }
 
-impl Machine {
-    pub(super) fn new(
-        id: StoreId,
-        clock: LocalClock,
-        gc: GcContext,
-        rng: SimRng,
-        spawner: SimSpawner,
-        calls: RpcCalls<StoreRequest, StoreReply>,
-    ) -> Self {
-        let (engine, compaction_filter) = empty_engine(&clock);
-        Self {
-            id,
-            host: Host::Store(id),
-            clock,
-            log_disk: MemoryDisk::new(),
+/// Data directory of a store.
+pub(super) struct Directory {
+    /// Id of the store; [`UNREGISTERED`] before its first start.
+    pub(super) id: StoreId,
+    /// Disk of the Raft log.
+    pub(super) log_disk: MemoryDisk,
+    /// Disk of received snapshots.
+    pub(super) snapshot_disk: MemoryDisk,
+    pub(super) engine: MemoryEngine,
+    /// Compaction filter of the engine.
+    pub(super) filter: Arc<GcCompactionFilter>,
+}
+
+/// Id that no store gets.
+pub(super) const UNREGISTERED: StoreId = StoreId::new(u64::MAX).expect("not zero");
+
+impl Directory {
+    pub(super) fn empty(id: StoreId, clock: &LocalClock) -> Self {
+        let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V1, Arc::new(clock.clone())));
+        let engine = MemoryEngine::with_filter(filter.clone());
+        Self { id, log_disk: MemoryDisk::new(), snapshot_disk: MemoryDisk::new(), engine, filter }
+    }
+
+    /// Copies the durable contents. The process must be stopped.
+    pub(super) fn copy(&mut self) -> Self {
+        let durable = || Self {
+            id: self.id,
+            log_disk: self.log_disk.crash(&mut |_| 0),
             snapshot_disk: MemoryDisk::new(),
-            engine,
-            compaction_filter,
+            engine: self.engine.crash(0),
+            filter: self.filter.clone(),
+        };
+        let copy = durable();
+        *self = durable();
+        copy
+    }
+}
+
+impl Machine {
+    pub(super) fn new(host: Host, clock: LocalClock, rng: SimRng) -> Self {
+        Self {
+            host,
+            dir: Directory::empty(UNREGISTERED, &clock),
+            clock,
+            shelved: None,
+            is_starting: false,
+            is_held: false,
             process: None,
             is_paused: false,
             has_lost_power: false,
             failure: None,
-            gc,
             rng,
-            spawner,
-            calls,
             extra_sync_time: Duration::ZERO,
             is_log_stalled: false,
             is_write_stalled: false,
@@ -124,12 +135,22 @@ impl Machine {
             scheduler_member::bootstrap_records(&members, &mut batch);
         }
         regions.iter().for_each(|region| meta::save_initial_region(region.clone(), &mut batch));
-        self.engine.write(&batch).expect("the memory engine does not fail");
-        self.engine.flush().expect("the memory engine does not fail");
+        self.dir.engine.write(&batch).expect("the memory engine does not fail");
+        self.dir.engine.flush().expect("the memory engine does not fail");
     }
 
     pub(super) fn running(&self) -> Option<&StoreProcess> {
         self.process.as_ref().filter(|_| !self.is_paused)
+    }
+
+    /// Returns true while a write waits for a stalled disk.
+    pub(super) fn is_hung(&self) -> bool {
+        self.is_log_stalled && self.running().is_some_and(|it| it.sync_due().is_some())
+    }
+
+    /// Shelves the right directory, and puts another one in its place.
+    pub(super) fn mount(&mut self, wrong: Directory) {
+        self.shelved = Some(std::mem::replace(&mut self.dir, wrong));
     }
 
     /// Returns the process if its store loop can run. During a write stall it cannot, unless
@@ -148,81 +169,10 @@ impl Machine {
         self.planned_crash.map(|crash| crash.crash_at).into_iter().chain(self.restart_at).min()
     }
 
-    /// Starts the process on the surviving data. Does nothing while it runs.
-    pub(super) fn start(&mut self, config: &SimConfig, now: Moment, check: &mut InvariantChecker) {
-        if self.process.is_some() {
-            return;
-        }
-        self.failure = None;
-        (self.is_paused, self.has_lost_power) = (false, false);
-        self.is_excluded = std::mem::take(&mut self.will_be_excluded);
-        self.apply_crash();
-        match self.open(config, now) {
-            Ok(mut process) => {
-                if config.hosts_scheduler {
-                    let clock = Arc::new(self.clock.clone());
-                    process.scheduler = scheduler_member::start_member(
-                        &self.spawner,
-                        &process.router,
-                        clock,
-                        config,
-                    );
-                }
-                if let Some(etcd) = &process.etcd {
-                    let (calls, clock) = (self.calls.clone(), Arc::new(self.clock.clone()));
-                    etcd.start(&self.spawner, EtcdConnection { host: self.host, calls, clock });
-                }
-                if config.version_lifetime.is_some() {
-                    let (executor, clock) = (process.executor.clone(), self.clock.clone());
-                    let rng = SimRng::from_seed(self.rng.next_u64());
-                    let GcContext { safe_point, client } = self.gc.clone();
-                    let removal =
-                        remove_old_versions(executor.clone(), clock.clone(), safe_point, rng);
-                    self.spawner.start("gc", removal);
-                    let rng = SimRng::from_seed(self.rng.next_u64());
-                    let resolution = resolve_abandoned_locks(executor, clock, client, rng);
-                    self.spawner.start("lock resolution", resolution);
-                }
-                check.on_start(self.id, process.store.statuses());
-                self.process = Some(process);
-            }
-            Err(error) => self.failure = Some(error),
-        }
-    }
-
-    fn open(&mut self, config: &SimConfig, now: Moment) -> Result<StoreProcess, String> {
-        let local = self.clock.now();
-        let options = kiva_raftlog::Options { segment_size: config.segment_size };
-        let opened = Log::open(Arc::new(self.log_disk.clone()), options)
-            .map_err(|error| format!("{error:?}"))?;
-        if !opened.damage.is_empty() || !opened.unreadable.is_empty() {
-            return Err("the log is damaged without a disk fault".into());
-        }
-        let snapshot_dir = SnapshotDir::open(Arc::new(self.snapshot_disk.clone()), local)
-            .map_err(|error| error.to_string())?;
-        let process_options = ProcessOptions {
-            id: self.id,
-            options: Options { seed: self.rng.next_u64(), ..config.options.clone() },
-            engine: self.engine.clone(),
-            opened,
-            snapshot_dir,
-            clock: Arc::new(self.clock.clone()),
-            lost_below: if self.is_excluded { u64::MAX } else { self.lost_below },
-            etcd: config.etcd.clone(),
-            recent_commits_size_max: config.recent_commits_size_max,
-            applies_separately: config.applies_separately,
-            request_delays: config.request_delays,
-            rng: SimRng::from_seed(self.rng.next_u64()),
-            maintenance_at: now + self.rng.duration(&MAINTENANCE_INTERVAL),
-        };
-        let process = StoreProcess::start(process_options).map_err(|error| error.to_string())?;
-        self.compaction_filter.set_gc_watermark(process.router.gc_watermark());
-        Ok(process)
-    }
-
     /// Ends the process.
     pub(super) fn stop(&mut self, mode: StopMode, check: &mut InvariantChecker) {
         self.is_paused = false;
+        self.is_starting = false;
         self.clock.resume();
         self.has_lost_power |= mode == StopMode::PowerLoss;
         let Some(mut process) = self.process.take() else { return };
@@ -249,25 +199,25 @@ impl Machine {
 
     fn lose_power(&mut self) {
         let rng = &mut self.rng;
-        self.log_disk = self.log_disk.crash(&mut |count| rng.index(count));
-        self.snapshot_disk = self.snapshot_disk.crash(&mut |count| rng.index(count));
+        self.dir.log_disk = self.dir.log_disk.crash(&mut |count| rng.index(count));
+        self.dir.snapshot_disk = self.dir.snapshot_disk.crash(&mut |count| rng.index(count));
     }
 
     /// Schedules a power failure between two of the next operations on the log disk.
     pub(super) fn crash_mid_write(&mut self) {
-        self.log_disk.crash_after(self.rng.number(0..8));
+        self.dir.log_disk.crash_after(self.rng.number(0..8));
     }
 
     /// Cancels injected crashes.
     pub(super) fn clear_faults(&mut self) {
         (self.planned_crash, self.restart_at) = (None, None);
-        self.log_disk.crash_after(u64::from(u32::MAX));
+        self.dir.log_disk.crash_after(u64::from(u32::MAX));
         self.process.iter_mut().for_each(|process| process.request_delays = Probability::NEVER);
     }
 
     /// Returns true when the power failed between two disk operations.
     pub(super) fn is_crashed(&self) -> bool {
-        self.log_disk.is_crashed()
+        self.dir.log_disk.is_crashed()
     }
 
     /// Returns true when the process may end with an error and has to be restarted.
@@ -275,7 +225,7 @@ impl Machine {
         self.is_crashed() || self.has_damaged_snapshot
     }
 
-    fn apply_crash(&mut self) {
+    pub(super) fn apply_crash(&mut self) {
         if self.is_crashed() {
             self.lose_power();
         }
@@ -284,17 +234,15 @@ impl Machine {
     /// Loses unflushed writes: the engine has no WAL, so any of them may be missing, however the
     /// process ended.
     fn lose_unflushed(&mut self) {
-        let survivors = self.rng.index(self.engine.unsynced() + 1);
-        self.engine = self.engine.crash(survivors);
+        let survivors = self.rng.index(self.dir.engine.unsynced() + 1);
+        self.dir.engine = self.dir.engine.crash(survivors);
     }
 
     /// Replaces the disk by an empty one; peers with ids below `below` are lost.
     pub(super) fn lose_disk(&mut self, below: u64) {
         (self.is_paused, self.has_lost_power) = (false, true);
         self.process = None;
-        self.log_disk = MemoryDisk::new();
-        self.snapshot_disk = MemoryDisk::new();
-        (self.engine, self.compaction_filter) = empty_engine(&self.clock);
+        self.dir = Directory::empty(self.dir.id, &self.clock);
         self.lost_below = below;
     }
 
@@ -314,7 +262,7 @@ impl Machine {
     /// Makes the next sync fail if such a fault is pending.
     pub(super) fn arm_sync_failure(&mut self) {
         if std::mem::take(&mut self.fails_next_sync) {
-            self.log_disk.fail_next(DiskOperation::Sync);
+            self.dir.log_disk.fail_next(DiskOperation::Sync);
         }
     }
 
@@ -338,7 +286,7 @@ impl Machine {
             }
             DiskFault::WriteStall => self.is_write_stalled = true,
             DiskFault::SyncFailure => self.fails_next_sync = true,
-            DiskFault::Full => self.log_disk.set_capacity(0),
+            DiskFault::Full => self.dir.log_disk.set_capacity(0),
             DiskFault::BitFlip => self.damage_snapshot(),
         }
     }
@@ -350,8 +298,8 @@ impl Machine {
         self.fails_next_sync = false;
         // Without pending writes the armed sync failure has not triggered, and would hit the next
         // sync.
-        self.log_disk.clear_faults();
-        self.log_disk.set_capacity(u64::MAX);
+        self.dir.log_disk.clear_faults();
+        self.dir.log_disk.set_capacity(u64::MAX);
         if std::mem::take(&mut self.is_log_stalled)
             && let Some(process) = &mut self.process
         {
@@ -361,9 +309,9 @@ impl Machine {
 
     /// Flips a bit of a received snapshot. The store detects it when it reads the snapshot.
     fn damage_snapshot(&mut self) {
-        let names = self.snapshot_disk.list().unwrap_or_default();
+        let names = self.dir.snapshot_disk.list().unwrap_or_default();
         if let Some(name) = self.rng.choose(&names).cloned() {
-            flip_random_bit(&self.snapshot_disk, &name, &mut self.rng);
+            flip_random_bit(&self.dir.snapshot_disk, &name, &mut self.rng);
             self.has_damaged_snapshot = true;
         }
     }
@@ -372,7 +320,7 @@ impl Machine {
     /// that would look like a torn write, which recovery truncates silently. Returns the bit.
     pub(super) fn damage_log(&mut self) -> Option<BitPosition> {
         let mut bases = BTreeMap::new();
-        let inspection = kiva_raftlog::inspect(&self.log_disk, &mut |record| {
+        let inspection = kiva_raftlog::inspect(&self.dir.log_disk, &mut |record| {
             bases.insert(record.position.0 - record.offset, record.segment);
         });
         let (&first, _) = bases.first_key_value()?;
@@ -394,7 +342,7 @@ impl Machine {
 
     /// Flips one bit of the log.
     pub(super) fn flip_bit(&self, bit: &BitPosition) {
-        self.log_disk.flip_bit(&bit.file, bit.offset, bit.number);
+        self.dir.log_disk.flip_bit(&bit.file, bit.offset, bit.number);
     }
 }
 
@@ -403,11 +351,6 @@ pub(super) struct BitPosition {
     file: FileName,
     offset: u64,
     number: u8,
-}
-
-fn empty_engine(clock: &LocalClock) -> (MemoryEngine, Arc<GcCompactionFilter>) {
-    let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V1, Arc::new(clock.clone())));
-    (MemoryEngine::with_filter(filter.clone()), filter)
 }
 
 fn flip_random_bit(disk: &MemoryDisk, name: &FileName, rng: &mut SimRng) {

@@ -2,12 +2,9 @@
 
 use bytes::Bytes;
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
-use kiva_base::{EncodedKey, Key, KeyError, Moment, Peer, Region, Timestamp};
+use kiva_base::{EncodedKey, Key, KeyError, Peer, Region};
 use kiva_kv::CommandContext;
-use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
-use std::sync::Arc;
-
-use kiva_raftstore::meta::RegionRecord;
+use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
 use super::single_key_txn::{self, TxnReply};
 use crate::check::Value;
@@ -42,13 +39,9 @@ pub(super) enum PacketContent {
 pub(super) enum ClusterMsg {
     Request(CallId, Box<StoreRequest>),
     Reply(CallId, StoreReply),
-    RegionReport(RegionReport),
-    StalePeerCheck(Arc<RegionRecord>, Peer),
-    SplitRequest(SplitIdRequest),
+    /// Report to the scheduler of this term.
+    RegionReport(u64, RegionReport),
     SchedulerStep(PlacementCommand),
-    /// Request of a store for a timestamp, with the time of its clock.
-    TimestampRequest(Moment),
-    Timestamp(Moment, Timestamp),
 }
 
 /// Request of a client to a store.

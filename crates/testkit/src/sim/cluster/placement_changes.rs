@@ -13,25 +13,30 @@ impl SimCluster {
     /// Draws a placement change, and gives it to the scheduler.
     pub(super) fn change_placement(&mut self, seed: u64) {
         let mut rng = SimRng::from_seed(seed);
-        let regions: Vec<_> = self.scheduler.records().map(|it| it.region.id).collect();
+        let regions: Vec<_> = self.placement.records().map(|it| it.region.id).collect();
         let Some(&region) = rng.choose(&regions) else { return };
         if self.config.splits && rng.happens(Probability::percent(40)) {
             let keys = self.stored_keys(region);
             let key = rng.choose(&keys).map(kiva_kv::split::boundary);
-            key.into_iter().for_each(|key| self.scheduler.split(region, key));
+            key.into_iter().for_each(|key| self.placement.split(region, key));
         } else if rng.happens(self.config.merge_probability) {
-            self.scheduler.merge(region, rng.next_u64());
+            self.placement.merge(region, rng.next_u64());
         } else {
-            self.scheduler.change_placement(region, rng.next_u64(), self.config.changes_members);
+            self.placement.change_placement(
+                region,
+                rng.next_u64(),
+                self.config.changes_members,
+                &self.scheduler.leader,
+            );
         }
     }
 
     /// Returns the keys of a region that a store has.
     fn stored_keys(&self, region: RegionId) -> Vec<Bytes> {
-        let Some(record) = self.scheduler.record(region) else { return Vec::new() };
-        let holders = self.machines.iter().filter(|it| record.region.peer_on(it.id).is_some());
+        let Some(record) = self.placement.record(region) else { return Vec::new() };
+        let holders = self.machines.iter().filter(|it| record.region.peer_on(it.dir.id).is_some());
         let of = |machine: &Machine| {
-            let view = machine.engine.snapshot();
+            let view = machine.dir.engine.snapshot();
             // A short value is stored in its write record.
             let of_family = |cf| {
                 let mut pairs = view.iter(cf, &record.region.range, Order::Forward);

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Clock, Moment, StoreId};
+use kiva_control::report_queue::ReportQueue;
 use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
 use kiva_kv::{BlockingPool, Executor};
@@ -34,12 +35,12 @@ use kiva_raftstore::message::{
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open::{self, OpenedStore};
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{RegionReport, SplitIdRequest};
+use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
 use kiva_raftstore::snapshot::{ReceiveStart, SnapshotBuilder, SnapshotDir, SnapshotReceiver};
 use kiva_raftstore::store::StoreLoop;
 use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
-use kiva_raftstore::{log_gc, meta, wire};
+use kiva_raftstore::{log_gc, wire};
 
 use super::crash_injection::log_uniform_delay;
 use super::etcd_member::SimEtcdMember;
@@ -52,6 +53,9 @@ use crate::sim::{Probability, SimRng};
 const FRAME_MAX: usize = 1024 * 1024;
 /// Time after which a stalled snapshot stream counts as broken.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Event after the deletion of a replica.
+pub(super) const PEER_DELETED: &str = "deleted the data of a peer";
 
 /// Delay of a request while its thread is descheduled.
 const REQUEST_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(2);
@@ -67,6 +71,8 @@ pub(super) struct StoreProcess {
     pub(super) scheduler: MemberScheduler,
     /// Member of etcd's group, if the stores host it.
     pub(super) etcd: Option<SimEtcdMember>,
+    /// Reports and requests for the agent.
+    pub(super) queue: ReportQueue,
     pub(super) inbox: Inbox,
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
@@ -103,6 +109,8 @@ struct LogJob {
 }
 
 struct PendingSync {
+    /// Start of the write by the local clock.
+    began: Moment,
     due: Moment,
     written: UnsyncedWrite,
     jobs: Vec<LogJob>,
@@ -128,14 +136,10 @@ pub(super) type ProcessError = String;
 pub(super) struct ProcessOutput {
     pub(super) frames: Vec<(StoreId, Bytes)>,
     pub(super) snapshot_packets: Vec<(StoreId, SnapshotPacket)>,
-    pub(super) reports: Vec<RegionReport>,
-    pub(super) stale_peer_checks: Vec<(Arc<meta::RegionRecord>, kiva_base::Peer)>,
-    pub(super) split_requests: Vec<SplitIdRequest>,
-    pub(super) timestamp_request: Option<Moment>,
 }
 
 /// Thread pool that runs each job at once, on the caller's thread.
-struct InlinePool;
+pub(super) struct InlinePool;
 
 impl BlockingPool for InlinePool {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
@@ -151,7 +155,7 @@ pub(super) struct ProcessOptions {
     pub(super) opened: OpenedLog,
     pub(super) snapshot_dir: SnapshotDir,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) lost_below: u64,
+    pub(super) lost_peers: LostPeers,
     pub(super) etcd: Option<kiva_etcd::Options>,
     pub(super) recent_commits_size_max: usize,
     pub(super) applies_separately: bool,
@@ -164,7 +168,7 @@ impl StoreProcess {
     pub(super) fn start(process_options: ProcessOptions) -> Result<Self, open::OpenStoreError> {
         let ProcessOptions { id, options, engine, opened, snapshot_dir, clock, .. } =
             process_options;
-        let lost = LostPeers::below(process_options.lost_below);
+        let lost = process_options.lost_peers;
         let port: Arc<dyn Engine> = Arc::new(engine.clone());
         let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
         let (seed, router) = (options.seed, assembly.router.clone());
@@ -188,6 +192,7 @@ impl StoreProcess {
             executor,
             scheduler: MemberScheduler::default(),
             etcd,
+            queue: ReportQueue::default(),
             inbox,
             log,
             snapshot_dir,
@@ -291,9 +296,14 @@ impl StoreProcess {
         let outbox = self.store.end();
         let mut output = ProcessOutput::default();
         let Outbox { log, after_sync, envelopes, snapshots, apply, tasks, .. } = outbox;
-        (output.reports, output.stale_peer_checks, output.split_requests) =
-            (outbox.reports, outbox.stale_peer_checks, outbox.split_id_requests);
-        output.timestamp_request = outbox.request_timestamp;
+        let queue = &mut self.queue;
+        outbox.reports.into_iter().for_each(|it| queue.report_region(it));
+        outbox
+            .stale_peer_checks
+            .into_iter()
+            .for_each(|(it, peer)| queue.check_stale_peer(it, peer));
+        outbox.split_id_requests.into_iter().for_each(|it| queue.request_split_ids(it));
+        outbox.request_timestamp.into_iter().for_each(|it| queue.request_timestamp(it));
         if !log.is_empty() {
             self.log_jobs.push(LogJob { batch: log, after_sync });
         } else if !after_sync.is_empty() {
@@ -405,13 +415,18 @@ impl StoreProcess {
         for job in &jobs {
             last = Some(self.log.write(&job.batch).map_err(|error| format!("{error:?}"))?);
         }
-        self.unsynced = last.map(|written| PendingSync { due, written, jobs });
+        let began = self.executor.clock().now();
+        self.log.slow_store().begin_wait(began);
+        self.unsynced = last.map(|written| PendingSync { began, due, written, jobs });
         Ok(())
     }
 
     /// Completes the sync of the written batches.
     pub(super) fn sync_log(&mut self) -> Result<(), ProcessError> {
-        let Some(PendingSync { written, jobs, .. }) = self.unsynced.take() else { return Ok(()) };
+        let Some(PendingSync { began, written, jobs, .. }) = self.unsynced.take() else {
+            return Ok(());
+        };
+        self.log.slow_store().end_wait(began, self.executor.clock().now());
         self.log.sync(&written).map_err(|error| format!("{error:?}"))?;
         for job in jobs {
             self.mailbox.send(StoreMsg::Synced(job.after_sync));
@@ -431,7 +446,7 @@ impl StoreProcess {
         }
         self.events.push(match done {
             ApplyResult::SnapshotInstalled { .. } => "installed a snapshot",
-            ApplyResult::PeerDestroyed { .. } => "deleted the data of a peer",
+            ApplyResult::PeerDestroyed { .. } => PEER_DELETED,
             ApplyResult::SplitFlushed(_) => "created peers",
             ApplyResult::Notify(..) | ApplyResult::MergeStepDone { .. } => {
                 "notified the store loop"

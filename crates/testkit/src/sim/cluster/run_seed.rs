@@ -17,6 +17,9 @@ use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Wo
 
 /// Time that the cluster has to recover after the last fault.
 const RECOVERY_TIME: Duration = Duration::from_secs(40);
+/// Time in which the administrator finishes the last incident.
+const INCIDENT_TIME_MAX: Duration = Duration::from_secs(400);
+
 /// Time after which the stores drop a raw snapshot whose release was lost.
 const SNAPSHOT_TTL: Duration = Duration::from_secs(120);
 
@@ -49,6 +52,8 @@ pub enum WorkloadKind {
     Lists,
     /// Lists, with splits, placed by the real scheduler.
     Placement,
+    /// Lists, on a cluster that bootstraps itself and has a careless administrator.
+    Operations,
     /// Requests to the scheduler; its members run on the stores.
     Scheduler,
     /// Keys, leases and watches of etcd's API; its members run on the stores.
@@ -79,6 +84,7 @@ impl WorkloadKind {
         Self::ALL
             .into_iter()
             .chain([Self::Bank, Self::LargeBank, Self::Lists, Self::Placement, Self::Scheduler])
+            .chain([Self::Operations])
             .chain([Self::Feed, Self::RawSnapshots, Self::Etcd])
             .find(|kind| kind.name() == name)
     }
@@ -99,6 +105,7 @@ impl WorkloadKind {
             Self::RawSnapshots => "raw-snapshots",
             Self::Lists => "lists",
             Self::Placement => "place",
+            Self::Operations => "operations",
             Self::Scheduler => "schedule",
             Self::Etcd => "etcd",
         }
@@ -112,6 +119,10 @@ impl WorkloadKind {
             }
             Self::Append | Self::Splits | Self::Merges | Self::Placement => {
                 Box::new(Append::new(workload::append::Options::default()))
+            }
+            Self::Operations => {
+                let pause = Duration::ZERO..Duration::from_millis(150);
+                Box::new(Append::new(workload::append::Options { pause, ..Default::default() }))
             }
             Self::Bank => Box::new(Bank::new(workload::bank::Options::default())),
             Self::LargeBank => {
@@ -169,8 +180,10 @@ impl WorkloadKind {
         }
         match self {
             Self::Register | Self::Append => {}
-            Self::Placement => {
-                profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
+            Self::Operations if is_calm(seed) => return FaultProfile::none(fault_duration),
+            Self::Placement | Self::Operations => {
+                // Nobody sets a clock right again, so the status would keep warning.
+                profile.clock_jumps.take_if(|_| self == Self::Operations);
                 // Stores that are down for long enough are replaced.
                 profile.down_max = 1;
                 profile.disk_fault_kinds.retain(|fault| *fault != DiskFault::BitFlip);
@@ -205,6 +218,11 @@ impl WorkloadKind {
         }
         profile
     }
+}
+
+/// Returns true for the seeds in which the administrator causes the only faults.
+fn is_calm(seed: u64) -> bool {
+    seed.is_multiple_of(2)
 }
 
 /// Runs a seed: injects faults for `fault_duration`, then waits until the cluster has settled.
@@ -267,7 +285,10 @@ pub fn simulate(
         if kind == WorkloadKind::Placement {
             config.enable_splits(&sim.rng);
             config.stores = 5;
-            config.real_scheduler = Some(kiva_scheduler::flaw::SchedulerFlaws::NONE);
+            config.scheduler_places = true;
+        }
+        if kind == WorkloadKind::Operations {
+            config.add_administrator(&sim.rng, is_calm(seed));
         }
         if kind == WorkloadKind::CompareAndSwaps {
             config.request_delays = Probability::percent(20);
@@ -276,8 +297,12 @@ pub fn simulate(
         config.injected_crashes =
             Probability::percent([0, 10, 30][sim.rng.stream("ambushes").index(3)]);
         adjust(&mut config);
-        let mut cluster = SimCluster::new(&sim, config);
-        let expiry = if kind == WorkloadKind::RawSnapshots { SNAPSHOT_TTL } else { Duration::ZERO };
+        let mut cluster = SimCluster::new(&mut sim, config);
+        let expiry = match kind {
+            WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
+            WorkloadKind::Operations => INCIDENT_TIME_MAX,
+            _ => Duration::ZERO,
+        };
         run_workload(&mut cluster, &mut sim, &*workload, &profile, RECOVERY_TIME + expiry)
     })
 }

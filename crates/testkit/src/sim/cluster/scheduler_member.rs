@@ -3,14 +3,19 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId, Timestamp};
+use kiva_base::{
+    Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId,
+    Timestamp,
+};
 use kiva_engine::WriteBatch;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::state::{ClusterMeta, StateCommand};
-use kiva_scheduler::{ClusterSettings, Error, Instruction, Member, RegionHeartbeat, Scheduler, Store};
+use kiva_scheduler::{
+    ClusterSettings, Error, Instruction, Member, RegionHeartbeat, Scheduler, Store,
+};
 
 use super::SimConfig;
 use super::message::StoreReply;

@@ -15,7 +15,7 @@ impl SimCluster {
         let statuses: &mut dyn Iterator<Item = _> =
             if has_ticked { &mut all } else { &mut stepped };
         for status in statuses {
-            if !self.invariants.has_changed(machine.id, &status) {
+            if !self.invariants.has_changed(machine.dir.id, &status) {
                 continue;
             }
             let (peer, raft) = (&status.peer, &status.raft);
@@ -33,7 +33,7 @@ impl SimCluster {
                     status.state.applied.index
                 ),
             );
-            leads |= self.invariants.on_iteration(machine.id, &status);
+            leads |= self.invariants.on_iteration(machine.dir.id, &status);
         }
         drop((all, stepped));
         if leads && let Some(process) = &mut self.machines[position].process {
@@ -41,9 +41,9 @@ impl SimCluster {
         }
         let machine = &self.machines[position];
         let Some(process) = &machine.process else { return };
-        self.invariants.on_compared(machine.id, process.router.consistency_results());
+        self.invariants.on_compared(machine.dir.id, process.router.consistency_results());
         if self.config.uses_transactions {
-            self.invariants.check_stale_read(machine.id, &process.router, REGION);
+            self.invariants.check_stale_read(machine.dir.id, &process.router, REGION);
         }
         self.check_leases(position);
     }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use kiva_base::{Moment, Timestamp};
 
+use crate::sim::clock::WALL_START_MS;
+
 /// Timestamps of a millisecond.
 const MS: u64 = Timestamp::new(1, 0).0;
 
@@ -36,7 +38,7 @@ impl SimTso {
     /// Allocates `count` timestamps, none earlier than the last clock step, and returns the last
     /// one.
     pub(super) fn draw(&self, now: Moment, count: u32) -> Timestamp {
-        let now_ms = now.elapsed().as_millis() as u64;
+        let now_ms = WALL_START_MS + now.elapsed().as_millis() as u64;
         let from = Timestamp::new(now_ms - now_ms % self.step_ms + 1, 0).0;
         let draw = |last: u64| Some(last.max(from) + u64::from(count));
         let before = self.last.fetch_update(Ordering::SeqCst, Ordering::SeqCst, draw);
@@ -55,9 +57,9 @@ mod tests {
         let tso = SimTso::new(Duration::from_millis(50));
         let at = |ms| Moment::after_start(Duration::from_millis(ms));
         let first = tso.draw(at(100), 1);
-        assert_eq!(first, Timestamp::new(101, 1));
+        assert_eq!(first, Timestamp::new(WALL_START_MS + 101, 1));
         assert_eq!(tso.draw(at(149), 1), first.next());
-        assert_eq!(tso.draw(at(150), 2), Timestamp::new(151, 2));
-        assert_eq!(tso.draw(at(100), 1), Timestamp::new(151, 3), "never backwards");
+        assert_eq!(tso.draw(at(150), 2), Timestamp::new(WALL_START_MS + 151, 2));
+        assert_eq!(tso.draw(at(100), 1), Timestamp::new(WALL_START_MS + 151, 3), "never backwards");
     }
 }

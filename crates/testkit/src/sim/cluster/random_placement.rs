@@ -1,5 +1,5 @@
-//! Scheduler stub: tracks regions, sends random steps, and checks the protocol between stores and
-//! scheduler.
+//! Random placement: tracks the reported regions, checks them, and sends steps that no sensible
+//! scheduler would.
 //!
 //! A violation is a bug of a store, so it fails the run.
 
@@ -10,34 +10,30 @@ use bytes::Bytes;
 use kiva_base::{Epoch, Moment, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::{MergeState, RegionRecord};
-use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
-use kiva_raftstore::split::NewRegionIds;
+use kiva_raftstore::placement::{PlacementCommand, RegionReport};
+use kiva_scheduler::Scheduler;
 
 use super::client::RegionDirectory;
-use super::real_scheduler::{self, RealScheduler};
+use super::scheduler::accepted;
 use crate::sim::SimRng;
 
 /// Time after which an unfinished placement goal is abandoned.
 const GOAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Regions as their leaders have reported them, and the placement goals for them.
-pub(super) struct SchedulerStub {
+#[derive(Default)]
+pub(super) struct RandomPlacement {
     known: BTreeMap<RegionId, KnownRegion>,
     /// Peers of each reported region in each configuration version.
     versions: BTreeMap<(RegionId, u64), BTreeSet<Peer>>,
     directory: RegionDirectory,
-    stores: Vec<StoreId>,
-    peers_created: u64,
-    regions_created: u64,
     /// Stores that lost their disk, with the id below which their peers are lost.
     lost_disks: BTreeMap<StoreId, u64>,
     goals: BTreeMap<RegionId, RegionGoals>,
-    /// Minimum number of replicas.
-    replicas: usize,
+    /// Number of voters below which no region may shrink.
+    voters_min: usize,
     /// Regions that were merged into others.
     merged: BTreeSet<RegionId>,
-    /// The real scheduler, which decides instead of random draws if present.
-    real: Option<RealScheduler>,
 }
 
 struct KnownRegion {
@@ -64,84 +60,13 @@ pub(super) enum PlacementGoal {
     Merge(RegionId),
 }
 
-impl SchedulerStub {
-    pub(super) fn new(
-        directory: RegionDirectory,
-        stores: Vec<StoreId>,
-        peers_created: u64,
-        regions_created: u64,
-        replicas: usize,
-    ) -> Self {
-        Self {
-            known: BTreeMap::new(),
-            versions: BTreeMap::new(),
-            directory,
-            stores,
-            peers_created,
-            regions_created,
-            lost_disks: BTreeMap::new(),
-            goals: BTreeMap::new(),
-            replicas,
-            merged: BTreeSet::new(),
-            real: None,
-        }
-    }
-
-    /// Lets the real scheduler place peers and leaders.
-    pub(super) fn use_real_scheduler(&mut self, scheduler: RealScheduler) {
-        self.replicas = real_scheduler::REPLICAS;
-        self.real = Some(scheduler);
-    }
-
-    /// Returns the time of the scheduler's next patrol.
-    pub(super) fn patrol_at(&self) -> Option<Moment> {
-        self.real.as_ref().map(RealScheduler::next_at)
-    }
-
-    /// Runs a patrol of the real scheduler; `alive` are the running stores.
-    pub(super) fn patrol(
-        &mut self,
-        now: Moment,
-        alive: &[StoreId],
-    ) -> Vec<(StoreId, PlacementCommand)> {
-        self.real.as_mut().map(|it| it.patrol(now, alive)).unwrap_or_default()
-    }
-
-    /// Checks that the real scheduler knows every region as it is, with all its replicas, once the
-    /// cluster has settled.
-    pub(super) fn check_real_scheduler(&self) -> Result<(), String> {
-        let Some(scheduler) = &self.real else { return Ok(()) };
-        let mut known: Vec<_> = self.records().map(|record| record.region.clone()).collect();
-        known.sort_by(|one, other| one.range.start().cmp(other.range.start()));
-        if scheduler.regions() != known {
-            return Err(format!(
-                "the scheduler has regions {:?}, expected {known:?}",
-                scheduler.regions()
-            ));
-        }
-        match known.iter().find(|region| region.peers.len() != self.replicas) {
-            Some(region) => Err(format!(
-                "region {} has the wrong number of peers: {:?}",
-                region.id, region.peers
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// Creates a peer with an unused id.
-    pub(super) fn new_peer(&mut self, store: StoreId, role: PeerRole) -> Peer {
-        self.peers_created += 1;
-        Peer { id: PeerId::new(self.peers_created).expect("ids start at one"), store, role }
-    }
-
-    /// Returns the largest peer id allocated.
-    pub(super) fn peers_created(&self) -> u64 {
-        self.peers_created
+impl RandomPlacement {
+    pub(super) fn new(directory: RegionDirectory, voters_min: usize) -> Self {
+        Self { directory, voters_min, ..Self::default() }
     }
 
     pub(super) fn has_goals(&self) -> bool {
         self.goals.values().any(|it| it.current.is_some() || !it.queue.is_empty())
-            || self.real.as_ref().is_some_and(RealScheduler::is_busy)
     }
 
     /// Discards all goals.
@@ -156,36 +81,6 @@ impl SchedulerStub {
     /// Returns all known regions, by id.
     pub(super) fn records(&self) -> impl Iterator<Item = &RegionRecord> {
         self.known.values().map(|known| &known.record)
-    }
-
-    /// Allocates ids for the regions of a split; `None` when the request is stale.
-    pub(super) fn on_split_request(
-        &mut self,
-        request: &SplitIdRequest,
-    ) -> Option<PlacementCommand> {
-        let region = &request.record.region;
-        let known = self.known.get(&region.id)?.record.region.epoch;
-        if region.epoch.is_stale_against(known) {
-            return None;
-        }
-        if let Some(scheduler) = &self.real {
-            self.regions_created += request.count as u64;
-            return scheduler.on_split_request(request);
-        }
-        let mut new = || {
-            self.regions_created += 1;
-            let peers = region.peers.iter().map(|_| {
-                self.peers_created += 1;
-                PeerId::new(self.peers_created).expect("ids start at one")
-            });
-            let peers = peers.collect();
-            NewRegionIds {
-                region: RegionId::new(self.regions_created).expect("ids start at one"),
-                peers,
-            }
-        };
-        let ids = (0..request.count).map(|_| new()).collect();
-        Some(PlacementCommand::SplitIds { region: region.id, epoch: region.epoch, ids })
     }
 
     /// Plans to split a region at this key.
@@ -206,7 +101,7 @@ impl SchedulerStub {
 
     /// Returns the number of regions ever created.
     pub(super) fn regions_created(&self) -> u64 {
-        self.regions_created
+        BTreeSet::from_iter(self.versions.keys().map(|(region, _)| region)).len() as u64
     }
 
     /// Returns the number of regions merged into others.
@@ -239,7 +134,13 @@ impl SchedulerStub {
     }
 
     /// Plans a random change of a region: a leader transfer, or peers added, removed or replaced.
-    pub(super) fn change_placement(&mut self, region: RegionId, seed: u64, changes_members: bool) {
+    pub(super) fn change_placement(
+        &mut self,
+        region: RegionId,
+        seed: u64,
+        changes_members: bool,
+        scheduler: &Scheduler,
+    ) {
         let Some(known) = self.known.get(&region) else { return };
         let mut rng = SimRng::from_seed(seed);
         let mut goals = Vec::new();
@@ -252,7 +153,8 @@ impl SchedulerStub {
             self.goals.entry(region).or_default().queue.extend(goals);
             return;
         }
-        let Some(&store) = rng.choose(&self.stores.clone()) else { return };
+        let Some(store) = rng.choose(&scheduler.stores()).map(|it| it.store.id) else { return };
+        let id = PeerId::new(accepted(scheduler.ids(1))).expect("ids start at one");
         let existing = peers.iter().find(|peer| peer.store == store).copied();
         let choice = rng.number(0..4);
         match existing {
@@ -269,13 +171,13 @@ impl SchedulerStub {
             }
             Some(_) => {}
             None if choice == 0 => {
-                let peer = self.new_peer(store, PeerRole::Learner);
+                let peer = Peer { id, store, role: PeerRole::Learner };
                 goals.push(PlacementGoal::ChangePeers(vec![PeerChange::Add(peer)]));
                 let promoted = Peer { role: PeerRole::Voter, ..peer };
                 goals.push(PlacementGoal::ChangePeers(vec![PeerChange::Add(promoted)]));
             }
             None if choice == 1 => {
-                let peer = self.new_peer(store, PeerRole::Voter);
+                let peer = Peer { id, store, role: PeerRole::Voter };
                 let mut changes = vec![PeerChange::Add(peer)];
                 let others: Vec<_> =
                     voters.iter().filter(|voter| voter.id != leader.id).copied().collect();
@@ -283,7 +185,7 @@ impl SchedulerStub {
                 goals.push(PlacementGoal::ChangePeers(changes));
             }
             None => {
-                let peer = self.new_peer(store, PeerRole::Voter);
+                let peer = Peer { id, store, role: PeerRole::Voter };
                 goals.push(PlacementGoal::ChangePeers(vec![PeerChange::Add(peer)]));
             }
         }
@@ -295,8 +197,7 @@ impl SchedulerStub {
         &mut self,
         report: RegionReport,
         now: Moment,
-    ) -> Result<Option<(StoreId, PlacementCommand)>, String> {
-        let instruction = self.real.as_ref().map(|scheduler| scheduler.on_report(&report));
+    ) -> Result<Option<PlacementCommand>, String> {
         let RegionReport { record, leader, term, pending, .. } = report;
         let region = record.region.id;
         self.check_region_rules(&record)?;
@@ -338,20 +239,17 @@ impl SchedulerStub {
         }
         let record = RegionRecord::clone(&record);
         self.known.insert(region, KnownRegion { record, leader, term, pending });
-        match instruction {
-            Some(instruction) => Ok(instruction),
-            None => Ok(self.next_step(region, now).map(|step| (leader.store, step))),
-        }
+        Ok(self.next_step(region, now))
     }
 
     /// Checks that the real scheduler never reduces a region's voters below the replica count,
     /// unless it had fewer before.
     fn check_voter_count(&self, record: &RegionRecord) -> Result<(), String> {
-        let (Some(known), Some(_)) = (self.known.get(&record.region.id), &self.real) else {
+        let Some(known) = self.known.get(&record.region.id) else {
             return Ok(());
         };
         let voters = |record: &RegionRecord| record.membership.voters().len();
-        if voters(record) < voters(&known.record).min(self.replicas) {
+        if voters(record) < voters(&known.record).min(self.voters_min) {
             Err(format!(
                 "region {} is left with {} of {} voters",
                 record.region.id,
@@ -444,26 +342,9 @@ impl SchedulerStub {
             }
         }
         if goals.current.is_none() {
-            let is_free = goals.queue.is_empty();
             let lost = record.region.peers.iter().find(|peer| self.was_on_lost_disk(peer));
-            let missing = self
-                .stores
-                .iter()
-                .find(|store| {
-                    record.region.peers.len() < self.replicas
-                        && record.region.peer_on(**store).is_none()
-                })
-                .copied();
-            let goal = match (lost, missing) {
-                (Some(lost), _) => {
-                    Some(PlacementGoal::ChangePeers(vec![PeerChange::Remove(*lost)]))
-                }
-                (None, Some(store)) if is_free => {
-                    let peer = self.new_peer(store, PeerRole::Voter);
-                    Some(PlacementGoal::ChangePeers(vec![PeerChange::Add(peer)]))
-                }
-                _ => self.next_goal(&record.region),
-            };
+            let removal = lost.map(|it| PlacementGoal::ChangePeers(vec![PeerChange::Remove(*it)]));
+            let goal = removal.or_else(|| self.next_goal(&record.region));
             self.goals.entry(region).or_default().current =
                 goal.map(|goal| (goal, now + GOAL_TIMEOUT, epoch));
         }
@@ -491,21 +372,5 @@ impl SchedulerStub {
                 Some(PlacementCommand::Merge { region, epoch, target })
             }
         }
-    }
-
-    /// Handles the query of a peer that has not heard from a leader for long and may have been
-    /// removed.
-    pub(super) fn on_stale_peer_check(
-        &self,
-        record: &RegionRecord,
-        peer: Peer,
-    ) -> Option<PlacementCommand> {
-        let region = record.region.id;
-        let Some(RegionRecord { region: known, .. }) = self.record(region) else {
-            let start = record.region.range.start();
-            let owner = self.records().find(|known| known.region.range.contains(start))?;
-            return PlacementCommand::for_replaced_region(record, peer, owner.region.epoch.version);
-        };
-        PlacementCommand::for_known_region(known, peer)
     }
 }

@@ -1,0 +1,332 @@
+//! Administrator who causes one incident after another, takes a while to notice, and repairs it.
+//!
+//! Each incident begins on a healthy cluster, and has to end with one. In between, the status has
+//! to agree with the [facts](super::facts). No incident may lose an acknowledged write.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kiva_base::{Clock, StoreId};
+use kiva_control::recovery::{StoreRecovery, StoreRecoveryError};
+use kiva_raftlog::Log;
+use kiva_scheduler::StoreState;
+
+use super::SimCluster;
+use super::client_ports::SimPorts;
+use super::machine::{Directory, Machine, UNREGISTERED};
+use super::scheduler::{CutOff, MEMBERS, REPLICAS, SimScheduler, accepted};
+use crate::sim::{DiskFault, Fault, Host, SimRng, StopMode, SystemUnderTest};
+
+/// Interval at which the administrator looks at the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time after which the status has to be right: that of two missed heartbeats, and some more.
+const STATUS_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Time without other faults after which a repair has to have its effect.
+const REPAIR_TIME_MAX: Duration = Duration::from_secs(90);
+
+struct Administrator {
+    ports: SimPorts,
+    /// Machines in a new order for each incident; the first ones are hit.
+    hosts: Vec<Host>,
+    rng: SimRng,
+}
+
+/// Causes at least one incident, and more until the other faults end.
+pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
+    let mut this = Administrator { ports, hosts, rng };
+    this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
+    loop {
+        this.rng.shuffle(&mut this.hosts);
+        match this.rng.index(8) {
+            0 => this.empty_directories().await,
+            1 => this.older_directories().await,
+            2 => this.swapped_directories().await,
+            3 => this.changed_replicas().await,
+            4 => this.new_cluster().await,
+            5 => this.lost_majority().await,
+            6 => this.silent_member().await,
+            _ => this.hung_disk().await,
+        }
+        this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
+        if this.with(|it| it.have_faults_ended).await {
+            return;
+        }
+    }
+}
+
+impl Administrator {
+    /// Stores start before their volumes are mounted.
+    async fn empty_directories(&mut self) {
+        let hosts = self.one_or_most();
+        self.begin("empty directories", &hosts);
+        self.stop(&hosts).await;
+        self.each(&hosts, |it| it.mount(Directory::empty(UNREGISTERED, &it.clock))).await;
+        self.start(&hosts).await;
+        self.notice().await;
+        self.stop(&hosts).await;
+        for &host in &hosts {
+            self.with(move |cluster| {
+                let right = cluster.machine(host).shelved.take().expect("it was shelved");
+                // A store whose replicas are all replaced is told to give up its directory.
+                let view = cluster.scheduler.leader.store(right.id.get());
+                let has_peers = cluster.scheduler.leader.store_regions(right.id).peers > 0;
+                if view.is_ok_and(|it| it.store.state == StoreState::Up) || has_peers {
+                    cluster.machine(host).dir = right;
+                }
+            })
+            .await;
+        }
+        self.start(&hosts).await;
+    }
+
+    /// Stores are put back from copies.
+    async fn older_directories(&mut self) {
+        let hosts = self.one_or_most();
+        self.begin("older directories", &hosts);
+        self.stop(&hosts).await;
+        let mut copies = self.each(&hosts, |it| it.dir.copy()).await;
+        self.start(&hosts).await;
+        self.sleep(2_000..15_000).await;
+        self.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
+        // A copy is detected only if it is older than the last heartbeat.
+        let scheduler = self.ports.leader().await;
+        let is_older = |copy: &mut Directory| {
+            let opened = Log::open(
+                Arc::new(copy.copy().log_disk),
+                kiva_raftlog::Options { segment_size: 4096 },
+            );
+            let known = scheduler.describe_store(copy.id.get()).expect("the store is registered");
+            opened.is_ok_and(|it| it.position.0 < known.log.position)
+        };
+        if !copies.iter_mut().all(is_older) {
+            return;
+        }
+        self.stop(&hosts).await;
+        self.each(&hosts, move |it| it.mount(copies.remove(0))).await;
+        self.start(&hosts).await;
+        self.notice().await;
+        self.stop(&hosts).await;
+        self.each(&hosts, |it| it.dir = it.shelved.take().expect("it was shelved")).await;
+        self.start(&hosts).await;
+    }
+
+    /// Two stores start at each other's addresses, and may stay there.
+    async fn swapped_directories(&mut self) {
+        let hosts = [self.hosts[0], self.hosts[1]];
+        self.begin("swapped directories", &hosts);
+        for _ in 0..self.rng.number(1..3) {
+            self.stop(&hosts).await;
+            self.with(move |cluster| {
+                let both = cluster.machines.get_disjoint_mut(hosts.map(SimCluster::position));
+                let [one, other] = both.expect("the hosts differ");
+                std::mem::swap(&mut one.dir, &mut other.dir);
+            })
+            .await;
+            self.start(&hosts).await;
+            self.notice().await;
+        }
+    }
+
+    /// The number of replicas changes just after a store has died.
+    async fn changed_replicas(&mut self) {
+        let hosts = [self.hosts[0]];
+        self.begin("changes of replicas", &hosts);
+        self.stop(&hosts).await;
+        let replicas = [1, 2, 2, 5][self.rng.index(4)];
+        self.set_replicas(replicas).await;
+        self.notice().await;
+        self.expect_if_calm(SimCluster::check_available).await;
+        self.set_replicas(REPLICAS).await;
+        self.start(&hosts).await;
+    }
+
+    /// The scheduler starts from empty directories, and creates a cluster at the old addresses.
+    async fn new_cluster(&mut self) {
+        let hosts = self.one_or_most();
+        self.begin("new clusters", &hosts);
+        let replace = |cluster: &mut SimCluster, scheduler| {
+            cluster.scheduler.elect();
+            std::mem::replace(&mut cluster.scheduler, scheduler)
+        };
+        let new = self.with(|it| SimScheduler::new(8, it.clock.clone(), &it.config)).await;
+        let mut old = self.with(move |it| replace(it, new)).await;
+        self.stop(&hosts).await;
+        self.start(&hosts).await;
+        self.sleep(0..10_000).await;
+        old.elect();
+        let new = self.with(move |it| replace(it, old)).await;
+        assert!(new.leader.stores().is_empty(), "a store has joined another cluster");
+    }
+
+    /// Two machines lose their disks, at a moment when the others have all committed entries.
+    async fn lost_majority(&mut self) {
+        let hosts = [self.hosts[0], self.hosts[1]];
+        self.begin("recoveries", &hosts);
+        self.expect(REPAIR_TIME_MAX, move |cluster| {
+            cluster.check_healthy()?;
+            cluster.check_survivors(hosts)?;
+            // Nothing is committed between the check and the stop.
+            hosts.iter().for_each(|host| cluster.machine(*host).is_paused = true);
+            Ok(())
+        })
+        .await;
+        self.stop(&hosts).await;
+        let lose = |it: &mut Machine| {
+            std::mem::replace(&mut it.dir, Directory::empty(UNREGISTERED, &it.clock)).id
+        };
+        let lost = BTreeSet::from_iter(self.each(&hosts, lose).await);
+        if self.rng.index(2) == 0 {
+            self.start(&hosts).await;
+        }
+        self.notice().await;
+        while let result @ (Ok(false) | Err(_)) = self.recover(&lost).await {
+            self.ports.handle.post(move |it, sim| {
+                it.trace(sim, Host::Simulator, format_args!("recovery goes on: {result:?}"));
+            });
+            self.sleep(500..3_000).await;
+        }
+        self.start(&hosts).await;
+    }
+
+    /// Runs a recovery, and may interrupt it. Returns true if nothing was left to do.
+    async fn recover(&mut self, lost: &BTreeSet<StoreId>) -> Result<bool, StoreRecoveryError> {
+        let recovery = StoreRecovery {
+            client: self.ports.clone().connect(),
+            calls: Box::new(self.ports.clone()),
+            clock: Arc::new(self.ports.clock.clone()),
+        };
+        let survey = recovery.survey(lost).await?;
+        recovery.fence(&survey).await?;
+        for step in survey.plan.steps.iter().take(1 + self.rng.index(10)) {
+            recovery.run(&survey, step).await?;
+        }
+        Ok(survey.plan.steps.is_empty())
+    }
+
+    /// A scheduler member is cut off without closing a connection, and leaders change meanwhile.
+    async fn silent_member(&mut self) {
+        let hosts = [self.hosts[0]];
+        self.begin("silent members", &hosts);
+        let member = 1 + self.rng.number(0..MEMBERS);
+        let mode = [CutOff::Silent, CutOff::Refusing][self.rng.index(2)];
+        self.with(move |cluster| {
+            cluster.scheduler.cut_off = Some((member, mode));
+            if cluster.scheduler.leader_id == member {
+                cluster.scheduler.elect();
+            }
+        })
+        .await;
+        self.stop(&hosts).await;
+        self.notice().await;
+        self.start(&hosts).await;
+        self.with(move |cluster| {
+            cluster.scheduler.cut_off = None;
+            cluster.scheduler.end_streams(|_, stream| stream.member == member);
+        })
+        .await;
+    }
+
+    async fn hung_disk(&mut self) {
+        let host = self.hosts[0];
+        self.begin("hung disks", &[host]);
+        self.inject(vec![Fault::Disk(host, DiskFault::Stalled)]).await;
+        self.notice().await;
+        self.expect_if_calm(SimCluster::check_available).await;
+        self.inject(vec![Fault::DiskRecovers(host)]).await;
+    }
+
+    /// Returns one host, or so many that no region can move a replica to them. Otherwise a region
+    /// could have its majority in wrong directories, and the repair would lose it.
+    fn one_or_most(&mut self) -> Vec<Host> {
+        let all = self.hosts.len();
+        self.hosts[..[1, all - 1, all][self.rng.index(3)]].to_vec()
+    }
+
+    /// Lets time pass, and mostly looks at the status.
+    async fn notice(&mut self) {
+        let longest_ms = [1_000, 8_000, 30_000][self.rng.index(3)];
+        self.sleep(0..longest_ms).await;
+        if self.rng.index(4) > 0 {
+            self.expect_if_calm(SimCluster::check_status).await;
+        }
+    }
+
+    async fn expect_if_calm(&self, check: fn(&SimCluster) -> Result<(), String>) {
+        if self.with(|it| it.config.is_calm).await {
+            self.expect(STATUS_DELAY_MAX, move |it| check(it)).await;
+        }
+    }
+
+    /// Waits until `check` passes, and fails the run after `limit` without other faults.
+    async fn expect(
+        &self,
+        mut limit: Duration,
+        check: impl Fn(&mut SimCluster) -> Result<(), String> + Copy + Send + 'static,
+    ) {
+        while let Err(violation) = self.with(check).await {
+            if limit.is_zero() {
+                self.with(move |it| it.invariants.fail(violation + "\n" + &it.describe())).await;
+            }
+            if self.with(|it| it.config.is_calm || it.have_faults_ended).await {
+                limit = limit.saturating_sub(POLL_INTERVAL);
+            }
+            self.ports.clock.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn begin(&self, incident: &'static str, hosts: &[Host]) {
+        let hosts = Vec::from_iter(hosts.iter().map(Host::to_string)).join(" ");
+        self.ports.handle.post(move |cluster, sim| {
+            cluster.trace(sim, Host::Simulator, format_args!("incident: {incident}, {hosts}"));
+            cluster.count(incident, 1);
+        });
+    }
+
+    async fn set_replicas(&self, replicas: usize) {
+        accepted(self.ports.leader().await.set_setting("replicas", &replicas.to_string()));
+    }
+
+    async fn stop(&self, hosts: &[Host]) {
+        self.each(hosts, |machine| machine.is_held = true).await;
+        self.inject(hosts.iter().map(|it| Fault::StopProcess(*it, StopMode::Killed)).collect())
+            .await;
+    }
+
+    async fn start(&self, hosts: &[Host]) {
+        // Drops the messages that were meant for the store of another directory.
+        self.stop(hosts).await;
+        self.each(hosts, |machine| machine.is_held = false).await;
+        self.inject(hosts.iter().copied().map(Fault::StartProcess).collect()).await;
+    }
+
+    async fn inject(&self, faults: Vec<Fault>) {
+        let inject = move |cluster: &mut SimCluster, sim: &mut _| {
+            for fault in faults {
+                cluster.inject(&fault, sim);
+                cluster.trace(sim, Host::Simulator, format_args!("{fault}"));
+            }
+        };
+        self.ports.handle.run(inject).await;
+    }
+
+    async fn each<T: Send + 'static>(
+        &self,
+        hosts: &[Host],
+        mut change: impl FnMut(&mut Machine) -> T + Send + 'static,
+    ) -> Vec<T> {
+        let hosts = hosts.to_vec();
+        self.with(move |it| hosts.iter().map(|host| change(it.machine(*host))).collect()).await
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&mut SimCluster) -> T + Send + 'static,
+    ) -> T {
+        self.ports.handle.run(|cluster, _| action(cluster)).await
+    }
+
+    async fn sleep(&mut self, ms: std::ops::Range<u64>) {
+        self.ports.clock.sleep(Duration::from_millis(self.rng.number(ms))).await;
+    }
+}

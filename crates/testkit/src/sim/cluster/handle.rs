@@ -1,0 +1,43 @@
+//! Access of futures to the cluster, which the simulation owns.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_channel::oneshot;
+
+use super::SimCluster;
+use crate::sim::SimContext;
+
+type Action = Box<dyn FnOnce(&mut SimCluster, &mut SimContext) + Send>;
+
+/// Queue of actions, each of which becomes a step of the cluster. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct ClusterHandle(Arc<Mutex<VecDeque<Action>>>);
+
+impl ClusterHandle {
+    /// Queues an action.
+    pub(super) fn post(
+        &self,
+        action: impl FnOnce(&mut SimCluster, &mut SimContext) + Send + 'static,
+    ) {
+        self.queue().push_back(Box::new(action));
+    }
+
+    /// Runs an action and returns its result. It is skipped if the caller has crashed by then.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&mut SimCluster, &mut SimContext) -> T + Send + 'static,
+    ) -> T {
+        let (done, result) = oneshot::channel();
+        self.post(|cluster, sim| {
+            if !done.is_canceled() {
+                let _ = done.send(action(cluster, sim));
+            }
+        });
+        result.await.expect("every action runs")
+    }
+
+    pub(super) fn queue(&self) -> MutexGuard<'_, VecDeque<Action>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
