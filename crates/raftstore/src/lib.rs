@@ -50,6 +50,7 @@
 //! | [`proposal`], [`load`], [`log_gc`] | waiting callers; load of a region; log truncation |
 //! | [`timings`] | durations of log writes and of applying |
 //! | [`meta`], [`observer`], [`limits`] | metadata in the engine; port for region events; limits |
+//! | [`sync`] | threads and locks, which unit tests replace |
 //!
 //! # Invariants
 //!
@@ -68,6 +69,10 @@
 //! # Not here
 //!
 //! The encoding of keys, and transactions.
+
+// The unit tests share the test cluster with the integration tests, which use this name.
+#[cfg(test)]
+extern crate self as kiva_raftstore;
 
 pub mod apply;
 mod background;
@@ -103,6 +108,7 @@ mod safe_ts;
 pub mod snapshot;
 pub mod split;
 pub mod store;
+mod sync;
 pub mod timings;
 pub mod transport;
 pub mod wire;

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError};
 
 use kiva_base::{RegionError, RegionId};
 use kiva_raft::{Body, Payload};
@@ -16,6 +16,7 @@ use crate::limits::{ITERATION_MESSAGES_MAX, MAILBOX_BYTES_MAX};
 use crate::message::{ApplyResult, StoreMsg};
 use crate::safe_ts::SafeTs;
 use crate::snapshot::ReceivedSnapshot;
+use crate::sync::{Mutex, MutexGuard};
 use crate::transport::{Content, Envelope, Feedback};
 
 /// Wakes the receiver of a mailbox when the first message arrives, or when it is closed.

@@ -19,13 +19,14 @@
 //! §6.4.1). A clock that stands still while its machine is paused breaks that assumption; such
 //! stores need [`quorum_reads`](crate::options::Options::quorum_reads).
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use kiva_base::{Moment, Peer, RaftTerm, Region, RegionId, Timestamp};
 
 use crate::load::AccessCounter;
+use crate::sync::RwLock;
+use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// Published state of a peer, for readers and proposers.
 #[derive(Clone, PartialEq, Eq, Debug)]

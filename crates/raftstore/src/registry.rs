@@ -1,6 +1,6 @@
 //! Regions of a store, as seen by all of its threads.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError};
 
 use kiva_base::map::SeededMap;
 use kiva_base::{KeyRange, Moment, Region, RegionId, Timestamp};
@@ -11,6 +11,7 @@ use crate::gc_watermark::GcWatermark;
 use crate::limits::REGION_HINTS_MAX;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::region_ranges::RegionRanges;
+use crate::sync::RwLock;
 use crate::timings::ReplicaTimings;
 
 /// Regions of a store, shared by all threads. Clones share the data.

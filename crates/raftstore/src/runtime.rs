@@ -21,11 +21,7 @@ mod workers;
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroU64;
-use std::sync::mpsc::{
-    Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError, channel, sync_channel,
-};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kiva_base::{Clock, Moment};
@@ -45,6 +41,10 @@ use crate::message::{BackgroundTask, Outbox, StoreMsg, TaskQueue};
 use crate::placement::Placement;
 use crate::snapshot::RateLimiter;
 use crate::store::StoreLoop;
+use crate::sync::mpsc::{
+    Receiver, RecvTimeoutError, Sender, SyncSender, TryRecvError, channel, sync_channel,
+};
+use crate::sync::thread::{self, JoinHandle};
 use crate::timings::ReplicaTimings;
 use crate::transport::Transport;
 use inline::InlineLoop;
@@ -571,3 +571,6 @@ fn reclaim_disk_space(engine: &dyn Engine) -> Result<u64, EngineError> {
     }
     Ok(freed)
 }
+
+#[cfg(test)]
+mod tests;

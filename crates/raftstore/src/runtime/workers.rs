@@ -21,8 +21,6 @@
 
 use std::mem;
 use std::sync::PoisonError;
-#[cfg(not(test))]
-use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kiva_base::{Clock, Moment};
@@ -32,9 +30,7 @@ use super::inline;
 use crate::limits::{GROUP_SYNC_DELAY_DIVISOR, GROUP_SYNC_LATENCY_MIN};
 use crate::mailbox::MailboxWaker;
 use crate::message::AfterSync;
-// Unit tests explore many interleavings on a single system thread.
-#[cfg(test)]
-use shuttle::sync::{Condvar, Mutex, MutexGuard};
+use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// Role of a loop's thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,27 +4,17 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kiva_base::{Clock, ManualClock, RaftTerm, Region, RegionError, Timestamp};
+use kiva_base::{Clock, ManualClock, RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
-use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use kiva_raftstore::router::{ReadView, Replica, RequestContext};
 use kiva_raftstore::transport::{Content, Envelope};
 
+use crate::cluster::ports::Lockless;
 use crate::cluster::{
     self, REGION, TestCluster, full_region, peer, poll_once, region_id, store_id,
 };
-
-struct Lockless;
-
-impl RegionObserver for Lockless {
-    fn on_event(&self, _: &RegionEvent<'_>) {}
-
-    fn on_timestamp(&self, _: &Region, _: RaftTerm, fresh: Timestamp) -> SafeTsEstimate {
-        SafeTsEstimate { safe_ts: Some(fresh), scan: None }
-    }
-}
 
 /// Creates three stores that update safe timestamps on every tick; the peer on store 1 leads.
 fn cluster() -> TestCluster {

@@ -17,18 +17,17 @@ use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::Inbox;
-use kiva_raftstore::meta::{self, RegionRecord};
+use kiva_raftstore::meta;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{Placement, PlacementCommand, RegionReport, SplitIdRequest};
 use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::{RequestContext, Router};
-use kiva_raftstore::runtime::{LoopParts, StoreThreads};
-use kiva_raftstore::split::NewRegionIds;
+use kiva_raftstore::runtime::StoreThreads;
 use kiva_raftstore::split::check::SizeBounds;
 use kiva_raftstore::transport::{Content, Envelope, OutgoingSnapshot, Transport};
 
 use crate::cluster::machine::{EngineCall, Machine, ObservedEngine};
+use crate::cluster::ports::start_threads;
 use crate::cluster::{
     self, REGION, bootstrap_region, full_region, peer, peer_id, region_id, store_id,
 };
@@ -46,43 +45,12 @@ struct Running {
 
 struct Alone;
 
-/// Scheduler that only allocates ids.
-struct IdAllocator {
-    router: Router,
-    next: u64,
-}
-
 impl Transport for Alone {
     fn send(&mut self, _: StoreId, _: Envelope) {}
 
     fn flush(&mut self) {}
 
     fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
-}
-
-impl Placement for IdAllocator {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
-
-    fn request_split_ids(&mut self, request: SplitIdRequest) {
-        let region = &request.record.region;
-        let mut ids = Vec::new();
-        for _ in 0..request.count {
-            ids.push(NewRegionIds {
-                region: region_id(self.next),
-                peers: vec![peer_id(self.next)],
-            });
-            self.next += 1;
-        }
-        self.router.on_placement_command(PlacementCommand::SplitIds {
-            region: region.id,
-            epoch: region.epoch,
-            ids,
-        });
-    }
-
-    fn request_timestamp(&mut self, _: kiva_base::Moment) {}
 }
 
 struct Unpark(Thread);
@@ -123,19 +91,11 @@ fn start_with(options: Options, port: Arc<dyn Engine>, disk: &MemoryDisk) -> Run
     let log_options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
     let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
     let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-    let opened =
-        open::open(store_id(1), &options, &port, opened, shared.clone(), 1, &LostPeers::NONE)
-            .expect("memory");
-    let (router, inbox) = (opened.router, opened.inbox);
-    let loops = opened.loops.into_iter().map(|core| LoopParts {
-        store: core.store,
-        apply: core.apply,
-        mailbox: core.mailbox,
-        transport: Box::new(Alone),
-        placement: Box::new(IdAllocator { router: router.clone(), next: 1_000 }),
-    });
-    let threads =
-        StoreThreads::start(loops.collect(), port, opened.log, shared, alive).expect("memory");
+    let opened = open::open(store_id(1), &options, &port, opened, shared, 1, &LostPeers::NONE)
+        .expect("memory");
+    let router = opened.router.clone();
+    let inbox = opened.inbox.clone();
+    let threads = start_threads(opened, &clock, Box::new(Alone), Arc::default(), alive);
     while !router.regions()[0].is_serving {
         // After a restart the store waits until all leases granted before have expired.
         clock.advance(Duration::from_secs(1));

@@ -1,8 +1,8 @@
 //! Test cluster: several stores in one thread with a manual clock. All messages arrive and all
 //! writes are synced, unless a test injects a failure.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 pub(crate) mod machine;
+pub(crate) mod ports;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -27,12 +27,11 @@ use kiva_raftstore::message::{
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open::{self, OpenedStore};
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{PlacementCommand, RegionReport, SplitIdRequest};
+use kiva_raftstore::placement::RegionReport;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{Replica, RequestContext, Router};
 use kiva_raftstore::snapshot::{ReceiveStart, ReceivedSnapshot, SnapshotBuilder, SnapshotDir};
-use kiva_raftstore::split::NewRegionIds;
 use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, meta};
 use machine::{CountingEngine, Machine, UnreadableSnapshot};
@@ -134,6 +133,30 @@ pub(crate) fn store_id(id: u64) -> StoreId {
 
 pub(crate) fn region_id(id: u64) -> RegionId {
     RegionId::new(id).expect("not zero")
+}
+
+/// Returns the peer of the region with this key.
+pub(crate) fn find_peer(router: &Router, key: &str) -> Option<Arc<PeerInfo>> {
+    let mut initialized = router.regions().into_iter().filter(|it| !it.region.peers.is_empty());
+    initialized.find(|it| it.region.range.contains(key.as_bytes()))
+}
+
+/// Returns the context of a client request to this peer.
+pub(crate) fn context(info: &PeerInfo) -> RequestContext {
+    RequestContext {
+        store: info.peer.store.get(),
+        region: info.region.id.get(),
+        peer: info.peer.id.get(),
+        term: 0,
+        epoch: Some(info.region.epoch),
+        replica_read: false,
+    }
+}
+
+pub(crate) fn put_batch(key: &str, value: &[u8]) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, key.as_bytes(), value);
+    batch
 }
 
 impl TestCluster {
@@ -326,7 +349,9 @@ impl TestCluster {
             self.router(number).on_timestamp(asked, self.timestamp);
         }
         for ask in std::mem::take(&mut out.split_id_requests) {
-            self.assign_ids(number, &ask);
+            if self.assigns_ids {
+                self.router(number).on_placement_command(ports::split_ids(&ask, &mut self.next_id));
+            }
         }
         let store = self.stores.get_mut(&number).expect("a store of the cluster");
         if let Err(error) = store.execute(out, self.syncs_first) {
@@ -339,24 +364,6 @@ impl TestCluster {
                 self.send_snapshot(number, to, snapshot)
             }
         }
-    }
-
-    fn assign_ids(&mut self, number: u64, ask: &SplitIdRequest) {
-        if !self.assigns_ids {
-            return;
-        }
-        let region = &ask.record.region;
-        let mut next = || {
-            self.next_id += 1;
-            self.next_id - 1
-        };
-        let new = |_| NewRegionIds {
-            region: region_id(next()),
-            peers: region.peers.iter().map(|_| peer_id(next())).collect(),
-        };
-        let ids = (0..ask.count).map(new).collect();
-        let step = PlacementCommand::SplitIds { region: region.id, epoch: region.epoch, ids };
-        self.router(number).on_placement_command(step);
     }
 
     /// Splits a region through its leader on this store, and runs the stores until they are idle.
@@ -534,15 +541,7 @@ impl TestCluster {
 
     /// Returns the context of a client request to the peer of this store.
     pub(crate) fn request_context(&self, number: u64) -> RequestContext {
-        let peer_info = self.peer_info(number);
-        RequestContext {
-            store: number,
-            region: REGION,
-            peer: peer_info.peer.id.get(),
-            term: 0,
-            epoch: Some(peer_info.region.epoch),
-            replica_read: false,
-        }
+        context(&self.peer_info(number))
     }
 
     /// Polls a future while the stores run, until it completes or they are idle.
@@ -588,24 +587,12 @@ impl TestCluster {
 
     /// Returns the peer of the region with this key on a store.
     pub(crate) fn peer_for_key(&self, number: u64, key: &str) -> Arc<PeerInfo> {
-        let has_key = |it: &Arc<PeerInfo>| {
-            !it.region.peers.is_empty() && it.region.range.contains(key.as_bytes())
-        };
-        let peer_infos = self.router(number).regions();
-        peer_infos.into_iter().find(has_key).expect("some region has it")
+        find_peer(&self.router(number), key).expect("some region has it")
     }
 
     /// Returns the replica of the region with this key, with an up-to-date request context.
     pub(crate) fn replica(&self, number: u64, key: &str) -> Result<Replica, RegionError> {
-        let peer_info = self.peer_for_key(number, key);
-        self.router(number).replica(&RequestContext {
-            store: number,
-            region: peer_info.region.id.get(),
-            peer: peer_info.peer.id.get(),
-            term: 0,
-            epoch: Some(peer_info.region.epoch),
-            replica_read: false,
-        })
+        self.router(number).replica(&context(&self.peer_for_key(number, key)))
     }
 
     /// Writes to the region with this key. Returns `None` if the stores become idle without a
@@ -728,7 +715,7 @@ pub(crate) fn bootstrap_region(machine: &Machine, region: Region) -> Result<(), 
 }
 
 /// Transfers all chunks of a snapshot.
-fn transfer_snapshot(
+pub(crate) fn transfer_snapshot(
     mut builder: SnapshotBuilder,
     snapshot_dir: &SnapshotDir,
     now: Moment,
