@@ -192,6 +192,10 @@ impl LoopWorkers {
     /// afterwards; if `is_urgent`, an idle worker does so at once.
     pub(super) fn add_write(&self, job: LogWriteJob, is_urgent: bool) {
         let mut state = self.lock();
+        if state.is_over {
+            // A failure has dropped the earlier writes, so this one would leave a gap in the log.
+            return;
+        }
         state.writes.push(job);
         if is_urgent {
             self.notify_writer(&state);

@@ -125,6 +125,17 @@ fn a_second_sync_gathers_more_writes_on_a_slow_disk() {
     });
 }
 
+#[test]
+fn an_iteration_that_outlasts_a_failure_writes_nothing() {
+    alone(|| {
+        let workers = LoopWorkers::new(moment(50));
+        workers.add_write(job(), false);
+        workers.fail();
+        workers.add_write(job(), false);
+        assert!(matches!(workers.next(WorkerRole::Worker, &at(0)), NextWork::Stop));
+    });
+}
+
 /// Number of clients with one request each. Each request causes a write, whose receipt is another
 /// message.
 const CLIENTS: usize = 4;
