@@ -478,18 +478,9 @@ impl StoreLoop {
                     return None;
                 }
                 if is_nonmember {
-                    let (from_here, epoch) = (peer.peer(), peer.epoch());
-                    self.out.envelopes.push((
-                        from.store,
-                        Envelope {
-                            region: *region,
-                            from: from_here,
-                            to: *from,
-                            epoch,
-                            range: None,
-                            content: Content::Removed,
-                        },
-                    ));
+                    let notice =
+                        Envelope::new(*region, peer.peer(), *from, peer.epoch(), Content::Removed);
+                    self.out.envelopes.push((from.store, notice));
                     return None;
                 }
             }

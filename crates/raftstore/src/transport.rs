@@ -36,6 +36,13 @@ pub struct Envelope {
     pub content: Content,
 }
 
+impl Envelope {
+    /// Creates an envelope without a range.
+    pub fn new(region: RegionId, from: Peer, to: Peer, epoch: Epoch, content: Content) -> Self {
+        Self { region, from, to, epoch, range: None, content }
+    }
+}
+
 /// Content of a message between two peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Content {

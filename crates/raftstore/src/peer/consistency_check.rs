@@ -185,8 +185,7 @@ impl PeerFsm {
 
     fn send_to_leader(&self, message: ConsistencyMsg, out: &mut Outbox) {
         let Some(to) = self.node.leader().and_then(|id| self.peer_by_node_id(id)) else { return };
-        let (region, from, epoch) = (self.region, self.peer, self.epoch());
         let content = Content::Compare(message);
-        out.send_envelope(Envelope { region, from, to, epoch, range: None, content });
+        out.send_envelope(Envelope::new(self.region, self.peer, to, self.epoch(), content));
     }
 }

@@ -185,7 +185,6 @@ impl PeerFsm {
     /// Returns an envelope for the store-level heartbeat, from this peer to the one on `store`.
     pub(crate) fn alive_message(&self, store: StoreId) -> Option<Envelope> {
         let to = self.record.as_ref()?.region.peer_on(store)?;
-        let (region, from, epoch) = (self.region, self.peer, self.epoch());
-        Some(Envelope { region, from, to, epoch, range: None, content: Content::StoreAlive })
+        Some(Envelope::new(self.region, self.peer, to, self.epoch(), Content::StoreAlive))
     }
 }

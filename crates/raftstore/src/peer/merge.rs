@@ -111,16 +111,14 @@ impl PeerFsm {
                 }
                 for to in &target.peers {
                     let source = Box::new(record.region.clone());
-                    let (region, from, epoch) = (target.id, self.peer, target.epoch);
                     let content = Content::Merge(MergeMsg::Request { source, is_cancel });
-                    out.send_envelope(Envelope {
-                        region,
-                        from,
-                        to: *to,
-                        epoch,
-                        range: None,
+                    out.send_envelope(Envelope::new(
+                        target.id,
+                        self.peer,
+                        *to,
+                        target.epoch,
                         content,
-                    });
+                    ));
                 }
             }
             MergeState::From { source, source_lost_quorum } => {
@@ -148,9 +146,14 @@ impl PeerFsm {
         let others = record.region.peers.iter().copied().filter(|peer| peer.id != self.peer.id);
         let to: Vec<_> = leader.map_or_else(|| others.collect(), |leader| vec![leader]);
         for to in to {
-            let (region, from, epoch) = (self.region, self.peer, record.region.epoch);
             let content = Content::Merge(MergeMsg::StepDone(merge_id));
-            out.send_envelope(Envelope { region, from, to, epoch, range: None, content });
+            out.send_envelope(Envelope::new(
+                self.region,
+                self.peer,
+                to,
+                record.region.epoch,
+                content,
+            ));
         }
     }
 

@@ -150,9 +150,8 @@ impl PeerFsm {
                 body: Body::Committed { last: self.hot.state.applied },
             };
             let content = Content::Raft(message);
-            let (region, from) = (self.region, self.peer);
-            out.envelopes
-                .push((to.store, Envelope { region, from, to: *to, epoch, range: None, content }));
+            let envelope = Envelope::new(self.region, self.peer, *to, epoch, content);
+            out.envelopes.push((to.store, envelope));
         }
     }
 
@@ -168,10 +167,8 @@ impl PeerFsm {
             self.removals.pending.pop_front_if(|(index, _)| *index <= commit)
         {
             for to in removed.into_iter().filter(|_| self.is_voter()) {
-                let (region, from) = (self.region, self.peer);
-                let content = Content::Removed;
-                out.envelopes
-                    .push((to.store, Envelope { region, from, to, epoch, range: None, content }));
+                let notice = Envelope::new(self.region, self.peer, to, epoch, Content::Removed);
+                out.envelopes.push((to.store, notice));
             }
         }
         self.node.announce_commit();

@@ -97,15 +97,8 @@ impl StoreLoop {
                 };
                 if is_refused {
                     let content = Content::Merge(MergeMsg::Refused);
-                    let (region, epoch, from, to) = (source.id, source.epoch, *to, *from);
-                    self.out.send_envelope(Envelope {
-                        region,
-                        from,
-                        to,
-                        epoch,
-                        range: None,
-                        content,
-                    });
+                    let refusal = Envelope::new(source.id, *to, *from, source.epoch, content);
+                    self.out.send_envelope(refusal);
                 }
             }
         }
@@ -117,8 +110,7 @@ impl StoreLoop {
         let Some(tombstone) = self.tombstones.get(&region).filter(|it| it.is_merged()) else {
             return;
         };
-        let (epoch, content) = (tombstone.epoch, Content::Removed);
-        self.out.send_envelope(Envelope { region, from, to, epoch, range: None, content });
+        self.out.send_envelope(Envelope::new(region, from, to, tombstone.epoch, Content::Removed));
     }
 
     /// Returns the merge source of a snapshot's region, if it still holds its keys here.

@@ -80,7 +80,7 @@ impl StoreLoop {
             for to in record.region.peers.iter().filter(|to| to.store != self.id) {
                 let first = || {
                     let content = Content::SafeTs(Vec::new());
-                    (Envelope { region, from, to: *to, epoch, range: None, content }, Vec::new())
+                    (Envelope::new(region, from, *to, epoch, content), Vec::new())
                 };
                 envelopes.entry(to.store).or_insert_with(first).1.push(safe_ts);
             }
