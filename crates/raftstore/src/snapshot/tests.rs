@@ -101,6 +101,12 @@ fn open(disk: &MemoryDisk) -> SnapshotDir {
     SnapshotDir::open(Arc::new(disk.clone()), at(0)).expect("opens")
 }
 
+fn empty_dir() -> (MemoryDisk, SnapshotDir) {
+    let disk = MemoryDisk::new();
+    let dir = open(&disk);
+    (disk, dir)
+}
+
 /// Returns the receiver after the first chunk.
 fn begin(dir: &SnapshotDir, first: &Bytes) -> Box<SnapshotReceiver> {
     match dir.begin_receive(first.clone(), at(1)).expect("begins") {

@@ -4,26 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures_channel::oneshot;
-use kiva_base::{Epoch, Peer, PeerRole, RaftTerm, RegionError};
+use kiva_base::{Epoch, RaftTerm, RegionError};
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::APPLY_BATCH_MAX;
 use kiva_raftstore::message::{AdminCommand, AdminRequest, StoreMsg};
 use kiva_raftstore::meta;
-use kiva_raftstore::proposal::{Guard, ProposalError, WriteProposal};
-use kiva_raftstore::proposal_quota::QuotaPermit;
-use kiva_raftstore::transport::{Content, Envelope};
+use kiva_raftstore::proposal::{Guard, ProposalError};
 
 use crate::cluster::machine::CountingEngine;
-use crate::cluster::{REGION, TestCluster, peer, region_id};
-
-type Answer = oneshot::Receiver<Result<(), ProposalError>>;
-
-fn put(key: &str, value: &[u8]) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, key.as_bytes(), value);
-    batch
-}
+use crate::cluster::{
+    Answer, REGION, TestCluster, learner, peer, proposal, put_batch, region_id, removal,
+};
 
 /// Puts a write directly into a store's mailbox, so that a lost response is not reported as an
 /// unknown outcome.
@@ -34,32 +26,13 @@ fn propose(
     batch: WriteBatch,
     guard: Guard,
 ) -> Answer {
-    propose_under(cluster, number, term, 1, batch, guard)
+    let (write, answer) = proposal(term, batch, guard);
+    request(cluster, number, StoreMsg::Propose(region_id(REGION), write));
+    answer
 }
 
-fn propose_under(
-    cluster: &TestCluster,
-    number: u64,
-    term: RaftTerm,
-    version: u64,
-    batch: WriteBatch,
-    guard: Guard,
-) -> Answer {
-    let (waiter, answer) = oneshot::channel();
-    let (appears_from, is_early, share) = (None, false, QuotaPermit::default());
-    let write = WriteProposal {
-        term,
-        version,
-        batch,
-        min_commit_ts: appears_from,
-        guard,
-        waiter,
-        is_pipelined: is_early,
-        permit: share,
-    };
-    let mailbox = &cluster.stores[&number].opened.loops[0].mailbox;
-    mailbox.request(StoreMsg::Propose(region_id(REGION), write)).expect("the mailbox has capacity");
-    answer
+fn request(cluster: &TestCluster, number: u64, message: StoreMsg) {
+    cluster.stores[&number].opened.loops[0].mailbox.request(message).expect("it has capacity");
 }
 
 /// Returns the response, if there is one by now.
@@ -73,23 +46,23 @@ fn a_thousand_writes_share_an_entry_and_each_gets_a_response() {
     let mut cluster = TestCluster::with(4, 3);
     let term = cluster.elect(1);
     let last = cluster.status(1).raft.last;
-    let write = |number: usize| put(&format!("k{number}"), b"v");
+    let write = |number: usize| put_batch(&format!("k{number}"), b"v");
     let mut answers: Vec<_> =
         (0..500).map(|number| propose(&cluster, 1, term, write(number), Box::new(()))).collect();
-    let mut other_range = propose_under(&cluster, 1, term, 2, write(1_000), Box::new(()));
+    let (mut misplaced, mut other_range) = proposal(term, write(1_000), Box::new(()));
+    misplaced.version = 2;
+    request(&cluster, 1, StoreMsg::Propose(region_id(REGION), misplaced));
     let mut other_term = propose(&cluster, 1, RaftTerm(term.0 - 1), write(1_001), Box::new(()));
     let (waiter, mut changed) = oneshot::channel();
-    let learner = Peer { role: PeerRole::Learner, ..peer(4) };
-    let command = AdminCommand::ChangePeers(vec![PeerChange::Add(learner)]);
+    let command = AdminCommand::ChangePeers(vec![PeerChange::Add(learner(4))]);
     let admin = AdminRequest { epoch: Epoch::FIRST, command, waiter };
-    let mailbox = &cluster.stores[&1].opened.loops[0].mailbox;
-    mailbox.request(StoreMsg::Admin(region_id(REGION), admin)).unwrap();
+    request(&cluster, 1, StoreMsg::Admin(region_id(REGION), admin));
     answers.extend((500..1_000).map(|n| propose(&cluster, 1, term, write(n), Box::new(()))));
     cluster.run_until_idle();
     assert!(answers.iter_mut().all(|answer| heard(answer) == Some(Ok(()))));
     assert!((0..1_000).all(|number| cluster.stored_value(1, &format!("k{number}")).is_some()));
     assert_eq!(heard(&mut changed), Some(Ok(())));
-    assert!(cluster.peer_info(1).region.peers.contains(&learner));
+    assert!(cluster.peer_info(1).region.peers.contains(&learner(4)));
     // A write that does not fit the entry is refused alone.
     let refused = heard(&mut other_range);
     assert!(matches!(
@@ -105,8 +78,7 @@ fn a_thousand_writes_share_an_entry_and_each_gets_a_response() {
 /// isolated for long enough to lose it.
 #[test]
 fn under_changing_leaders_every_proposal_gets_its_true_outcome() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     let held = Arc::new(());
     let mut answers: BTreeMap<usize, Answer> = BTreeMap::new();
     for tick in 0..500 {
@@ -129,7 +101,8 @@ fn under_changing_leaders_every_proposal_gets_its_true_outcome() {
             let believes = |store: &u64| cluster.peer_info(*store).is_leader();
             let believers: Vec<_> = (1..=3).filter(believes).collect();
             let store = believers.get(number % believers.len().max(1)).copied().unwrap_or(1);
-            let (term, batch) = (cluster.peer_info(store).term, put(&format!("k{number}"), b"v"));
+            let (term, batch) =
+                (cluster.peer_info(store).term, put_batch(&format!("k{number}"), b"v"));
             answers.insert(number, propose(&cluster, store, term, batch, Box::new(held.clone())));
         }
         cluster.tick(1);
@@ -169,10 +142,10 @@ fn after_any_crash_the_applied_index_matches_the_data() {
     let count = |cluster: &mut TestCluster| {
         let counted =
             cluster.get(1, "count").unwrap().map_or(0, |text| text.parse::<u64>().unwrap());
-        let mut batch = put("count", (counted + 1).to_string().as_bytes());
+        let mut batch = put_batch("count", (counted + 1).to_string().as_bytes());
         batch.put(Cf::Default, format!("mark {}", counted + 1).as_bytes(), b"");
         batch.delete(Cf::Default, format!("mark {counted}").as_bytes());
-        let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+        let replica = cluster.replica(1, "").unwrap();
         let term = cluster.peer_info(1).term;
         cluster.run(replica.propose(term, batch, Box::new(()))).unwrap();
         counted + 1
@@ -242,7 +215,7 @@ fn a_write_is_acknowledged_only_when_it_is_visible() {
     let value = vec![7; APPLY_BATCH_MAX / 3];
     for number in 0..10 {
         let keys = [format!("k{number}"), "k9".to_owned()];
-        let batch = put(&keys[0], &value);
+        let batch = put_batch(&keys[0], &value);
         let guard = Witness { engine: engine.clone(), keys, observed: observed.clone() };
         drop(propose(&cluster, 1, term, batch, Box::new(guard)));
     }
@@ -259,8 +232,7 @@ fn a_write_is_acknowledged_only_when_it_is_visible() {
 /// the last messages to it are repeated after its destruction.
 #[test]
 fn a_destroyed_peer_applies_no_more_entries() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "early", "v").unwrap();
     cluster.tick(4);
     cluster.store(3).is_apply_stalled = true;
@@ -268,10 +240,7 @@ fn a_destroyed_peer_applies_no_more_entries() {
     cluster.tick(4);
     let sent: Vec<_> = cluster.sent.iter().filter(|it| it.to == peer(3)).cloned().collect();
     cluster.store(3).is_disk_stalled = true;
-    let (region, from, to) = (region_id(REGION), peer(1), peer(3));
-    let epoch = Epoch { conf_ver: 9, version: 1 };
-    let notice = Envelope { region, from, to, epoch, range: None, content: Content::Removed };
-    cluster.stores[&3].opened.inbox.deliver([notice]);
+    cluster.stores[&3].opened.inbox.deliver([removal()]);
     cluster.run_until_idle();
     cluster.resume_apply(3);
     assert!(

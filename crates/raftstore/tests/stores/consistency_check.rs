@@ -1,33 +1,24 @@
 //! Consistency checks detect and remove divergent replicas.
 
 use bytes::Bytes;
-use kiva_base::{Epoch, KeyRange, Peer, PeerId, Region};
+use kiva_base::{Peer, PeerId};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raftlog::disk::{Disk, OpenMode};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
-use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 
-use crate::cluster::{REGION, TestCluster, peer, region_id};
+use crate::cluster::{TestCluster, peer, put_batch};
 
 /// Creates one region on this many stores, with frequent consistency checks. The first store leads,
 /// and all have a key.
 fn cluster(stores: u64) -> TestCluster {
-    let region = Region {
-        id: region_id(REGION),
-        range: KeyRange::ALL,
-        epoch: Epoch::FIRST,
-        peers: (1..=stores).map(peer).collect(),
-    };
     let options = Options {
         consistency_check_ticks: 5,
         expiry_filter: |_| Some(Box::new(Old)),
         ..Options::new(7)
     };
-    let mut cluster =
-        TestCluster::of(options, (1..=stores).map(|number| (number, vec![region.clone()])));
-    cluster.elect(1);
+    let mut cluster = TestCluster::led_with(options, stores);
     cluster.put(1, "a", "1").expect("it leads");
     // Followers apply the write with the next heartbeat.
     cluster.tick(2);
@@ -45,9 +36,7 @@ impl DigestFilter for Old {
 
 /// Changes a value in the engine of one store.
 fn corrupt(cluster: &TestCluster, number: u64, key: &str, value: &[u8]) {
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, key.as_bytes(), value);
-    cluster.stores[&number].engine.write(&batch).expect("memory");
+    cluster.stores[&number].engine.write(&put_batch(key, value)).expect("memory");
 }
 
 fn members(cluster: &TestCluster, number: u64) -> Vec<u64> {
@@ -81,10 +70,7 @@ fn a_divergent_replica_is_removed_and_can_be_replaced() {
     assert_eq!(cluster.stored_value(2, "a"), None, "what it had is cleared away");
     // The scheduler replaces the missing peer.
     let new = Peer { id: PeerId::new(202).unwrap(), ..peer(2) };
-    let epoch = cluster.peer_info(1).region.epoch;
-    let add = AdminCommand::ChangePeers(vec![PeerChange::Add(new)]);
-    let router = cluster.router(1);
-    cluster.run(router.admin(region_id(REGION), epoch, add)).unwrap();
+    cluster.change_peer(PeerChange::Add(new)).unwrap();
     cluster.tick(60);
     assert_eq!(cluster.stored_value(2, "a").as_deref(), Some("1"));
     assert_eq!(members(&cluster, 1).len(), 3);
@@ -125,14 +111,18 @@ fn expired_values_are_no_difference() {
 
 /// Damages an entry in the log of a store and restarts it. The crash has lost all applied data, so
 /// the store needs the entry.
-fn damage_log(cluster: &mut TestCluster, number: u64, written: &[u8]) {
+fn damage_log(cluster: &mut TestCluster, number: u64) {
+    let written = "needle";
+    cluster.put(1, "b", written).expect("it leads");
+    cluster.put(1, "c", "3").expect("it leads");
+    cluster.tick(2);
     let machine = cluster.stores.remove(&number).expect("a store of the cluster").machine;
     let found = machine.crash(&mut |_| 0);
     let name = kiva_raftlog::file_name(1);
     let file = found.disk.open(&name, OpenMode::Existing).expect("it is there");
     let mut bytes = vec![0; file.size().expect("memory") as usize];
     file.read_at(0, &mut bytes).expect("memory");
-    let at = bytes.windows(written.len()).position(|window| window == written);
+    let at = bytes.windows(written.len()).position(|window| window == written.as_bytes());
     found.disk.flip_bit(&name, at.expect("it was written") as u64, 0);
     cluster.start(number, found).expect("a store that can be opened");
 }
@@ -140,10 +130,7 @@ fn damage_log(cluster: &mut TestCluster, number: u64, written: &[u8]) {
 #[test]
 fn a_replica_that_has_lost_an_entry_it_needs_is_removed() {
     let mut cluster = cluster(3);
-    cluster.put(1, "b", "needle").unwrap();
-    cluster.put(1, "c", "3").unwrap();
-    cluster.tick(2);
-    damage_log(&mut cluster, 2, b"needle");
+    damage_log(&mut cluster, 2);
     cluster.tick(60);
     assert_eq!(members(&cluster, 1), [1, 3]);
     assert_eq!(cluster.stored_value(2, "a"), None, "what it had is cleared away");
@@ -152,10 +139,7 @@ fn a_replica_that_has_lost_an_entry_it_needs_is_removed() {
 #[test]
 fn a_leader_that_has_lost_an_entry_transfers_leadership_and_is_removed() {
     let mut cluster = cluster(3);
-    cluster.put(1, "b", "needle").unwrap();
-    cluster.put(1, "c", "3").unwrap();
-    cluster.tick(2);
-    damage_log(&mut cluster, 1, b"needle");
+    damage_log(&mut cluster, 1);
     // The store has all entries, so it can be elected, but it cannot apply them.
     cluster.tick(200);
     let leader = cluster.leader().expect("the others are enough");

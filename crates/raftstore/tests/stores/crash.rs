@@ -18,17 +18,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kiva_base::{Clock, Epoch, KeyRange, Peer, Region};
+use kiva_base::{Clock, KeyRange, Peer, Region};
 use kiva_engine::{Cf, Engine, Order};
 use kiva_raft::{Body, Index, NodeId, Term};
 use kiva_raftlog::disk::Disk;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::meta;
+use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::{Machine, MachinePart};
-use crate::cluster::{REGION, TestCluster, bootstrap_region, peer, peer_id, region_id, store_id};
+use crate::cluster::{
+    REGION, TestCluster, bootstrap_region, full_region, peer, peer_id, put, region_id, store_id,
+};
 
 /// Store that crashes.
 const STORE: u64 = 1;
@@ -154,12 +157,7 @@ impl StoreLifecycle {
         let machine = Machine::default();
         self.arm(&machine);
         self.cluster.dead_machines.insert(STORE, machine);
-        let region = Region {
-            id: region_id(REGION),
-            range: KeyRange::ALL,
-            epoch: Epoch::FIRST,
-            peers: vec![peer(STORE)],
-        };
+        let region = full_region(1);
         while let Some(machine) = self.cluster.dead_machines.remove(&STORE) {
             let machine = if machine.is_dead() { self.recover(&machine) } else { machine };
             let born = meta::load_region(&*machine.engine.snapshot(), region.id).expect("memory");
@@ -486,4 +484,62 @@ fn a_store_that_loses_durable_state_is_detected() {
         });
         println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("{flaw:?} is not detected")));
     }
+}
+
+/// Crashes a single store in every operation of its log and its engine, while it runs `change`
+/// between writes. After the restart and `ticks`, its regions must cover all keys and have all
+/// acknowledged writes. Returns for each crash the number of regions, and the result of `change`.
+pub(crate) fn crash_during(
+    regions: &[Region],
+    ticks: u32,
+    change: impl Fn(&mut TestCluster) -> bool,
+) -> Vec<(usize, bool)> {
+    let mut outcomes = Vec::new();
+    for part in [MachinePart::Log, MachinePart::Engine] {
+        for survives in [false, true] {
+            for count in 0.. {
+                println!("{part:?} dies after {count}, survives: {survives}");
+                let mut cluster = TestCluster::with_regions(Options::new(7), 1, regions);
+                let machine = cluster.store(1).machine.clone();
+                cluster.tick(1);
+                machine.crash_after(part, count);
+                let mut acknowledged = Vec::new();
+                let mut is_changed = false;
+                for key in ["a", "x", "change", "b", "y"] {
+                    cluster.run_until_idle();
+                    if cluster.stores.is_empty() {
+                        break;
+                    }
+                    if key == "change" {
+                        is_changed = change(&mut cluster);
+                    } else if cluster.write(1, key) == Some(Ok(())) {
+                        acknowledged.push(key);
+                    }
+                }
+                let is_over = !machine.is_dead();
+                let found = machine.crash(&mut |choices| if survives { choices - 1 } else { 0 });
+                cluster.start(1, found).expect("a store always opens");
+                cluster.tick(ticks);
+                outcomes.push((count_regions(&cluster), is_changed));
+                for key in acknowledged {
+                    assert_eq!(cluster.stored_value(1, key).as_deref(), Some("value"), "{key}");
+                }
+                assert_eq!(["c", "z"].map(|key| put(&mut cluster, 1, key)), [Ok(()), Ok(())]);
+                if is_over {
+                    break;
+                }
+            }
+        }
+    }
+    outcomes
+}
+
+/// Returns the number of regions on store 1, after checking that they are stored and leave no gap.
+fn count_regions(cluster: &TestCluster) -> usize {
+    let stored = meta::load_regions(&*cluster.stores[&1].engine.snapshot()).expect("whole");
+    let ranges = cluster.router(1).ranges();
+    assert_eq!(ranges.len(), stored.len());
+    let whole = ranges.iter().map(|it| Some(it.0.clone())).reduce(|all, next| all?.merge(&next?));
+    assert_eq!(whole.flatten(), Some(KeyRange::ALL), "{ranges:?}");
+    ranges.len()
 }

@@ -5,7 +5,6 @@ use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::CONCURRENT_ELECTIONS_MAX;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::Machine;
@@ -19,9 +18,7 @@ fn hibernating(regions: usize) -> TestCluster {
 }
 
 fn hibernating_with(options: Options, regions: usize) -> TestCluster {
-    let mut cluster =
-        TestCluster::of(options, (1..=3).map(|number| (number, vec![full_region(3)])));
-    cluster.elect(1);
+    let mut cluster = TestCluster::led_with(options, 3);
     if regions > 1 {
         cluster.split(1, &full_region(3), &KEYS[..regions - 1]).expect("the region can be split");
     }
@@ -117,7 +114,7 @@ fn a_dead_store_wakes_only_regions_with_a_peer_there() {
     };
     let regions = [region(2, "", "m", [1, 2, 3]), region(3, "m", "", [3, 4, 5])];
     let options = Options { hibernate_ticks: 20, ..Options::new(7) };
-    let mut cluster = TestCluster::of(options, (1..=5).map(|number| (number, regions.to_vec())));
+    let mut cluster = TestCluster::with_regions(options, 5, &regions);
     cluster.tick(60);
     let leader = |cluster: &TestCluster, on, key| {
         cluster.peer_for_key(on, key).leader.map(|leader| leader.store.get())
@@ -125,7 +122,7 @@ fn a_dead_store_wakes_only_regions_with_a_peer_there() {
     let from = leader(&cluster, 2, "a").expect("there is a leader");
     if from != 1 {
         let transfer = AdminCommand::TransferLeader(peer(1));
-        cluster.run(cluster.router(from).admin(regions[0].id, regions[0].epoch, transfer)).unwrap();
+        cluster.admin_on(from, &regions[0], transfer).unwrap();
     }
     cluster.tick(60);
     assert_eq!((awake(&cluster), leader(&cluster, 2, "a")), (0, Some(1)));
@@ -172,7 +169,7 @@ fn replace_hibernating_leader(hibernate_ticks: u64) {
     const REPORT_TICKS: u32 = 50;
     let options = Options { report_ticks: REPORT_TICKS.into(), hibernate_ticks, ..Options::new(7) };
     let mut cluster = hibernating_with(options, 2);
-    let region = Region::clone(&cluster.peer_for_key(1, "z").region);
+    let region = cluster.region(1, "z");
     let asleep = region.id;
     cluster.message_filter = Box::new(move |it| {
         it.region != asleep || (it.from.store.get() != 1 && it.to.store.get() != 1)
@@ -181,7 +178,7 @@ fn replace_hibernating_leader(hibernate_ticks: u64) {
     let leader = cluster.peer_for_key(2, "z").leader.expect("there is a new leader").store.get();
     assert_ne!(leader, 1);
     let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(region.peers[0])]);
-    cluster.run(cluster.router(leader).admin(asleep, region.epoch, change)).expect("it leads");
+    cluster.admin_on(leader, &region, change).expect("it leads");
     assert_eq!(cluster.regions(1).len(), 2, "the old leader still hibernates");
     cluster.heal();
     cluster.tick(2 * REPORT_TICKS);
@@ -193,8 +190,7 @@ fn replace_hibernating_leader(hibernate_ticks: u64) {
 #[test]
 fn a_hibernating_leader_creates_a_missing_peer() {
     let options = Options { report_ticks: 50, hibernate_ticks: 20, ..Options::new(7) };
-    let mut cluster =
-        TestCluster::of(options, (1..=2).map(|number| (number, vec![full_region(3)])));
+    let mut cluster = TestCluster::with_regions(options, 2, &[full_region(3)]);
     cluster.elect(1);
     cluster.tick(100);
     assert_eq!(awake(&cluster), 0, "the others hibernate without it");
@@ -206,8 +202,7 @@ fn a_hibernating_leader_creates_a_missing_peer() {
 #[test]
 fn a_stale_read_wakes_a_hibernating_replica() {
     let mut cluster = hibernating(1);
-    let header = RequestContext { replica_read: true, ..cluster.request_context(2) };
-    let replica = cluster.router(2).replica(&header).unwrap();
+    let replica = cluster.any_replica(2);
     assert!(replica.stale_read_view(Timestamp(9)).is_err(), "the timestamp is not safe yet");
     cluster.run_until_idle();
     assert!(!cluster.status(1).raft.is_quiescent, "the leader has to update the safe timestamp");

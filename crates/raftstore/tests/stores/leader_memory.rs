@@ -10,7 +10,7 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use kiva_raftstore::proposal::ProposalError;
 
-use crate::cluster::TestCluster;
+use crate::cluster::{TestCluster, full_region, peer, put_batch};
 
 /// Observer with in-memory state, which it returns once.
 #[derive(Default)]
@@ -56,8 +56,7 @@ fn assert_all_stores_have_it(cluster: &TestCluster) {
 #[test]
 fn the_next_leader_has_the_in_memory_state_of_the_last_one() {
     let mut cluster = cluster();
-    let region = Region::clone(&cluster.peer_info(1).region);
-    cluster.admin(AdminCommand::TransferLeader(region.peers[1])).expect("it can lead");
+    cluster.admin(AdminCommand::TransferLeader(peer(2))).expect("it can lead");
     cluster.tick(4);
     assert_eq!(cluster.leader(), Some(2));
     assert_all_stores_have_it(&cluster);
@@ -66,17 +65,14 @@ fn the_next_leader_has_the_in_memory_state_of_the_last_one() {
 #[test]
 fn both_halves_of_a_split_have_the_in_memory_state() {
     let mut cluster = cluster();
-    let region = Region::clone(&cluster.peer_info(1).region);
-    cluster.split(1, &region, &["b"]).expect("it can be cut");
+    cluster.split(1, &full_region(3), &["b"]).expect("it can be cut");
     assert_all_stores_have_it(&cluster);
 }
 
 #[test]
 fn a_merge_takes_over_the_in_memory_state() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
-    let region = Region::clone(&cluster.peer_info(1).region);
-    cluster.split(1, &region, &["b"]).expect("it can be cut");
+    let mut cluster = TestCluster::led(3);
+    cluster.split(1, &full_region(3), &["b"]).expect("it can be cut");
     cluster.observer = Some(Arc::new(InMemoryState::default()));
     (1..=3).for_each(|number| cluster.crash(number));
     cluster.elect(1);
@@ -87,11 +83,9 @@ fn a_merge_takes_over_the_in_memory_state() {
         }
         cluster.tick(1);
     };
-    let [left, right] =
-        ["a", "in mind"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
-    let router = cluster.router(leader);
+    let [left, right] = ["a", "in mind"].map(|key| cluster.region(1, key));
     let merge = AdminCommand::Merge(Box::new(left));
-    cluster.run(router.admin(right.id, right.epoch, merge)).expect("they are neighbours");
+    cluster.admin_on(leader, &right, merge).expect("they are neighbours");
     cluster.tick(10);
     assert_all_stores_have_it(&cluster);
 }
@@ -103,11 +97,7 @@ fn an_early_write_is_answered_when_the_leader_has_it() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     let replica = cluster.replica(1, "k").unwrap();
-    let write = || {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, b"k", b"value");
-        replica.propose_pipelined(term, batch, Box::new(()))
-    };
+    let write = || replica.propose_pipelined(term, put_batch("k", b"value"), Box::new(()));
     cluster.isolate(1);
     assert_eq!(cluster.poll(write()), Some(Ok(())));
     assert_eq!(cluster.stored_value(1, "k"), None);
@@ -134,6 +124,6 @@ fn a_lost_in_memory_state_is_detected() {
         both_halves_of_a_split_have_the_in_memory_state,
         a_merge_takes_over_the_in_memory_state,
     ] {
-        assert!(cluster::detects(StoreFlaw::LeaderMemoryLost, test));
+        assert!(crate::cluster::detects(StoreFlaw::LeaderMemoryLost, test));
     }
 }

@@ -4,24 +4,20 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use futures_channel::oneshot;
 use kiva_base::{Epoch, KeyRange, Peer, RaftTerm, Region, RegionError};
-use kiva_engine::{Cf, WriteBatch};
-use kiva_raft::{Body, EntryId, Index, Message, NodeId};
+use kiva_raft::{Body, EntryId, Index};
 use kiva_raftstore::limits::{
     APPLY_BATCH_MAX, BATCHED_WRITES_MAX, ITERATION_MESSAGES_MAX, MAILBOX_BYTES_MAX,
 };
 use kiva_raftstore::mailbox::{Inbox, Mailbox};
 use kiva_raftstore::message::StoreMsg;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::proposal::{ProposalError, WriteProposal};
-use kiva_raftstore::proposal_quota::QuotaPermit;
 use kiva_raftstore::transport::{Content, Envelope, Feedback};
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{TestCluster, peer, peer_id, region_id, store_id};
-
-type Answer = oneshot::Receiver<Result<(), ProposalError>>;
+use crate::cluster::{
+    Answer, TestCluster, peer, peer_id, proposal, put_batch, raft_envelope, region_id, store_id,
+};
 
 /// Term of every region after its first election.
 const TERM: RaftTerm = RaftTerm(6);
@@ -55,19 +51,8 @@ fn alone(
 
 /// Returns a write of this size, and the receiver of its response.
 fn write(region: u64, number: usize, bytes: usize) -> (StoreMsg, Answer) {
-    let (waiter, answer) = oneshot::channel();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, format!("{} {number}", key(region)).as_bytes(), &vec![7; bytes]);
-    let write = WriteProposal {
-        term: TERM,
-        version: 1,
-        batch,
-        min_commit_ts: None,
-        guard: Box::new(()),
-        waiter,
-        is_pipelined: false,
-        permit: QuotaPermit::default(),
-    };
+    let batch = put_batch(&format!("{} {number}", key(region)), &vec![7; bytes]);
+    let (write, answer) = proposal(TERM, batch, Box::new(()));
     (StoreMsg::Propose(region_id(region), write), answer)
 }
 
@@ -140,29 +125,18 @@ fn an_unknown_region_is_refused_and_a_broadcast_reaches_every_loop() {
 fn destroyed_peers_leave_nothing_behind() {
     let mut cluster = alone(1, |_| {});
     let here = cluster.stores[&1].opened.log.status().regions;
-    let envelope = |region: u64, content| Envelope {
-        region: region_id(region),
-        from: peer(2),
-        to: Peer { id: peer_id(region), ..peer(1) },
-        epoch: Epoch { conf_ver: 2, version: 1 },
-        range: None,
-        content,
-    };
-    let node = |id: u64| NodeId::new(id).expect("not zero");
     let last = EntryId::new(kiva_raft::Term(5), Index(9));
-    let pre_vote = |region: u64| {
-        let (from, to, term) = (node(102), node(region), kiva_raft::Term(6));
-        Content::Raft(Message { from, to, term, body: Body::PreVote { last } })
+    let pre_vote = |region, conf_ver| {
+        let to = Peer { id: peer_id(region), ..peer(1) };
+        let vote = raft_envelope(region, peer(2), to, kiva_raft::Term(6), Body::PreVote { last });
+        Envelope { epoch: Epoch { conf_ver, version: 1 }, ..vote }
     };
     let inbox = cluster.stores[&1].opened.inbox.clone();
-    inbox.deliver((1_000..2_000).map(|region| envelope(region, pre_vote(region))));
+    inbox.deliver((1_000..2_000).map(|region| pre_vote(region, 2)));
     cluster.run_until_idle();
     let peer_infos: Vec<_> = cluster.router(1).regions().iter().map(Arc::downgrade).collect();
     assert_eq!(peer_infos.len(), 1_001);
-    let removed = |region| {
-        let envelope = envelope(region, Content::Removed);
-        Envelope { epoch: Epoch { conf_ver: 3, version: 1 }, ..envelope }
-    };
+    let removed = |region| Envelope { content: Content::Removed, ..pre_vote(region, 3) };
     inbox.deliver((1_000..2_000).map(removed));
     cluster.run_until_idle();
     assert_eq!(cluster.router(1).regions().len(), 1);

@@ -5,7 +5,7 @@ mod recovery;
 
 use std::collections::BTreeMap;
 
-use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region, RegionError};
+use kiva_base::{Epoch, KeyRange, Peer, Region, RegionError};
 use kiva_raft::Body;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::SNAPSHOT_RETENTION;
@@ -16,7 +16,7 @@ use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
-use crate::cluster::{REGION, TestCluster, peer, peer_id, region_id};
+use crate::cluster::{REGION, TestCluster, learner, peer, peer_id, region_id};
 
 /// Returns a later peer on the same store.
 fn again(store: u64, life: u64) -> Peer {
@@ -25,7 +25,7 @@ fn again(store: u64, life: u64) -> Peer {
 
 /// Changes the members and waits until all stores know.
 fn change(cluster: &mut TestCluster, change: PeerChange) {
-    cluster.admin(AdminCommand::ChangePeers(vec![change])).expect("one at a time is possible");
+    cluster.change_peer(change).expect("one at a time is possible");
     cluster.tick(10);
 }
 
@@ -45,8 +45,7 @@ fn put(cluster: &mut TestCluster, key: &str) -> Vec<u64> {
 /// Covers 3B-transfer-leader: each new leader reports to the scheduler within a second.
 #[test]
 fn leader_transfers_are_reported_to_the_scheduler() {
-    let mut cluster = TestCluster::new(5);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(5);
     for number in [1, 2, 3, 4, 5] {
         cluster.admin(AdminCommand::TransferLeader(peer(number))).unwrap();
         cluster.tick(20);
@@ -59,8 +58,7 @@ fn leader_transfers_are_reported_to_the_scheduler() {
 /// Covers 3B-basic-conf-change.
 #[test]
 fn removed_peers_lose_their_data_and_added_peers_catch_up() {
-    let mut cluster = TestCluster::new(5);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(5);
     let before = cluster.peer_info(1).region.epoch.conf_ver;
     (2..=5).for_each(|store| change(&mut cluster, PeerChange::Remove(peer(store))));
     assert_eq!(put(&mut cluster, "k1"), [1]);
@@ -99,15 +97,13 @@ fn change_slowly(cluster: &mut TestCluster, changes: Vec<PeerChange>) -> Result<
 /// Store 3 has died too recently for any timer to notice, in a busy or a hibernating region.
 #[test]
 fn a_change_that_would_cost_the_majority_is_refused() {
-    let learner = |store| Peer { role: PeerRole::Learner, ..peer(store) };
     let harmful = [
         vec![PeerChange::Remove(peer(2))],
         vec![PeerChange::Add(learner(2))],
         vec![PeerChange::Add(learner(2)), PeerChange::Add(learner(4))],
     ];
     for (changes, hibernates) in harmful.iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut cluster = TestCluster::new(3);
-        cluster.elect(1);
+        let mut cluster = TestCluster::led(3);
         cluster.put(1, "k", "v").unwrap();
         if hibernates {
             cluster.tick(u32::try_from(2 * cluster.options.hibernate_ticks).unwrap());
@@ -126,7 +122,7 @@ fn a_change_that_would_cost_the_majority_is_refused() {
 fn a_dead_learner_does_not_become_the_second_voter() {
     let mut cluster = TestCluster::with(2, 1);
     cluster.elect(1);
-    change(&mut cluster, PeerChange::Add(Peer { role: PeerRole::Learner, ..peer(2) }));
+    change(&mut cluster, PeerChange::Add(learner(2)));
     cluster.stores.remove(&2);
     change_slowly(&mut cluster, vec![PeerChange::Add(peer(2))]).unwrap_err();
     assert_eq!(put(&mut cluster, "k"), [1]);
@@ -146,8 +142,7 @@ fn remove_leader(cluster: &mut TestCluster, leader: Peer) {
 /// Covers 3B-conf-change-remove-leader.
 #[test]
 fn a_leader_can_be_removed_added_back_and_removed_from_a_group_of_two() {
-    let mut cluster = TestCluster::new(5);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(5);
     remove_leader(&mut cluster, peer(1));
     assert_eq!(put(&mut cluster, "k1"), [2, 3, 4, 5]);
     change(&mut cluster, PeerChange::Add(again(1, 2)));
@@ -172,7 +167,7 @@ fn a_peer_can_be_removed_while_it_receives_a_snapshot() {
         cluster.put(1, "k", "v").unwrap();
         cluster.delays_snapshots = !installs;
         cluster.store(3).is_task_stalled = installs;
-        cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Add(peer(3))])).unwrap();
+        cluster.change_peer(PeerChange::Add(peer(3))).unwrap();
         cluster.tick(10);
         assert_eq!(cluster.status(3).is_installing, installs);
         change(&mut cluster, PeerChange::Remove(peer(3)));
@@ -222,8 +217,7 @@ fn a_stale_peer_asks_the_scheduler_whether_it_still_exists() {
 #[test]
 fn the_remaining_peer_of_two_serves_despite_message_loss() {
     for run in 0..1_000_u64 {
-        let mut cluster = TestCluster::new(2);
-        cluster.elect(1);
+        let mut cluster = TestCluster::led(2);
         let mut state = run.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let loses_one = run % 4 == 0;
         cluster.message_filter = Box::new(move |envelope| {
@@ -274,8 +268,7 @@ fn five_hundred_regions_on_five_stores_serve_twenty_clients() {
         }
     });
     let regions: Vec<_> = regions.collect();
-    let mut cluster =
-        TestCluster::of(Options::new(7), (1..=5).map(|number| (number, regions.clone())));
+    let mut cluster = TestCluster::with_regions(Options::new(7), 5, &regions);
     cluster.tick(40);
     let mut terms = BTreeMap::new();
     for step in 0..40 {
@@ -301,8 +294,7 @@ fn five_hundred_regions_on_five_stores_serve_twenty_clients() {
 /// Covers 3B-epoch-check: the client's epoch is current, stale, newer, or missing.
 #[test]
 fn a_request_with_a_wrong_epoch_is_refused() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     let region = cluster.peer_info(1).region.clone();
     cluster.split(1, &region, &["m"]).unwrap();
     let now = cluster.peer_info(1).region.epoch;

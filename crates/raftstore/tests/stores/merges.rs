@@ -3,7 +3,7 @@
 mod flashback;
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, PeerRole, Region, RegionError, RegionId};
+use kiva_base::{KeyRange, PeerRole, Region, RegionError};
 use kiva_engine::Engine;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
@@ -13,18 +13,13 @@ use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::transport::{Content, Envelope, MergeMsg};
 
-use crate::cluster::machine::{Machine, MachinePart};
-use crate::cluster::{
-    self, REGION, TestCluster, bootstrap_region, full_region, peer, put, region_id, store_id,
-};
+use crate::cluster::{self, REGION, TestCluster, full_region, peer, put, region_id, store_id};
+use crate::crash::crash_during;
 
 /// Creates three stores, of which the first leads two regions that meet at "m".
 fn two(options: Options) -> (TestCluster, [Region; 2]) {
-    let region = full_region(3);
-    let mut cluster =
-        TestCluster::of(options, (1..=3).map(|number| (number, vec![region.clone()])));
-    cluster.elect(1);
-    let halves = cluster.split(1, &region, &["m"]).expect("the region can be split");
+    let mut cluster = TestCluster::led_with(options, 3);
+    let halves = cluster.split(1, &full_region(3), &["m"]).expect("the region can be split");
     put(&mut cluster, 1, "a").expect("the left half serves");
     put(&mut cluster, 1, "x").expect("the right half serves");
     (cluster, halves.try_into().expect("two halves"))
@@ -37,16 +32,13 @@ fn merge(
     source: &Region,
     into: &Region,
 ) -> Result<(), ProposalError> {
-    let router = cluster.router(number);
-    let command = AdminCommand::Merge(Box::new(into.clone()));
-    cluster.run(router.admin(source.id, source.epoch, command))
+    cluster.admin_on(number, source, AdminCommand::Merge(Box::new(into.clone())))
 }
 
 /// Changes the members of the region with this key, which the first store leads.
 fn change_peers(cluster: &mut TestCluster, key: &str, change: PeerChange) {
-    let (router, region) = (cluster.router(1), cluster.peer_for_key(1, key).region.clone());
     let command = AdminCommand::ChangePeers(vec![change]);
-    cluster.run(router.admin(region.id, region.epoch, command)).expect("one at a time");
+    cluster.admin_on(1, &cluster.region(1, key), command).expect("one at a time");
     cluster.tick(10);
 }
 
@@ -84,7 +76,7 @@ fn a_merged_region_serves_at_once() {
         let newest = cluster.peer_for_key(1, "a").region.epoch;
         assert!(newest.version > halves[0].epoch.version);
         // The merged region can be split again.
-        let region = Region::clone(&cluster.peer_for_key(1, "a").region);
+        let region = cluster.region(1, "a");
         assert_eq!(cluster.split(1, &region, &["g"]).unwrap().len(), 2);
     }
 }
@@ -109,12 +101,10 @@ fn a_merge_without_all_replicas_is_rolled_back() {
 
 /// Transfers the leadership of the region with this key.
 fn transfer(cluster: &mut TestCluster, key: &str, to: usize) {
-    let (leader, region) = {
-        let peer_info = cluster.peer_for_key(1, key);
-        (peer_info.leader.expect("there is a leader").store.get(), peer_info.region.clone())
-    };
+    let leader = cluster.peer_for_key(1, key).leader.expect("there is a leader").store.get();
+    let region = cluster.region(1, key);
     let command = AdminCommand::TransferLeader(region.peers[to]);
-    cluster.run(cluster.router(leader).admin(region.id, region.epoch, command)).expect("it can go");
+    cluster.admin_on(leader, &region, command).expect("it can go");
     cluster.tick(2);
 }
 
@@ -167,9 +157,8 @@ fn a_target_that_has_changed_refuses_the_merge() {
     let (first, last) = (cluster.peer_for_key(1, "a"), cluster.peer_for_key(1, "x"));
     let refused = merge(&mut cluster, 1, &last.region, &first.region).unwrap_err();
     assert!(refused.to_string().contains("not adjacent"), "{refused}");
-    let router = cluster.router(1);
     let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(first.region.peers[2])]);
-    cluster.run(router.admin(first.region.id, first.region.epoch, change)).unwrap();
+    cluster.admin_on(1, &first.region, change).unwrap();
     let (first, second) = (cluster.peer_for_key(1, "a"), cluster.peer_for_key(1, "h"));
     let refused = merge(&mut cluster, 1, &second.region, &first.region).unwrap_err();
     assert!(refused.to_string().contains("same stores"), "{refused}");
@@ -202,7 +191,7 @@ fn a_store_that_missed_the_merge_catches_up() {
             cluster.tick(1);
         }
         // No split before the store is back: it would look as if the merge had never happened.
-        let region = Region::clone(&cluster.peer_for_key(1, "a").region);
+        let region = cluster.region(1, "a");
         let refused = cluster.split(1, &region, &["m"]).unwrap_err();
         assert!(refused.to_string().contains("has merged"), "{refused}");
         cluster.heal();
@@ -221,7 +210,7 @@ fn a_store_replaced_during_the_merge_is_cleared() {
     merge(&mut cluster, 1, &right, &left).unwrap();
     cluster.tick(5);
     change_peers(&mut cluster, "a", PeerChange::Remove(left.peers[2]));
-    let region = Region::clone(&cluster.peer_for_key(1, "a").region);
+    let region = cluster.region(1, "a");
     assert_eq!(
         cluster.split(1, &region, &["m"]).unwrap().len(),
         2,
@@ -260,8 +249,7 @@ fn a_learner_that_missed_its_removal_and_a_merge_is_cleared() {
     let mut region = full_region(3);
     region.peers[2].role = PeerRole::Learner;
     let options = Options { stale_peer_check_ticks: 60, ..Options::new(7) };
-    let mut cluster =
-        TestCluster::of(options, (1..=3).map(|number| (number, vec![region.clone()])));
+    let mut cluster = TestCluster::with_regions(options, 3, std::slice::from_ref(&region));
     cluster.elect(1);
     let halves = cluster.split(1, &region, &["m"]).unwrap();
     put(&mut cluster, 1, "x").unwrap();
@@ -270,10 +258,10 @@ fn a_learner_that_missed_its_removal_and_a_merge_is_cleared() {
     cluster.isolate(3);
     for half in &halves {
         let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(half.peers[2])]);
-        cluster.run(cluster.router(1).admin(half.id, half.epoch, change)).unwrap();
+        cluster.admin_on(1, half, change).unwrap();
     }
     cluster.tick(5);
-    let now = ["a", "x"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
+    let now = ["a", "x"].map(|key| cluster.region(1, key));
     merge(&mut cluster, 1, &now[1], &now[0]).unwrap();
     cluster.tick(30);
     assert_eq!((cluster.regions(1).len(), cluster.regions(3).len()), (1, 2));
@@ -296,7 +284,7 @@ fn a_stale_peer_of_a_merged_region_is_cleared_by_the_scheduler() {
     for (key, half) in ["a", "x"].into_iter().zip(&halves) {
         change_peers(&mut cluster, key, PeerChange::Remove(half.peers[2]));
     }
-    let now = ["a", "x"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
+    let now = ["a", "x"].map(|key| cluster.region(1, key));
     merge(&mut cluster, 1, &now[1], &now[0]).unwrap();
     cluster.tick(30);
     assert_eq!((cluster.regions(3).len(), cluster.data(3).len()), (2, 2));
@@ -315,7 +303,7 @@ fn a_member_of_a_merge_ignores_that_its_region_is_replaced() {
     merge(&mut cluster, 1, &right, &left).unwrap();
     cluster.tick(10);
     let version = cluster.peer_for_key(1, "x").region.epoch.version;
-    let prepared = Region::clone(&cluster.peer_for_key(3, "x").region);
+    let prepared = cluster.region(3, "x");
     assert_eq!((prepared.id, cluster.regions(1).len()), (right.id, 1));
     for asked in [right.clone(), prepared] {
         let answer = PlacementCommand::for_replaced_region(
@@ -347,7 +335,7 @@ fn a_target_missing_on_one_store_delays_the_merge() {
     put(&mut cluster, 1, "y").expect("the merge was rolled back");
     cluster.heal();
     cluster.tick(60);
-    let [middle, right] = ["h", "x"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
+    let [middle, right] = ["h", "x"].map(|key| cluster.region(1, key));
     merge(&mut cluster, 1, &right, &middle).unwrap();
     cluster.tick(20);
     assert_eq!(cluster.regions(1).len(), 2);
@@ -376,59 +364,13 @@ fn a_crash_before_the_merge_is_durable_loses_nothing() {
 /// or two, and all acknowledged writes.
 #[test]
 fn a_merge_is_atomic() {
-    let (mut apart, mut joined) = (0, 0);
-    for part in [MachinePart::Log, MachinePart::Engine] {
-        for survives in [false, true] {
-            for count in 0.. {
-                let machine = Machine::default();
-                let halves = halves();
-                halves
-                    .iter()
-                    .for_each(|half| bootstrap_region(&machine, half.clone()).expect("memory"));
-                let mut cluster = TestCluster::of(Options::new(7), []);
-                cluster.start(1, machine.clone()).expect("it opens");
-                cluster.tick(1);
-                machine.crash_after(part, count);
-                let what = format!("{part:?} dies after {count}, survives: {survives}");
-                let mut acknowledged = Vec::new();
-                for key in ["a", "x", "merge", "b", "y"] {
-                    cluster.run_until_idle();
-                    if cluster.stores.is_empty() {
-                        break;
-                    }
-                    if key == "merge" {
-                        let router = cluster.router(1);
-                        let command = AdminCommand::Merge(Box::new(halves[0].clone()));
-                        let _ = cluster.poll(router.admin(halves[1].id, halves[1].epoch, command));
-                        continue;
-                    }
-                    if matches!(cluster.write(1, key), Some(Ok(()))) {
-                        acknowledged.push(key);
-                    }
-                }
-                let is_over = !machine.is_dead();
-                let found = machine.crash(&mut |choices| if survives { choices - 1 } else { 0 });
-                cluster.start(1, found).expect("a store always opens");
-                cluster.tick(80);
-                let ranges: Vec<(KeyRange, RegionId)> = cluster.router(1).ranges();
-                assert!(ranges[0].0.start().is_empty(), "{what}");
-                assert!(ranges.last().is_some_and(|(range, _)| range.end().is_empty()), "{what}");
-                *(if ranges.len() == 1 { &mut joined } else { &mut apart }) += 1;
-                for key in acknowledged {
-                    assert_eq!(
-                        cluster.stored_value(1, key).as_deref(),
-                        Some("value"),
-                        "{what}: {key}"
-                    );
-                }
-                put(&mut cluster, 1, "c").unwrap();
-                put(&mut cluster, 1, "z").unwrap();
-                if is_over {
-                    break;
-                }
-            }
-        }
-    }
+    let [left, right] = halves();
+    let outcomes = crash_during(&halves(), 80, |cluster| {
+        let command = AdminCommand::Merge(Box::new(left.clone()));
+        cluster.poll(cluster.router(1).admin(right.id, right.epoch, command)) == Some(Ok(()))
+    });
+    let joined = outcomes.iter().filter(|(regions, _)| *regions == 1).count();
+    let apart = outcomes.len() - joined;
     assert!(apart > 3 && joined > 3, "{apart} times apart, {joined} times joined");
 }
 
@@ -450,13 +392,13 @@ fn a_target_that_is_receiving_a_snapshot_delays_the_merge() {
     let newcomer = kiva_base::Peer { id: cluster::peer_id(2_000), ..peer(3) };
     change_peers(&mut cluster, "x", PeerChange::Add(newcomer));
     assert_eq!(cluster.delayed_snapshots(), 1);
-    let into = Region::clone(&cluster.peer_for_key(1, "x").region);
+    let into = cluster.region(1, "x");
     merge(&mut cluster, 1, &source, &into).unwrap();
     cluster.tick(60);
     assert_eq!(cluster.regions(1).len(), 2);
     cluster.resume_snapshots();
     cluster.tick(100);
-    let [source, into] = ["a", "x"].map(|key| Region::clone(&cluster.peer_for_key(1, key).region));
+    let [source, into] = ["a", "x"].map(|key| cluster.region(1, key));
     merge(&mut cluster, 1, &source, &into).unwrap();
     cluster.tick(20);
     assert_is_one(&cluster);

@@ -3,10 +3,9 @@
 
 use std::pin::Pin;
 
-use kiva_engine::{Cf, WriteBatch};
 use kiva_raftstore::proposal::ProposalError;
 
-use crate::cluster::{self, TestCluster};
+use crate::cluster::{self, TestCluster, put_batch};
 
 type Answer = Pin<Box<dyn Future<Output = Result<(), ProposalError>>>>;
 
@@ -17,10 +16,8 @@ fn messages(burst: usize) -> usize {
     cluster.tick(4);
     let sent = cluster.sent.len();
     let propose = |number| -> Answer {
-        let replica =
-            cluster.router(1).replica(&cluster.request_context(1)).expect("store 1 leads");
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, format!("k{number}").as_bytes(), &[7; 256]);
+        let replica = cluster.replica(1, "").expect("store 1 leads");
+        let batch = put_batch(&format!("k{number}"), &[7; 256]);
         Box::pin(async move { replica.propose(term, batch, Box::new(())).await })
     };
     let mut answers: Vec<_> = (0..burst).map(propose).collect();

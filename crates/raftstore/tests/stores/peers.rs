@@ -2,36 +2,24 @@
 
 use std::sync::Arc;
 
-use kiva_base::{Epoch, Peer, PeerRole, RegionError};
+use kiva_base::{Epoch, Peer, RegionError};
 use kiva_engine::{Cf, Engine, WriteBatch};
-use kiva_raft::{Body, EntryId, Index, Message, NodeId, Round, Term, VoteReason};
+use kiva_raft::{Body, EntryId, Index, Round, Term, VoteReason};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
+use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
-use kiva_raftstore::router::RequestContext;
-use kiva_raftstore::transport::{Content, Envelope};
+use kiva_raftstore::transport::Envelope;
 
-use crate::cluster::{self, REGION, TestCluster, peer, peer_id, region_id, store_id};
-
-fn change(change: PeerChange) -> AdminCommand {
-    AdminCommand::ChangePeers(vec![change])
-}
-
-fn learner(number: u64) -> Peer {
-    Peer { role: PeerRole::Learner, ..peer(number) }
-}
+use crate::cluster::{
+    self, REGION, TestCluster, full_region, is_snapshot, learner, peer, peer_id, put_batch,
+    raft_envelope, region_id, removal, store_id,
+};
 
 /// Returns a message to an unknown peer of store 2.
 fn unheard(body: Body) -> Envelope {
-    let node = |number: u64| NodeId::new(number + 100).expect("not zero");
-    Envelope {
-        region: region_id(REGION),
-        from: peer(1),
-        to: peer(2),
-        epoch: Epoch { conf_ver: 2, version: 1 },
-        range: None,
-        content: Content::Raft(Message { from: node(1), to: node(2), term: Term(6), body }),
-    }
+    let envelope = raft_envelope(REGION, peer(1), peer(2), Term(6), body);
+    Envelope { epoch: Epoch { conf_ver: 2, version: 1 }, ..envelope }
 }
 
 /// Covers 2B-initial-msg and OPT-pv-create-peer.
@@ -72,7 +60,7 @@ fn an_uninitialized_peer_clears_no_data() {
     cluster.run_until_idle();
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
-    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.change_peer(PeerChange::Add(learner(2))).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(2, "k").as_deref(), Some("v"));
     let view = cluster.store(2).engine.snapshot();
@@ -82,16 +70,13 @@ fn an_uninitialized_peer_clears_no_data() {
 /// Covers 2C-apply-clears-old (store side), 2C-last-below-snapshot and 2C-read-after-snapshot.
 #[test]
 fn a_snapshot_replaces_the_existing_data() {
-    let mut cluster = TestCluster::new(3);
-    cluster.options.log_entries_max = 10;
-    cluster.options.log_gc_ticks = 2;
-    (1..=3).for_each(|number| cluster.crash(number));
-    cluster.elect(1);
+    let options = Options { log_entries_max: 10, log_gc_ticks: 2, ..Options::new(7) };
+    let mut cluster = TestCluster::led_with(options, 3);
     cluster.put(1, "gone", "v").unwrap();
     cluster.tick(4);
     assert!(cluster.stored_value(3, "gone").is_some());
     cluster.isolate(3);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Default, b"gone");
     let term = cluster.peer_info(1).term;
@@ -107,7 +92,7 @@ fn a_snapshot_replaces_the_existing_data() {
     assert!(status.raft.first > Index(40), "the log begins behind the snapshot: {status:?}");
     assert_eq!(status.state.applied.index, cluster.status(1).state.applied.index);
     cluster.elect(3);
-    let replica = cluster.router(3).replica(&cluster.request_context(3)).unwrap();
+    let replica = cluster.replica(3, "").unwrap();
     let view = cluster.run(replica.read_view()).unwrap();
     assert!(view.snapshot.get(Cf::Default, b"k39").unwrap().is_some());
     assert!(view.snapshot.get(Cf::Default, b"gone").unwrap().is_none());
@@ -117,11 +102,8 @@ fn a_snapshot_replaces_the_existing_data() {
 /// entries are deleted after the next flush, and a crash in between loses nothing.
 #[test]
 fn a_truncation_survives_a_crash_before_the_entries_are_gone() {
-    let mut cluster = TestCluster::new(3);
-    cluster.options.log_entries_max = 10;
-    cluster.options.log_gc_ticks = 2;
-    (1..=3).for_each(|number| cluster.crash(number));
-    cluster.elect(1);
+    let options = Options { log_entries_max: 10, log_gc_ticks: 2, ..Options::new(7) };
+    let mut cluster = TestCluster::led_with(options, 3);
     for number in 0..60 {
         cluster.put(1, &format!("k{number:02}"), "v").unwrap();
         cluster.tick(1);
@@ -147,12 +129,11 @@ fn a_truncation_survives_a_crash_before_the_entries_are_gone() {
 /// Covers 3B-add-back-same-store: messages to the newer peer destroy the old one first.
 #[test]
 fn a_newer_peer_on_the_same_store_replaces_a_stale_one() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.isolate(3);
-    cluster.admin(change(PeerChange::Remove(peer(3)))).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     let newer = Peer { id: peer_id(900), ..peer(3) };
-    cluster.admin(change(PeerChange::Add(newer))).unwrap();
+    cluster.change_peer(PeerChange::Add(newer)).unwrap();
     assert_eq!(cluster.peer_info(3).peer, peer(3), "it has not heard");
     cluster.heal();
     cluster.put(1, "k", "v").unwrap();
@@ -167,14 +148,11 @@ fn a_newer_peer_on_the_same_store_replaces_a_stale_one() {
 fn an_uninitialized_peer_is_destroyed_when_removed() {
     let mut cluster = TestCluster::with(2, 1);
     cluster.elect(1);
-    cluster.message_filter = Box::new(|envelope| {
-        !matches!(&envelope.content, Content::Raft(message)
-            if matches!(message.body, Body::Snapshot(_)))
-    });
-    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.message_filter = Box::new(|envelope| !is_snapshot(envelope));
+    cluster.change_peer(PeerChange::Add(learner(2))).unwrap();
     cluster.tick(10);
     assert!(cluster.status(2).record.is_none(), "no snapshot has come");
-    cluster.admin(change(PeerChange::Remove(learner(2)))).unwrap();
+    cluster.change_peer(PeerChange::Remove(learner(2))).unwrap();
     cluster.heal();
     cluster.tick(60);
     let view = cluster.store(2).engine.snapshot();
@@ -183,24 +161,11 @@ fn an_uninitialized_peer_is_destroyed_when_removed() {
     assert_eq!(local.next().unwrap(), None);
 }
 
-/// Returns the notice of peer 1 that peer 3 was removed.
-fn removal() -> Envelope {
-    Envelope {
-        region: region_id(REGION),
-        from: peer(1),
-        to: peer(3),
-        epoch: Epoch { conf_ver: 9, version: 1 },
-        range: None,
-        content: Content::Removed,
-    }
-}
-
 /// Covers 3B-destroy-twice: a repeated notice of its removal does a peer no harm.
 #[test]
 fn a_peer_is_destroyed_once() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
-    cluster.admin(change(PeerChange::Remove(peer(3)))).unwrap();
+    let mut cluster = TestCluster::led(3);
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     let notice = removal();
     cluster.stores[&3].opened.inbox.deliver([notice.clone(), notice.clone()]);
     cluster.run_until_idle();
@@ -215,18 +180,15 @@ fn a_peer_is_destroyed_once() {
 fn pending_writes_at_a_removed_peer_are_answered() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     cluster.isolate(1);
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"v");
-    let mut waiting = Box::pin(replica.propose(term, batch, Box::new(())));
+    let mut waiting = Box::pin(replica.propose(term, put_batch("k", b"v"), Box::new(())));
     assert!(cluster.poll(&mut waiting).is_none());
     cluster.tick(60);
     let leader =
         (2..=3).find(|number| cluster.peer_info(*number).is_serving).expect("a new leader");
-    let (router, epoch) = (cluster.router(leader), cluster.peer_info(leader).region.epoch);
-    let remove = change(PeerChange::Remove(peer(1)));
-    cluster.run(router.admin(region_id(REGION), epoch, remove)).unwrap();
+    let remove = AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(1))]);
+    cluster.admin_on(leader, &full_region(3), remove).unwrap();
     cluster.heal();
     cluster.tick(60);
     assert!(cluster.router(1).regions().is_empty());
@@ -238,9 +200,7 @@ fn pending_writes_at_a_removed_peer_are_answered() {
         ),
         "{answer}"
     );
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"w");
-    let late = cluster.run(replica.propose(term, batch, Box::new(()))).unwrap_err();
+    let late = cluster.run(replica.propose(term, put_batch("k", b"w"), Box::new(()))).unwrap_err();
     assert!(matches!(late, ProposalError::Refused(RegionError::RegionNotFound { .. })), "{late}");
 }
 
@@ -250,12 +210,11 @@ fn pending_writes_at_a_removed_peer_are_answered() {
 fn a_deposed_leader_releases_latches_of_replaced_entries() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     cluster.isolate(1);
     let latch = Arc::new(());
     for _ in 0..8 {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, b"k", b"v");
+        let batch = put_batch("k", b"v");
         assert!(cluster.poll(replica.propose(term, batch, Box::new(latch.clone()))).is_none());
     }
     cluster.tick(60);
@@ -275,13 +234,11 @@ fn latches_held_forever_are_detected() {
 /// Covers OPT-ri-destroyed: one read waits for confirmation, another until its index is applied.
 #[test]
 fn pending_reads_at_a_removed_peer_are_answered() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.tick(4);
     cluster.store(3).is_apply_stalled = true;
     cluster.put(1, "k", "v").unwrap();
-    let header = RequestContext { replica_read: true, ..cluster.request_context(3) };
-    let replica = cluster.router(3).replica(&header).unwrap();
+    let replica = cluster.any_replica(3);
     let mut confirmed = Box::pin(replica.read_view());
     assert!(cluster::poll_once(&mut confirmed).is_none());
     cluster.tick(4);
@@ -289,8 +246,7 @@ fn pending_reads_at_a_removed_peer_are_answered() {
     cluster.isolate(3);
     let mut unconfirmed = Box::pin(replica.read_view());
     assert!(cluster.poll(&mut unconfirmed).is_none(), "no message gets through");
-    let notice = removal();
-    cluster.stores[&3].opened.inbox.deliver([notice]);
+    cluster.stores[&3].opened.inbox.deliver([removal()]);
     cluster.run_until_idle();
     for reading in [confirmed, unconfirmed] {
         let answer = cluster.run(reading).err().expect("it is gone");
@@ -303,11 +259,9 @@ fn pending_reads_at_a_removed_peer_are_answered() {
 fn two_peers_removed_during_a_partition_disturb_no_election() {
     let mut cluster = TestCluster::new(5);
     let term = cluster.elect(1);
-    let is_cut = |store: kiva_base::StoreId| store.get() >= 4;
-    cluster.message_filter =
-        Box::new(move |envelope| is_cut(envelope.from.store) == is_cut(envelope.to.store));
+    cluster.partition(3);
     for number in [4, 5] {
-        cluster.admin(change(PeerChange::Remove(peer(number)))).unwrap();
+        cluster.change_peer(PeerChange::Remove(peer(number))).unwrap();
     }
     cluster.tick(100);
     assert_eq!(
@@ -332,11 +286,8 @@ fn leader_transfer_refuses_lagging_targets_and_stale_epochs() {
     let router = cluster.router(1);
     let refused = cluster.run(router.admin(region_id(REGION), stale, transfer(peer(2))));
     assert!(matches!(refused, Err(ProposalError::Refused(RegionError::EpochNotMatch { .. }))));
-    cluster.message_filter = Box::new(|envelope| {
-        !matches!(&envelope.content, Content::Raft(message)
-            if matches!(message.body, Body::Snapshot(_)))
-    });
-    cluster.admin(change(PeerChange::Add(peer(3)))).unwrap();
+    cluster.message_filter = Box::new(|envelope| !is_snapshot(envelope));
+    cluster.change_peer(PeerChange::Add(peer(3))).unwrap();
     cluster.tick(4);
     let refused = cluster.admin(transfer(peer(3))).unwrap_err().to_string();
     assert_eq!(refused, "peer 103 is still receiving a snapshot");
@@ -345,18 +296,15 @@ fn leader_transfer_refuses_lagging_targets_and_stale_epochs() {
     assert_eq!(cluster.leader(), Some(1));
 }
 
-/// Some clients give up when notice that a store is busy, but continue when notice the new leader.
+/// Some clients give up when told that a store is busy, but continue when told the new leader.
 #[test]
 fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     for is_answered in [true, false] {
         cluster.message_filter = Box::new(|envelope| envelope.to.store != store_id(2));
         cluster.admin(AdminCommand::TransferLeader(peer(2))).unwrap();
         let (replica, term) = (cluster.replica(1, "k").unwrap(), cluster.peer_info(1).term);
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, b"k", b"v");
-        let mut write = Box::pin(replica.propose(term, batch, Box::new(())));
+        let mut write = Box::pin(replica.propose(term, put_batch("k", b"v"), Box::new(())));
         assert_eq!(cluster.poll(&mut write), None);
         if is_answered {
             // The transfer fails. The same leader continues, and executes the write.
@@ -376,18 +324,17 @@ fn a_write_waits_during_a_leader_transfer_and_learns_the_new_leader() {
 /// Covers 3B-remove-leader-general: the others elect a leader, and the old one serves no reads.
 #[test]
 fn a_leader_transfers_leadership_before_its_removal() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "k", "v").unwrap();
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     assert!(
-        cluster.admin(change(PeerChange::Remove(peer(1)))).is_err(),
+        cluster.change_peer(PeerChange::Remove(peer(1))).is_err(),
         "the leader transfers first"
     );
     cluster.tick(10);
     let leader = cluster.leader().expect("a new leader, without an election timeout");
     assert_ne!(leader, 1);
-    cluster.admin(change(PeerChange::Remove(peer(1)))).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(1))).unwrap();
     cluster.tick(10);
     let refused = cluster.run(replica.read_view()).err().expect("it is gone");
     assert!(matches!(refused, RegionError::RegionNotFound { .. }), "{refused}");
@@ -400,7 +347,7 @@ fn an_installed_snapshot_leaves_no_file() {
     let mut cluster = TestCluster::with(2, 1);
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
-    cluster.admin(change(PeerChange::Add(learner(2)))).unwrap();
+    cluster.change_peer(PeerChange::Add(learner(2))).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(2, "k").as_deref(), Some("v"));
     let now = kiva_base::Clock::now(&cluster.clock);
@@ -414,7 +361,7 @@ fn an_installed_snapshot_leaves_no_file() {
 fn operations_are_applied_in_log_order() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     let mut batch = WriteBatch::new();
     batch.put(Cf::Default, b"k", b"1");
     batch.delete(Cf::Default, b"k");
@@ -423,9 +370,7 @@ fn operations_are_applied_in_log_order() {
     batch.delete(Cf::Default, b"gone");
     let twice = batch.clone();
     let first = replica.propose(term, batch, Box::new(()));
-    let mut other = WriteBatch::new();
-    other.put(Cf::Default, b"k", b"3");
-    let second = replica.propose(term, other, Box::new(()));
+    let second = replica.propose(term, put_batch("k", b"3"), Box::new(()));
     let third = replica.propose(term, twice, Box::new(()));
     let mut all = Box::pin(async { (first.await, second.await, third.await) });
     let mut answers = cluster.poll(&mut all);

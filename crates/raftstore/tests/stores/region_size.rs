@@ -14,8 +14,7 @@ const REPORT_TICKS: u32 = 20;
 /// Creates three stores, led by the first. Table statistics include all written data, or none.
 fn three(options: Options, tables_know: bool) -> TestCluster {
     let options = Options { report_ticks: REPORT_TICKS.into(), ..options };
-    let mut cluster =
-        TestCluster::of(options, (1..=3).map(|number| (number, vec![full_region(3)])));
+    let mut cluster = TestCluster::with_regions(options, 3, &[full_region(3)]);
     if !tables_know {
         cluster.wrap_engine =
             Box::new(|engine| Arc::new(ObservedEngine { engine, watch: |_: EngineCall<'_>| {} }));
@@ -63,8 +62,7 @@ fn the_number_of_pairs_is_known_after_a_split_a_restart_and_a_merge() {
     assert_eq!(reported(&mut cluster), [20, 20]);
     let leader = cluster.peer_for_key(1, "x").leader.expect("it has one").store.get();
     let into = AdminCommand::Merge(Box::new(halves[0].clone()));
-    let router = cluster.router(leader);
-    cluster.run(router.admin(halves[1].id, halves[1].epoch, into)).unwrap();
+    cluster.admin_on(leader, &halves[1], into).unwrap();
     cluster.tick(20);
     assert_eq!(reported(&mut cluster), [40]);
 }

@@ -6,15 +6,14 @@ use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raft::{Body, Index};
 use kiva_raftstore::command::PeerChange;
-use kiva_raftstore::message::{AdminCommand, PeerStatus};
+use kiva_raftstore::message::PeerStatus;
 use kiva_raftstore::meta::{self, INITIAL_ENTRY};
 use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::PlacementCommand;
-use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{TestCluster, peer, peer_id, region_id, store_id};
+use crate::cluster::{TestCluster, context, peer, peer_id, put_batch, region_id, store_id};
 
 /// Number of applied entries above which the log is compacted.
 const ENTRIES_MAX: u64 = 10;
@@ -36,7 +35,7 @@ fn region(id: u64, start: &'static str, end: &'static str) -> Region {
 
 /// Creates three stores with the same regions.
 fn cluster(regions: &[Region]) -> TestCluster {
-    TestCluster::of(options(), (1..=3).map(|number| (number, regions.to_vec())))
+    TestCluster::with_regions(options(), 3, regions)
 }
 
 /// Returns the status of a region's peer on a store.
@@ -68,17 +67,9 @@ fn write(cluster: &mut TestCluster, region: u64, change: impl FnOnce(&mut WriteB
     let router = cluster.router(leader);
     let peer_infos = router.regions();
     let peer_info = peer_infos.iter().find(|it| it.region.id.get() == region).expect("it leads");
-    let header = RequestContext {
-        store: leader,
-        region,
-        peer: peer_info.peer.id.get(),
-        term: 0,
-        epoch: Some(peer_info.region.epoch),
-        replica_read: false,
-    };
     let mut batch = WriteBatch::new();
     change(&mut batch);
-    let replica = router.replica(&header).expect("it leads");
+    let replica = router.replica(&context(peer_info)).expect("it leads");
     cluster.run(replica.propose(peer_info.term, batch, Box::new(()))).expect("accepted");
 }
 
@@ -86,13 +77,18 @@ fn put(cluster: &mut TestCluster, region: u64, key: &str) {
     write(cluster, region, |batch| batch.put(Cf::Default, key.as_bytes(), b"v"));
 }
 
+/// Writes numbered keys with this prefix, one per tick.
+fn put_many(cluster: &mut TestCluster, region: u64, prefix: &str, count: u32) {
+    for number in 0..count {
+        put(cluster, region, &format!("{prefix}{number:02}"));
+        cluster.tick(1);
+    }
+}
+
 /// Isolates store 3 and writes more entries than the log keeps.
 fn leave_store_behind(cluster: &mut TestCluster, region: u64) {
     cluster.isolate(3);
-    for number in 0..25 {
-        put(cluster, region, &format!("a{number:02}"));
-        cluster.tick(1);
-    }
+    put_many(cluster, region, "a", 25);
 }
 
 fn snapshots_sent(cluster: &TestCluster) -> Vec<Index> {
@@ -115,8 +111,8 @@ fn is_caught_up(cluster: &TestCluster, region: u64) -> bool {
 #[test]
 fn a_store_that_is_back_within_a_minute_needs_no_snapshot() {
     let options = Options { log_gc_ticks: 1, ..Options::new(7) };
-    let regions = vec![region(2, "", "")];
-    let mut cluster = TestCluster::of(options, (1..=3).map(|number| (number, regions.clone())));
+    let regions = [region(2, "", "")];
+    let mut cluster = TestCluster::with_regions(options, 3, &regions);
     cluster.elect(1);
     let mut come_back_after = |ticks: u32| {
         cluster.isolate(3);
@@ -188,11 +184,7 @@ fn a_store_that_was_away_catches_up_by_a_snapshot() {
 fn a_slow_snapshot_delays_no_write_and_is_consistent() {
     let mut cluster = cluster(&[region(2, "", "m"), region(3, "m", "")]);
     leave_store_behind(&mut cluster, 2);
-    cluster.delays_snapshots = true;
-    cluster.heal();
-    while cluster.delayed_snapshots() == 0 {
-        cluster.tick(1);
-    }
+    start_sending(&mut cluster);
     let leader = leader_of(&mut cluster, 2);
     let before = status(&cluster, leader, 2).state.applied.index;
     for number in 0..40 {
@@ -254,10 +246,7 @@ fn a_follower_with_a_full_disk_is_sent_its_snapshot_later() {
     let untouched = disk.operations();
     cluster.sent.clear();
     cluster.heal();
-    for number in 0..100 {
-        put(&mut cluster, 2, &format!("b{number:02}"));
-        cluster.tick(1);
-    }
+    put_many(&mut cluster, 2, "b", 100);
     let tries = snapshots_sent(&cluster).len();
     assert!((2..10).contains(&tries), "{tries} in 5 seconds");
     assert_eq!(disk.operations(), untouched, "nothing was begun");
@@ -274,15 +263,8 @@ fn a_follower_with_a_full_disk_is_sent_its_snapshot_later() {
 fn a_snapshot_older_than_the_log_leaves_no_gap() {
     let mut cluster = cluster(&[region(2, "", "")]);
     leave_store_behind(&mut cluster, 2);
-    cluster.delays_snapshots = true;
-    cluster.heal();
-    while cluster.delayed_snapshots() == 0 {
-        cluster.tick(1);
-    }
-    for number in 0..40 {
-        put(&mut cluster, 2, &format!("b{number:02}"));
-        cluster.tick(1);
-    }
+    start_sending(&mut cluster);
+    put_many(&mut cluster, 2, "b", 40);
     let leader = leader_of(&mut cluster, 2);
     cluster.flush(leader);
     cluster.sent.clear();
@@ -342,6 +324,15 @@ fn gc_pauses_while_a_snapshot_is_installed() {
     assert_eq!((paused_writes.load(Ordering::Relaxed), is_paused()), (1, false));
 }
 
+/// Lets the leader send a snapshot, and holds it back in transit.
+fn start_sending(cluster: &mut TestCluster) {
+    cluster.delays_snapshots = true;
+    cluster.heal();
+    while cluster.delayed_snapshots() == 0 {
+        cluster.tick(1);
+    }
+}
+
 /// Lets store 3 receive its snapshot of region 2, and holds back the installation.
 fn start_installing(cluster: &mut TestCluster) {
     cluster.store(3).is_task_stalled = true;
@@ -354,9 +345,9 @@ fn start_installing(cluster: &mut TestCluster) {
 /// Returns three regions whose apply states share the only slot of the ring on store 3. Messages
 /// of region 2 do not reach that store any more.
 fn sharing_one_slot() -> TestCluster {
-    let regions = vec![region(2, "", "k"), region(3, "k", "s"), region(4, "s", "")];
+    let regions = [region(2, "", "k"), region(3, "k", "s"), region(4, "s", "")];
     let options = Options { apply_ring_slots: 1, ..options() };
-    let mut cluster = TestCluster::of(options, (1..=3).map(|number| (number, regions.clone())));
+    let mut cluster = TestCluster::with_regions(options, 3, &regions);
     cluster.isolate(3);
     cluster.tick(40);
     [(2, "a"), (3, "k"), (4, "s")].into_iter().for_each(|(id, key)| put(&mut cluster, id, key));
@@ -389,10 +380,7 @@ fn stored_applied(cluster: &TestCluster) -> Index {
 #[test]
 fn the_apply_state_of_a_snapshot_is_not_overwritten() {
     let mut cluster = sharing_one_slot();
-    for number in 0..25 {
-        put(&mut cluster, 2, &format!("a{number:02}"));
-        cluster.tick(1);
-    }
+    put_many(&mut cluster, 2, "a", 25);
     start_installing(&mut cluster);
     cluster.store(3).is_apply_stalled = true;
     apply_together(&mut cluster, &[(3, "m"), (4, "u")]);
@@ -429,10 +417,9 @@ fn a_change_of_members_may_be_overtaken_by_a_snapshot() {
     cluster.elect(1);
     cluster.store(3).is_apply_stalled = true;
     let learner = Peer { id: peer_id(204), store: store_id(4), role: PeerRole::Learner };
-    let change = |change| AdminCommand::ChangePeers(vec![change]);
-    cluster.admin(change(PeerChange::Add(learner))).unwrap();
+    cluster.change_peer(PeerChange::Add(learner)).unwrap();
     leave_store_behind(&mut cluster, 2);
-    cluster.admin(change(PeerChange::Remove(learner))).unwrap();
+    cluster.change_peer(PeerChange::Remove(learner)).unwrap();
     cluster.heal();
     while !status(&cluster, 3, 2).is_installing {
         cluster.tick(1);
@@ -456,18 +443,11 @@ fn a_snapshot_of_a_smaller_range_gives_the_rest_away() {
     let stores = [(1, now.clone()), (2, now), (3, vec![old, neighbour])];
     let mut cluster = TestCluster::of(options(), stores);
     for (key, value) in [("a1", "old"), ("b1", "old"), ("c1", "old"), ("d1", "kept")] {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key.as_bytes(), value.as_bytes());
-        cluster.store(3).engine.write(&batch).expect("memory");
+        cluster.store(3).engine.write(&put_batch(key, value.as_bytes())).expect("memory");
     }
     cluster.isolate(3);
-    for region in [2, 4] {
-        for number in 0..25 {
-            let key = if region == 2 { "a2" } else { "b2" };
-            put(&mut cluster, region, &format!("{key}{number:02}"));
-            cluster.tick(1);
-        }
-    }
+    put_many(&mut cluster, 2, "a2", 25);
+    put_many(&mut cluster, 4, "b2", 25);
     // The right region first: the old region still owns its keys.
     cluster.message_filter =
         Box::new(|envelope| envelope.region.get() != 2 || envelope.to.store.get() != 3);
@@ -507,11 +487,10 @@ fn a_peer_that_is_removed_while_it_installs_leaves_nothing() {
     let mut cluster = cluster(&[of_two]);
     put(&mut cluster, 2, "a00");
     cluster.store(3).is_task_stalled = true;
-    let change = |change| AdminCommand::ChangePeers(vec![change]);
-    cluster.admin(change(PeerChange::Add(newcomer))).expect("accepted");
+    cluster.change_peer(PeerChange::Add(newcomer)).expect("accepted");
     cluster.tick(10);
     assert!(status(&cluster, 3, 2).is_installing);
-    cluster.admin(change(PeerChange::Remove(newcomer))).expect("accepted");
+    cluster.change_peer(PeerChange::Remove(newcomer)).expect("accepted");
     cluster.tick(60);
     assert!(cluster.router(3).regions().is_empty(), "it has been told");
     cluster.resume_tasks(3);

@@ -1,31 +1,25 @@
 //! Region splits on stores that are not always available.
 
-use bytes::Bytes;
-use kiva_base::{Epoch, KeyRange, Peer, Region, RegionError, RegionId};
-use kiva_engine::{Cf, Engine, Size, WriteBatch};
-use kiva_raft::{Body, EntryId, Index, Message, NodeId, Term, VoteReason};
+use kiva_base::{Epoch, Peer, Region, RegionError};
+use kiva_engine::{Cf, Size, WriteBatch};
+use kiva_raft::{Body, EntryId, Index, Term, VoteReason};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::load::Access;
 use kiva_raftstore::message::AdminCommand;
-use kiva_raftstore::meta;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::split::check::SizeBounds;
-use kiva_raftstore::transport::{Content, Envelope};
 
-use crate::cluster::machine::{Machine, MachinePart};
 use crate::cluster::{
-    self, REGION, TestCluster, bootstrap_region, full_region, peer, peer_id, put, region_id,
-    store_id,
+    self, REGION, TestCluster, full_region, is_snapshot, peer, peer_id, put, put_batch,
+    raft_envelope, region_id, store_id,
 };
+use crate::crash::crash_during;
 
 /// Creates three stores, of which the first leads.
 fn three() -> (TestCluster, Region) {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
-    let region = Region::clone(&cluster.peer_info(1).region);
-    (cluster, region)
+    (TestCluster::led(3), full_region(3))
 }
 
 fn bounds(regions: &[Region]) -> Vec<(&[u8], &[u8])> {
@@ -100,9 +94,7 @@ fn a_write_decided_before_a_split_is_refused_after_it() {
     let before = cluster.replica(1, "x").unwrap();
     let view = cluster.run(before.read_view()).unwrap();
     let halves = cluster.split(1, &region, &["m"]).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"x", b"lost");
-    let answer = cluster.run(before.propose(view.term, batch, Box::new(())));
+    let answer = cluster.run(before.propose(view.term, put_batch("x", b"lost"), Box::new(())));
     let current = vec![halves[0].clone()];
     assert_eq!(answer, Err(RegionError::EpochNotMatch { current }.into()));
     assert_eq!(cluster.stored_value(1, "x"), None);
@@ -136,8 +128,7 @@ fn a_vote_request_before_the_split_is_buffered() {
 #[test]
 fn a_read_waiting_for_its_index_fails_after_a_split() {
     let (mut cluster, region) = three();
-    let header = RequestContext { replica_read: true, ..cluster.request_context(2) };
-    let replica = cluster.router(2).replica(&header).unwrap();
+    let replica = cluster.any_replica(2);
     cluster.store(2).is_apply_stalled = true;
     cluster.split(1, &region, &["m"]).unwrap();
     let mut reading = Box::pin(replica.read_view());
@@ -170,11 +161,7 @@ fn writes_after_a_split_in_one_batch_use_the_new_range() {
     let (mut cluster, region) = three();
     let replica = cluster.replica(1, "x").unwrap();
     let term = cluster.peer_info(1).term;
-    let write = |key: &str| {
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key.as_bytes(), b"value");
-        Box::pin(replica.propose(term, batch, Box::new(())))
-    };
+    let write = |key: &str| Box::pin(replica.propose(term, put_batch(key, b"value"), Box::new(())));
     cluster.store(1).is_apply_stalled = true;
     let (mut first, mut last) = (write("x1"), write("x2"));
     assert!(cluster.poll(first.as_mut()).is_none());
@@ -200,19 +187,12 @@ fn writes_after_a_split_in_one_batch_use_the_new_range() {
 /// Creates a peer on store 2 for the region that the next split makes, by a message of its third
 /// peer.
 fn make_too_early(cluster: &mut TestCluster) {
-    let node = |id: u64| NodeId::new(id).expect("not zero");
-    // The lab's next ids: region 1000, and peers 1001 to 1003.
+    // The next ids: region 1000, and peers 1001 to 1003.
     let last = EntryId::new(Term(5), Index(5));
     let vote = Body::Vote { last, reason: VoteReason::Timeout };
-    let message = Message { from: node(1_003), to: node(1_002), term: Term(90), body: vote };
-    cluster.stores[&2].opened.inbox.deliver([Envelope {
-        region: region_id(1_000),
-        from: Peer { id: peer_id(1_003), ..peer(3) },
-        to: Peer { id: peer_id(1_002), ..peer(2) },
-        epoch: Epoch::FIRST,
-        range: None,
-        content: Content::Raft(message),
-    }]);
+    let from = Peer { id: peer_id(1_003), ..peer(3) };
+    let to = Peer { id: peer_id(1_002), ..peer(2) };
+    cluster.stores[&2].opened.inbox.deliver([raft_envelope(1_000, from, to, Term(90), vote)]);
     cluster.run_until_idle();
     assert_eq!(cluster.router(2).regions().len(), 2);
 }
@@ -242,11 +222,7 @@ fn a_peer_waiting_for_a_split_refuses_snapshots() {
     cluster.store(2).is_task_stalled = true;
     cluster.split(1, &region, &["m"]).unwrap();
     cluster.tick(60);
-    let is_offer = |it: &Envelope| match &it.content {
-        Content::Raft(message) => matches!(message.body, Body::Snapshot(_)),
-        _ => false,
-    };
-    assert!(cluster.sent.iter().any(is_offer));
+    assert!(cluster.sent.iter().any(is_snapshot));
     cluster.run_next_task(2);
     cluster.resume_tasks(2);
     put(&mut cluster, 1, "x").unwrap();
@@ -262,9 +238,7 @@ fn a_peer_waiting_for_a_split_refuses_snapshots() {
 fn a_store_that_missed_a_split_gets_both_halves() {
     let options = Options { log_entries_max: 10, log_gc_ticks: 1, ..Options::new(7) };
     let region = full_region(3);
-    let mut cluster =
-        TestCluster::of(options, (1..=3).map(|number| (number, vec![region.clone()])));
-    cluster.elect(1);
+    let mut cluster = TestCluster::led_with(options, 3);
     put(&mut cluster, 1, "x-gone").unwrap();
     cluster.isolate(3);
     cluster.split(1, &region, &["m"]).unwrap();
@@ -284,11 +258,7 @@ fn a_store_that_missed_a_split_gets_both_halves() {
     assert_eq!(cluster.data(3), cluster.data(1));
     assert_eq!(cluster.router(3).ranges(), cluster.router(1).ranges());
     let sent = cluster.sent.iter().filter(|it| it.to.store == store_id(3));
-    let is_snapshot = |it: &&Envelope| match &it.content {
-        Content::Raft(message) => matches!(message.body, Body::Snapshot(_)),
-        _ => false,
-    };
-    assert!(sent.filter(is_snapshot).count() >= 2);
+    assert!(sent.filter(|it| is_snapshot(it)).count() >= 2);
 }
 
 /// Covers 3B-stale-peer-behind-split and 3B-split-removed-store: the peer on store 3 missed the
@@ -302,9 +272,8 @@ fn removing_a_stale_peer_keeps_the_other_half() {
     let halves = cluster.split(1, &region, &["m"]).unwrap();
     let stores = |region: &Region| region.peers.iter().map(|it| it.store).collect::<Vec<_>>();
     assert_eq!(stores(&halves[1]), stores(&region));
-    let router = cluster.router(1);
     let change = AdminCommand::ChangePeers(vec![PeerChange::Remove(halves[0].peers[2])]);
-    cluster.run(router.admin(halves[0].id, halves[0].epoch, change)).unwrap();
+    cluster.admin_on(1, &halves[0], change).unwrap();
     cluster.heal();
     cluster.tick(300);
     assert_eq!(cluster.regions(3), [("m".into(), String::new(), Some(1))]);
@@ -364,80 +333,18 @@ fn fifty_regions_survive_a_restart() {
     }
 }
 
-/// Checks the regions of a store after a crash and returns their number.
-fn judge(cluster: &TestCluster, what: &str) -> usize {
-    let view = cluster.stores[&1].engine.snapshot();
-    let stored: Vec<_> = meta::load_regions(&*view).expect("whole").into_iter().collect();
-    let ranges: Vec<(KeyRange, RegionId)> = cluster.router(1).ranges();
-    assert_eq!(ranges.len(), stored.len(), "{what}");
-    let mut next = Bytes::new();
-    for (range, _) in &ranges {
-        assert_eq!(*range.start(), next, "{what}");
-        next = range.end().clone();
-    }
-    assert!(next.is_empty(), "{what}");
-    ranges.len()
-}
-
 /// Covers 3B-split-apply-atomic: the machine crashes in every operation of its log and its engine.
 /// Afterwards it has one region or all of them, and all acknowledged writes.
 #[test]
 fn a_split_is_atomic() {
-    let region = full_region(1);
-    let (mut unsplit, mut split) = (0, 0);
-    for part in [MachinePart::Log, MachinePart::Engine] {
-        for survives in [false, true] {
-            for count in 0.. {
-                let machine = Machine::default();
-                bootstrap_region(&machine, region.clone()).expect("memory");
-                let mut cluster = TestCluster::of(Options::new(7), []);
-                cluster.start(1, machine.clone()).expect("it opens");
-                cluster.tick(1);
-                machine.crash_after(part, count);
-                let what = format!("{part:?} dies after {count}, survives: {survives}");
-                let mut acknowledged = Vec::new();
-                let mut is_split = false;
-                for key in ["a", "x", "split", "b", "y"] {
-                    cluster.run_until_idle();
-                    if cluster.stores.is_empty() {
-                        break;
-                    }
-                    let region = Region::clone(&cluster.peer_info(1).region);
-                    let router = cluster.router(1);
-                    if key == "split" {
-                        let keys = vec!["m".into(), "p".into()];
-                        let answer =
-                            cluster.poll(router.split(region.id, region.epoch.version, keys));
-                        is_split = matches!(answer, Some(Ok(_)));
-                        continue;
-                    }
-                    if matches!(cluster.write(1, key), Some(Ok(()))) {
-                        acknowledged.push(key);
-                    }
-                }
-                let is_over = !machine.is_dead();
-                let found = machine.crash(&mut |choices| if survives { choices - 1 } else { 0 });
-                cluster.start(1, found).expect("a store always opens");
-                cluster.tick(40);
-                let regions = judge(&cluster, &what);
-                assert!(regions == 1 || regions == 3, "{what}: {regions} regions");
-                assert!(regions == 3 || !is_split, "{what}: the split is lost");
-                *(if regions == 3 { &mut split } else { &mut unsplit }) += 1;
-                for key in acknowledged {
-                    assert_eq!(
-                        cluster.stored_value(1, key).as_deref(),
-                        Some("value"),
-                        "{what}: {key}"
-                    );
-                }
-                put(&mut cluster, 1, "c").unwrap();
-                put(&mut cluster, 1, "z").unwrap();
-                if is_over {
-                    break;
-                }
-            }
-        }
-    }
+    let outcomes = crash_during(&[full_region(1)], 40, |cluster| {
+        let router = cluster.router(1);
+        let split = router.split(region_id(REGION), 1, vec!["m".into(), "p".into()]);
+        matches!(cluster.poll(split), Some(Ok(_)))
+    });
+    assert!(outcomes.iter().all(|it| matches!(it, (1, false) | (3, _))), "{outcomes:?}");
+    let split = outcomes.iter().filter(|(regions, _)| *regions == 3).count();
+    let unsplit = outcomes.len() - split;
     assert!(unsplit > 3 && split > 3, "{unsplit} times unsplit, {split} times split");
 }
 
@@ -457,10 +364,8 @@ fn ask_for_keys(cluster: &mut TestCluster, key: impl Fn(u32) -> u32) {
 
 #[test]
 fn a_busy_region_is_split_at_its_load_median() {
-    let mut cluster = TestCluster::new(3);
-    cluster.options.region_load_max = 1_000;
-    (1..=3).for_each(|store| cluster.crash(store));
-    cluster.elect(1);
+    let options = Options { region_load_max: 1_000, ..Options::new(7) };
+    let mut cluster = TestCluster::led_with(options, 3);
     // No split key divides the load of a single key, or of the newest keys.
     ask_for_keys(&mut cluster, |_| 7);
     ask_for_keys(&mut cluster, |n| n / 3);

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use kiva_base::{Clock, ManualClock, RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
-use kiva_raftstore::message::AdminCommand;
-use kiva_raftstore::router::{ReadView, Replica, RequestContext};
+use kiva_raftstore::router::ReadView;
 use kiva_raftstore::transport::{Content, Envelope};
 
 use crate::cluster::ports::Lockless;
@@ -31,14 +30,9 @@ fn safe_ts(cluster: &TestCluster, number: u64) -> Timestamp {
     cluster.router(number).safe_ts(region_id(REGION))
 }
 
-fn replica(cluster: &TestCluster, number: u64) -> Replica {
-    let header = RequestContext { replica_read: true, ..cluster.request_context(number) };
-    cluster.router(number).replica(&header).expect("it is there")
-}
-
 /// Returns the value of a stale read.
 fn shown(cluster: &TestCluster, number: u64, ts: Timestamp) -> Result<Option<String>, RegionError> {
-    let view = replica(cluster, number).stale_read_view(ts)?;
+    let view = cluster.any_replica(number).stale_read_view(ts)?;
     let value = view.snapshot.get(Cf::Default, b"k").expect("memory");
     Ok(value.map(|value| String::from_utf8(value.to_vec()).expect("text")))
 }
@@ -97,8 +91,7 @@ fn a_leader_without_a_lease_does_not_advance_the_safe_ts() {
     let mut cluster = cluster();
     cluster.tick(4);
     // Store 1 still gets timestamps, but no messages.
-    cluster.message_filter =
-        Box::new(|envelope| envelope.to.store != store_id(1) && envelope.from.store != store_id(1));
+    cluster.isolate(1);
     cluster.tick(cluster.options.lease_ticks + 1);
     let known = safe_ts(&cluster, 1);
     let leader = loop {
@@ -121,9 +114,9 @@ fn a_removed_replica_serves_no_stale_reads() {
     let mut cluster = cluster();
     cluster.put(1, "k", "v").unwrap();
     cluster.tick(4);
-    let (before, ts) = (replica(&cluster, 3), safe_ts(&cluster, 3));
+    let (before, ts) = (cluster.any_replica(3), safe_ts(&cluster, 3));
     assert!(before.stale_read_view(ts).is_ok());
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(3))])).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     cluster.tick(20);
     assert_eq!(cluster.stored_value(3, "k"), None, "its data is deleted");
     assert!(before.stale_read_view(ts).is_err(), "also with a replica handle from before");
@@ -138,14 +131,14 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
     cluster.store(3).is_apply_stalled = true;
     cluster.split(1, &full_region(3), &["b"]).unwrap();
     cluster.tick(4);
-    let (before, ts) = (replica(&cluster, 3), safe_ts(&cluster, 1));
+    let (before, ts) = (cluster.any_replica(3), safe_ts(&cluster, 1));
     cluster.apply_held_back(3);
     let now = cluster.clock.now();
     let (pair, mut messages) = (&mut cluster.store(3).opened.loops[0], VecDeque::new());
     pair.mailbox.take(&mut messages);
     pair.store.begin(now);
     messages.into_iter().for_each(|message| pair.store.handle(message, now));
-    assert_eq!(replica(&cluster, 3).region(), before.region(), "the split is not published yet");
+    assert_eq!(cluster.any_replica(3).region(), before.region(), "the split is not published yet");
     assert!(before.stale_read_view(ts).is_err());
     cluster.run_until_idle();
     assert_eq!(safe_ts(&cluster, 3), ts);
@@ -219,7 +212,7 @@ fn a_lease_outlasts_a_pause_in_which_the_clock_stands_still() {
 fn quorum_reads_are_never_stale_after_such_a_pause() {
     let mut cluster = resumed_after_a_pause(true);
     let before = safe_ts(&cluster, 1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).expect("it has led");
+    let replica = cluster.replica(1, "").expect("it has led");
     let mut reading = Box::pin(replica.read_view());
     cluster.tick(2);
     assert!(cluster.poll(&mut reading).is_none());
@@ -250,7 +243,7 @@ fn confirmed_read(
     cluster: &mut TestCluster,
     number: u64,
 ) -> impl Future<Output = Result<ReadView, RegionError>> + Unpin + use<> {
-    let replica = replica(cluster, number);
+    let replica = cluster.any_replica(number);
     let mut read = Box::pin(async move { replica.read_view().await });
     assert!(poll_once(&mut read).is_none());
     cluster.tick(4);
@@ -265,7 +258,7 @@ fn a_confirmed_read_fails_if_its_replica_is_removed_before_it_continues() {
     assert!(poll_once(&mut undisturbed).unwrap().is_ok());
 
     let mut read = confirmed_read(&mut cluster, 3);
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(3))])).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     cluster.tick(4);
     assert_eq!(cluster.stored_value(3, "k"), None);
     let error = poll_once(&mut read).unwrap().err();

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kiva_base::{Epoch, Peer, PeerRole, RaftTerm, RegionError};
-use kiva_engine::{Cf, Engine, WriteBatch};
+use kiva_base::{Epoch, RaftTerm, RegionError};
+use kiva_engine::{Cf, Engine};
 use kiva_raft::Body;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
+use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::{Content, Envelope};
 
 use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{self, REGION, TestCluster, peer, store_id};
+use crate::cluster::{self, REGION, TestCluster, is_snapshot, learner, peer, put_batch, store_id};
 
 #[test]
 fn a_write_is_applied_on_every_replica() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "k", "v").unwrap();
     assert_eq!(cluster.stored_value(1, "k").as_deref(), Some("v"));
     cluster.tick(4);
@@ -48,8 +48,7 @@ fn a_follower_names_the_leader_and_proposes_nothing() {
 /// Covers 2B-wrong-store, 2B-wrong-peer, 2B-region-not-found and 2B-stale-term.
 #[test]
 fn the_request_context_is_checked_in_protocol_order() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.elect(2);
     cluster.elect(1);
     let router = cluster.router(1);
@@ -86,10 +85,8 @@ fn a_write_decided_in_an_earlier_term_is_refused() {
     cluster.elect(2);
     let new = cluster.elect(1);
     assert!(new > old);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"v");
-    let refused = cluster.run(replica.propose(old, batch, Box::new(())));
+    let replica = cluster.replica(1, "").unwrap();
+    let refused = cluster.run(replica.propose(old, put_batch("k", b"v"), Box::new(())));
     assert_eq!(refused, Err(ProposalError::Refused(RegionError::StaleCommand)));
     assert_eq!(cluster.stored_value(1, "k"), None);
 }
@@ -101,10 +98,8 @@ fn a_replaced_proposal_is_refused() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     cluster.isolate(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"lost");
-    let mut waiting = Box::pin(replica.propose(term, batch, Box::new(())));
+    let replica = cluster.replica(1, "").unwrap();
+    let mut waiting = Box::pin(replica.propose(term, put_batch("k", b"lost"), Box::new(())));
     assert!(cluster.poll(&mut waiting).is_none(), "no majority, no answer");
     let leader = loop {
         cluster.tick(1);
@@ -127,10 +122,8 @@ fn an_isolated_deposed_leader_answers_unknown() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     cluster.isolate(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"v");
-    let mut waiting = Box::pin(replica.propose(term, batch, Box::new(())));
+    let replica = cluster.replica(1, "").unwrap();
+    let mut waiting = Box::pin(replica.propose(term, put_batch("k", b"v"), Box::new(())));
     assert!(cluster.poll(&mut waiting).is_none(), "no majority, no answer");
     // The leader checks its quorum once per election timeout, and the others elect a new one within
     // two.
@@ -154,15 +147,13 @@ fn an_election_applies_an_empty_entry() {
 fn a_read_view_has_the_term_of_its_request() {
     let mut cluster = TestCluster::new(3);
     let before = cluster.elect(1);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     cluster.elect(2);
     cluster.put(2, "k", "theirs").unwrap();
     assert!(cluster.elect(1) > before);
     let view = cluster.run(replica.read_view()).unwrap();
     assert_eq!(view.term, before);
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"ours");
-    let proposed = cluster.run(replica.propose(view.term, batch, Box::new(())));
+    let proposed = cluster.run(replica.propose(view.term, put_batch("k", b"ours"), Box::new(())));
     assert_eq!(proposed, Err(RegionError::StaleCommand.into()));
     assert_eq!(cluster.stored_value(1, "k").as_deref(), Some("theirs"));
 }
@@ -173,7 +164,7 @@ fn a_read_view_is_a_snapshot() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     cluster.put(1, "k", "old").unwrap();
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     let view = cluster.run(replica.read_view()).unwrap();
     cluster.put(1, "k", "new").unwrap();
     let value = view.snapshot.get(Cf::Default, b"k").unwrap();
@@ -185,11 +176,10 @@ fn a_read_view_is_a_snapshot() {
 /// majority it does not answer.
 #[test]
 fn a_lease_avoids_the_read_index_and_expires() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.tick(4);
     cluster.sent.clear();
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     cluster.run(replica.read_view()).unwrap();
     assert!(cluster.sent.is_empty(), "no message was needed");
     cluster.message_filter = Box::new(|_| false);
@@ -206,20 +196,14 @@ fn a_lease_avoids_the_read_index_and_expires() {
 /// only store 3 has the acknowledged write, and only it can lead.
 #[test]
 fn a_majority_continues_and_a_minority_stalls() {
-    let mut cluster = TestCluster::new(5);
-    let partition = |cluster: &mut TestCluster, last: u64| {
-        cluster.message_filter = Box::new(move |envelope| {
-            (envelope.from.store.get() <= last) == (envelope.to.store.get() <= last)
-        });
-    };
-    cluster.elect(1);
-    partition(&mut cluster, 3);
+    let mut cluster = TestCluster::led(5);
+    cluster.partition(3);
     cluster.put(1, "k", "first").unwrap();
     assert_eq!(cluster.get(1, "k"), Ok(Some("first".into())));
     cluster.tick(10);
     assert_eq!([4, 5].map(|number| cluster.stored_value(number, "k")), [None, None]);
 
-    partition(&mut cluster, 2);
+    cluster.partition(2);
     cluster.tick(60);
     assert_eq!([3, 4, 5].map(|number| cluster.peer_info(number).is_serving), [true, false, false]);
     assert_eq!(cluster.get(3, "k"), Ok(Some("first".into())));
@@ -240,14 +224,10 @@ fn a_majority_continues_and_a_minority_stalls() {
 /// refuses them when it learns of the new term.
 #[test]
 fn an_isolated_leader_serves_no_reads() {
-    let mut cluster = TestCluster::new(5);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(5);
     cluster.put(1, "k", "old").unwrap();
-    let minority = |number: u64| number <= 2;
-    cluster.message_filter = Box::new(move |envelope| {
-        minority(envelope.from.store.get()) == minority(envelope.to.store.get())
-    });
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    cluster.partition(2);
+    let replica = cluster.replica(1, "").unwrap();
     cluster.clock.advance(cluster.options.tick * cluster.options.lease_ticks);
     let mut reading = Box::pin(replica.read_view());
     assert!(cluster.poll(&mut reading).is_none());
@@ -264,11 +244,9 @@ fn an_isolated_leader_serves_no_reads() {
 /// A follower reads all acknowledged writes, after it has asked the leader.
 #[test]
 fn a_follower_reads_once_the_leader_has_confirmed() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "k", "v").unwrap();
-    let header = RequestContext { replica_read: true, ..cluster.request_context(2) };
-    let replica = cluster.router(2).replica(&header).unwrap();
+    let replica = cluster.any_replica(2);
     let mut reading = Box::pin(replica.read_view());
     let mut answer = cluster.poll(&mut reading);
     for _ in 0..4 {
@@ -290,12 +268,10 @@ fn a_read_confirmation_from_before_a_restart_confirms_no_later_read() {
         let Content::Raft(message) = &it.content else { return false };
         it.to.store == store_id(2) && matches!(message.body, Body::ReadConfirmed { .. })
     };
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "k", "old").unwrap();
     let read = |cluster: &TestCluster| {
-        let context = RequestContext { replica_read: true, ..cluster.request_context(2) };
-        let replica = cluster.router(2).replica(&context).unwrap();
+        let replica = cluster.any_replica(2);
         Box::pin(async move { replica.read_view().await.map(drop) })
     };
 
@@ -321,8 +297,7 @@ fn a_read_confirmation_from_before_a_restart_confirms_no_later_read() {
 /// Writes that were applied but not flushed are replayed from the log, once.
 #[test]
 fn a_crash_of_every_store_loses_nothing_that_was_acknowledged() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     for number in 0..20 {
         cluster.put(1, &format!("k{number}"), "v").unwrap();
     }
@@ -340,13 +315,8 @@ fn a_crash_of_every_store_loses_nothing_that_was_acknowledged() {
 /// Covers 2C-compact-lagging: a replica that needs truncated entries gets a snapshot.
 #[test]
 fn a_replica_that_lags_too_far_gets_a_snapshot() {
-    let mut cluster = TestCluster::new(3);
-    cluster.options.log_entries_max = 10;
-    cluster.options.log_gc_ticks = 2;
-    for number in 1..=3 {
-        cluster.crash(number);
-    }
-    cluster.elect(1);
+    let options = Options { log_entries_max: 10, log_gc_ticks: 2, ..Options::new(7) };
+    let mut cluster = TestCluster::led_with(options, 3);
     cluster.put(1, "early", "v").unwrap();
     cluster.isolate(3);
     for number in 0..40 {
@@ -360,11 +330,7 @@ fn a_replica_that_lags_too_far_gets_a_snapshot() {
     cluster.heal();
     cluster.tick(30);
     assert_eq!(cluster.stored_value(3, "k39").as_deref(), Some("v"));
-    let is_snapshot = |envelope: &&kiva_raftstore::transport::Envelope| {
-        matches!(&envelope.content, kiva_raftstore::transport::Content::Raft(message)
-            if matches!(message.body, kiva_raft::Body::Snapshot(_)))
-    };
-    assert_eq!(cluster.sent.iter().filter(is_snapshot).count(), 1);
+    assert_eq!(cluster.sent.iter().filter(|it| is_snapshot(it)).count(), 1);
     // The replica is a normal member afterwards, even after a crash.
     cluster.crash(3);
     cluster.elect(3);
@@ -379,11 +345,10 @@ fn a_new_peer_is_initialized_by_a_snapshot() {
     let mut cluster = TestCluster::with(3, 2);
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
-    let learner = kiva_base::Peer { role: PeerRole::Learner, ..peer(3) };
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Add(learner)])).unwrap();
+    cluster.change_peer(PeerChange::Add(learner(3))).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(3, "k").as_deref(), Some("v"));
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Add(peer(3))])).unwrap();
+    cluster.change_peer(PeerChange::Add(peer(3))).unwrap();
     cluster.tick(4);
     assert_eq!(cluster.peer_info(3).region.epoch.conf_ver, 3);
     assert!(cluster.peer_info(3).region.peers.contains(&peer(3)));
@@ -394,11 +359,10 @@ fn a_new_peer_is_initialized_by_a_snapshot() {
 /// Covers 3B-destroy-residue, 3B-tombstone-persist and 3B-message-to-older-peer.
 #[test]
 fn a_removed_peer_leaves_nothing_and_does_not_come_back() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.put(1, "k", "v").unwrap();
     cluster.tick(4);
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(3))])).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     let late: Vec<_> =
         cluster.sent.iter().filter(|envelope| envelope.to == peer(3)).cloned().collect();
     cluster.tick(10);
@@ -416,7 +380,7 @@ fn a_removed_peer_leaves_nothing_and_does_not_come_back() {
     assert!(cluster.router(3).regions().is_empty(), "the tombstone is durable");
     // A newer peer can be added on the same store.
     let newer = kiva_base::Peer { id: cluster::peer_id(900), ..peer(3) };
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Add(newer)])).unwrap();
+    cluster.change_peer(PeerChange::Add(newer)).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(3, "k").as_deref(), Some("v"));
     assert_eq!(cluster.peer_info(3).peer.id.get(), 900);
@@ -425,10 +389,9 @@ fn a_removed_peer_leaves_nothing_and_does_not_come_back() {
 /// Covers 3B-stale-peer-isolated.
 #[test]
 fn a_peer_removed_during_a_partition_is_destroyed() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.isolate(3);
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(3))])).unwrap();
+    cluster.change_peer(PeerChange::Remove(peer(3))).unwrap();
     cluster.tick(30);
     assert_eq!(cluster.router(3).regions().len(), 1, "the peer does not know yet");
     cluster.heal();
@@ -446,8 +409,7 @@ fn a_learner_with_a_silent_leader_asks_the_scheduler() {
     cluster.options.stale_peer_check_ticks = 50;
     cluster.crash(3);
     cluster.elect(1);
-    let learner = Peer { role: PeerRole::Learner, ..peer(3) };
-    cluster.admin(AdminCommand::ChangePeers(vec![PeerChange::Add(learner)])).unwrap();
+    cluster.change_peer(PeerChange::Add(learner(3))).unwrap();
     cluster.tick(60);
     assert_eq!(cluster.store(3).stale_peer_checks, 0, "its leader is heard");
     cluster.isolate(3);
@@ -458,8 +420,7 @@ fn a_learner_with_a_silent_leader_asks_the_scheduler() {
 /// Covers 3B-remove-leader-of-two: a leader transfers leadership instead of removing itself.
 #[test]
 fn a_leader_does_not_remove_itself() {
-    let mut cluster = TestCluster::new(2);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(2);
     let remove = AdminCommand::ChangePeers(vec![PeerChange::Remove(peer(1))]);
     let refused = cluster.admin(remove.clone()).unwrap_err();
     assert!(matches!(refused, ProposalError::Refused(RegionError::NotLeader { .. })), "{refused}");
@@ -477,10 +438,8 @@ fn a_leader_with_a_stalled_disk_commits_first_and_applies_later() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
     cluster.store(1).is_disk_stalled = true;
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, b"k", b"v");
-    let mut waiting = Box::pin(replica.propose(term, batch, Box::new(())));
+    let replica = cluster.replica(1, "").unwrap();
+    let mut waiting = Box::pin(replica.propose(term, put_batch("k", b"v"), Box::new(())));
     assert!(cluster.poll(&mut waiting).is_none(), "it is not durable here");
     cluster.tick(4);
     assert_eq!(cluster.stored_value(1, "k"), None, "applied never passes the log");
@@ -495,10 +454,9 @@ fn a_leader_with_a_stalled_disk_commits_first_and_applies_later() {
 /// Covers OPT-lease-send-time's other half: no lease survives a pause that is longer.
 #[test]
 fn a_paused_leader_confirms_its_leadership_before_reading() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.tick(4);
-    let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+    let replica = cluster.replica(1, "").unwrap();
     cluster.clock.advance(Duration::from_secs(5));
     let mut reading = Box::pin(replica.read_view());
     assert!(cluster::poll_once(&mut reading).is_none(), "the loop has not run since the pause");
@@ -533,7 +491,7 @@ fn a_read_paused_midway_does_not_use_an_expired_lease() {
         cluster.elect(1);
         cluster.put(1, "k", "old").unwrap();
         cluster.tick(4);
-        let replica = cluster.router(1).replica(&cluster.request_context(1)).unwrap();
+        let replica = cluster.replica(1, "").unwrap();
         assert!(cluster::poll_once(&mut Box::pin(replica.read_view())).is_some(), "it has a lease");
         naps[position].store(5, Ordering::Relaxed);
         let mut reading = Box::pin(replica.read_view());
@@ -564,10 +522,8 @@ fn published_terms_only_grow() {
 /// A silent peer is reported with the duration of its silence.
 #[test]
 fn a_silent_follower_is_reported_with_its_downtime() {
-    let mut cluster = TestCluster::new(3);
-    cluster.options.report_ticks = 40;
-    (1..=3).for_each(|number| cluster.crash(number));
-    cluster.elect(1);
+    let options = Options { report_ticks: 40, ..Options::new(7) };
+    let mut cluster = TestCluster::led_with(options, 3);
     cluster.tick(60);
     assert!(cluster.store(1).reports.iter().all(|report| report.down.is_empty()));
     cluster.isolate(3);

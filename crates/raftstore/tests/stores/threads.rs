@@ -11,25 +11,25 @@ use std::time::Duration;
 
 use kiva_base::{Clock, Epoch, ManualClock, Peer, RegionError, StoreId};
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, Op, Size, WriteBatch};
-use kiva_raft::{Body, Index, Message, NodeId, Round, Term};
+use kiva_engine::{Cf, Engine, Op, Size};
+use kiva_raft::{Body, Index, Round, Term};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::Inbox;
-use kiva_raftstore::meta;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::{Guard, ProposalError};
-use kiva_raftstore::router::{RequestContext, Router};
+use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::StoreThreads;
 use kiva_raftstore::split::check::SizeBounds;
-use kiva_raftstore::transport::{Content, Envelope, OutgoingSnapshot, Transport};
+use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
 
 use crate::cluster::machine::{EngineCall, Machine, ObservedEngine};
 use crate::cluster::ports::start_threads;
 use crate::cluster::{
-    self, REGION, bootstrap_region, full_region, peer, peer_id, region_id, store_id,
+    self, REGION, bootstrap_region, context, full_region, peer, peer_id, put_batch, raft_envelope,
+    region_id, store_id,
 };
 
 /// A cluster of a single store.
@@ -74,11 +74,9 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns an engine with a new region of all keys.
 fn new_engine() -> MemoryEngine {
-    let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
-    meta::save_initial_region(full_region(1), &mut batch);
-    engine.write(&batch).expect("memory");
-    engine.flush().expect("memory");
-    engine
+    let machine = Machine::default();
+    bootstrap_region(&machine, full_region(1)).expect("memory");
+    machine.engine.memory
 }
 
 fn start(engine: &MemoryEngine, disk: &MemoryDisk) -> Running {
@@ -107,19 +105,9 @@ fn start_with(options: Options, port: Arc<dyn Engine>, disk: &MemoryDisk) -> Run
 type Proposed = Pin<Box<dyn Future<Output = Result<(), ProposalError>> + Send>>;
 
 fn propose(router: &Router, key: &str, guard: Guard) -> Proposed {
-    let header = RequestContext {
-        store: 1,
-        region: REGION,
-        peer: peer(1).id.get(),
-        term: 0,
-        epoch: Some(Epoch::FIRST),
-        replica_read: false,
-    };
-    let replica = router.replica(&header).expect("it leads");
-    let term = router.regions()[0].term;
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, key.as_bytes(), b"v");
-    Box::pin(async move { replica.propose(term, batch, guard).await })
+    let replica = router.replica(&context(&router.regions()[0])).expect("it leads");
+    let batch = put_batch(key, b"v");
+    Box::pin(async move { replica.propose(replica.term(), batch, guard).await })
 }
 
 fn has(engine: &MemoryEngine, key: &str) -> bool {
@@ -320,13 +308,10 @@ fn clearing_data_delays_no_split() {
     split(&router, Epoch::FIRST.version, "m");
 
     gate.close();
-    let (from, to) = (peer(2), Peer { id: peer_id(2_000), ..peer(1) });
-    let node = |peer: Peer| NodeId::new(peer.id.get()).expect("not zero");
+    let to = Peer { id: peer_id(2_000), ..peer(1) };
     let body = Body::Heartbeat { commit: Index(0), round: Round(1) };
-    let message = Message { from: node(from), to: node(to), term: Term(9), body };
     let epoch = Epoch { conf_ver: 3, version: 2 };
-    let content = Content::Raft(message);
-    inbox.deliver([Envelope { region: region_id(1_000), from, to, epoch, range: None, content }]);
+    inbox.deliver([Envelope { epoch, ..raft_envelope(1_000, peer(2), to, Term(9), body) }]);
     while !gate.is_reached() {
         thread::yield_now();
     }

@@ -171,8 +171,7 @@ fn a_failed_write_is_the_old_state_or_the_new() {
 
 #[test]
 fn an_installed_snapshot_is_obsolete() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let dir = open(&MemoryDisk::new());
     let received = receive(&dir, &sample_chunks(id(7, 3, 17))).expect("arrives");
     let engine = MemoryEngine::new();
     engine.fail_next_write(FailedWrite::Lost);

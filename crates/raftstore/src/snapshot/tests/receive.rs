@@ -7,8 +7,7 @@ use super::*;
 
 /// Sends `chunks`, which must be rejected, and then the correct ones, which must be accepted.
 fn refused(chunks: &[Bytes], what: &str) -> ReceiveError {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let error = receive(&dir, chunks).expect_err(what);
     assert_eq!(names(&disk), [""; 0], "{what} left something behind");
     assert_eq!(dir.list(), [], "{what}");
@@ -56,23 +55,19 @@ fn a_truncated_chunk_is_detected() {
 fn chunks_must_arrive_once_and_in_order() {
     let chunks = sample_chunks(id(7, 3, 17));
     assert!(chunks.len() > 5, "{} chunks", chunks.len());
-    for number in 0..chunks.len() {
+    for number in 0..chunks.len() - 1 {
         let mut missing = chunks.clone();
         missing.remove(number);
-        if number + 1 < chunks.len() {
-            let error = refused(&missing, &format!("a missing chunk {number}"));
-            assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
-        }
+        let error = refused(&missing, &format!("a missing chunk {number}"));
+        assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
         let mut repeated = chunks.clone();
         repeated.insert(number, chunks[number].clone());
-        if number + 1 < chunks.len() {
-            let error = refused(&repeated, &format!("a repeated chunk {number}"));
-            assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
-            let mut swapped = chunks.clone();
-            swapped.swap(number, number + 1);
-            let error = refused(&swapped, &format!("chunk {number} and the next swapped"));
-            assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
-        }
+        let error = refused(&repeated, &format!("a repeated chunk {number}"));
+        assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
+        let mut swapped = chunks.clone();
+        swapped.swap(number, number + 1);
+        let error = refused(&swapped, &format!("chunk {number} and the next swapped"));
+        assert!(matches!(error, ReceiveError::OutOfOrder { .. }), "{error}");
     }
 }
 
@@ -121,8 +116,7 @@ fn chunks_of_two_senders_do_not_add_up() {
 /// not affected.
 #[test]
 fn a_region_receives_one_snapshot_at_a_time() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let first = sample_chunks(id(7, 3, 17));
     let second = sample_chunks(id(7, 3, 20));
     let mut receiver = begin(&dir, &first[0]);
@@ -150,8 +144,7 @@ fn a_region_receives_one_snapshot_at_a_time() {
 /// Covers OPT-snap-timeout for the receiver: it times out and releases the region.
 #[test]
 fn a_stalled_sender_times_out() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let chunks = sample_chunks(id(7, 3, 17));
     let mut receiver = begin(&dir, &chunks[0]);
     assert!(!receiver.is_stalled(at(30)));
@@ -195,8 +188,7 @@ fn a_disk_failure_costs_one_attempt() {
         DiskOperation::SyncDirectory,
     ];
     for operation in operations {
-        let disk = MemoryDisk::new();
-        let dir = open(&disk);
+        let (disk, dir) = empty_dir();
         let chunks = sample_chunks(id(7, 3, 17));
         disk.fail_next(operation);
         let error = receive(&dir, &chunks).expect_err("injected failure");
@@ -210,8 +202,7 @@ fn a_disk_failure_costs_one_attempt() {
 
 #[test]
 fn a_leftover_partial_file_is_replaced() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let chunks = sample_chunks(id(7, 3, 17));
     let receiver = begin(&dir, &chunks[0]);
     disk.fail_next(DiskOperation::Remove);
@@ -224,8 +215,7 @@ fn a_leftover_partial_file_is_replaced() {
 
 #[test]
 fn a_full_disk_is_reported_and_left_clean() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let chunks = sample_chunks(id(7, 3, 17));
     let size: usize = chunks.iter().map(Bytes::len).sum();
     disk.set_capacity(size as u64 - 1);
@@ -243,8 +233,7 @@ fn a_full_disk_is_reported_and_left_clean() {
 /// The disk must have space for the file, for the installed data and for the reserve.
 #[test]
 fn a_snapshot_that_does_not_fit_is_rejected_before_any_write() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let meta = SnapshotMeta { size: 1_000, ..meta(id(7, 3, 17), range("b", "e")) };
     let chunks = chunks(&engine(&sample()), meta, 20);
     disk.set_capacity(2_100);
@@ -254,7 +243,7 @@ fn a_snapshot_that_does_not_fit_is_rejected_before_any_write() {
         }
         error => panic!("{error}"),
     }
-    assert_eq!(disk.operations(), open_operations());
+    assert_eq!(disk.operations(), empty_dir().0.operations(), "only the directory was opened");
     disk.set_capacity(2_200);
     receive(&dir, &chunks).expect("fits");
 }
@@ -264,8 +253,7 @@ fn a_snapshot_that_does_not_fit_is_rejected_before_any_write() {
 fn a_snapshot_larger_than_announced_is_rejected_before_the_disk_is_full() {
     let rows: Vec<Row> =
         (0..20_u8).map(|i| (Cf::Default, vec![i].into(), vec![i; 1024 * 1024].into())).collect();
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     disk.set_capacity(24 * 1024 * 1024);
     let chunks = chunks(&engine(&rows), meta(id(1, 1, 1), KeyRange::ALL), 1024 * 1024);
     match receive(&dir, &chunks).expect_err("no room") {
@@ -275,13 +263,6 @@ fn a_snapshot_larger_than_announced_is_rejected_before_the_disk_is_full() {
         error => panic!("{error}"),
     }
     assert_eq!(names(&disk), [""; 0]);
-}
-
-/// Returns the number of disk operations for opening an empty directory.
-fn open_operations() -> u64 {
-    let disk = MemoryDisk::new();
-    open(&disk);
-    disk.operations()
 }
 
 /// A large snapshot is synced repeatedly, not only at its end.
@@ -308,8 +289,7 @@ fn a_changed_byte_in_a_stored_file_is_detected() {
     let size: usize = chunks.iter().map(Bytes::len).sum();
     let name = FileName::new("7-3-17.snapshot").expect("a name");
     for offset in 0..size as u64 {
-        let disk = MemoryDisk::new();
-        let dir = open(&disk);
+        let (disk, dir) = empty_dir();
         let received = receive(&dir, &chunks).expect("arrives");
         disk.flip_bit(&name, offset, (offset % 8) as u8);
         let engine = engine(&rows(&["default c old", "local r old"]));
@@ -360,8 +340,7 @@ fn a_file_damaged_before_the_start_is_not_used() {
 /// again.
 #[test]
 fn an_unreadable_file_is_removed() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let received = receive(&dir, &sample_chunks(id(7, 3, 17))).expect("arrives");
     let engine = MemoryEngine::new();
     disk.fail_next(DiskOperation::Read);

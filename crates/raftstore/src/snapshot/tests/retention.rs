@@ -84,8 +84,7 @@ fn a_file_must_match_its_name() {
 /// Covers 2C-snapshot-gc: installed, replaced and old snapshots are removed; a new one is kept.
 #[test]
 fn obsolete_snapshots_are_removed() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     for id in [id(7, 3, 17), id(7, 3, 20), id(8, 1, 1), id(9, 1, 1)] {
         receive(&dir, &sample_chunks(id)).expect("arrives");
     }
@@ -101,8 +100,7 @@ fn obsolete_snapshots_are_removed() {
 /// Covers OPT-snap-gc-race, 2C-snapshot-gc: a snapshot in use is never removed.
 #[test]
 fn a_snapshot_in_use_is_not_removed() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let received = receive(&dir, &sample_chunks(id(7, 3, 17))).expect("arrives");
     let clone = received.clone();
     received.retire();
@@ -131,8 +129,7 @@ fn a_snapshot_in_use_is_not_removed() {
 
 #[test]
 fn a_snapshot_being_received_is_not_removed() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     let chunks = sample_chunks(id(7, 3, 17));
     let receiver = begin(&dir, &chunks[0]);
     assert_eq!(dir.gc(at(9_999)).expect("removes"), []);
@@ -142,8 +139,7 @@ fn a_snapshot_being_received_is_not_removed() {
 
 #[test]
 fn a_failed_removal_is_retried() {
-    let disk = MemoryDisk::new();
-    let dir = open(&disk);
+    let (disk, dir) = empty_dir();
     receive(&dir, &sample_chunks(id(7, 3, 17))).expect("arrives").retire();
     disk.fail_next(DiskOperation::Remove);
     assert!(dir.gc(at(3)).is_err());

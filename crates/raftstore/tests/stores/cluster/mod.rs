@@ -1,6 +1,7 @@
 //! Test cluster: several stores in one thread with a manual clock. All messages arrive and all
 //! writes are synced, unless a test injects a failure.
 
+mod fixtures;
 pub(crate) mod machine;
 pub(crate) mod ports;
 
@@ -11,12 +12,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+pub(crate) use fixtures::*;
 use kiva_base::{
-    Clock, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, Region,
-    RegionError, RegionId, StoreId, Timestamp,
+    Clock, KeyRange, ManualClock, Moment, RaftTerm, Region, RegionError, StoreId, Timestamp,
 };
 use kiva_engine::{Cf, Engine, EngineError, Order, WriteBatch};
 use kiva_raftlog::Log;
+use kiva_raftstore::command::PeerChange;
 #[cfg(feature = "seeded-bugs")]
 use kiva_raftstore::flaw::StoreFlaws;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -113,52 +115,6 @@ pub(crate) struct TestCluster {
     in_flight: VecDeque<(StoreId, Envelope)>,
 }
 
-/// Returns the region of all keys, with one peer on each of this many stores.
-pub(crate) fn full_region(stores: u64) -> Region {
-    let (id, peers) = (region_id(REGION), (1..=stores).map(peer).collect());
-    Region { id, range: KeyRange::ALL, epoch: Epoch::FIRST, peers }
-}
-
-pub(crate) fn peer(number: u64) -> Peer {
-    Peer { id: peer_id(number + 100), store: store_id(number), role: PeerRole::Voter }
-}
-
-pub(crate) fn peer_id(id: u64) -> PeerId {
-    PeerId::new(id).expect("not zero")
-}
-
-pub(crate) fn store_id(id: u64) -> StoreId {
-    StoreId::new(id).expect("not zero")
-}
-
-pub(crate) fn region_id(id: u64) -> RegionId {
-    RegionId::new(id).expect("not zero")
-}
-
-/// Returns the peer of the region with this key.
-pub(crate) fn find_peer(router: &Router, key: &str) -> Option<Arc<PeerInfo>> {
-    let mut initialized = router.regions().into_iter().filter(|it| !it.region.peers.is_empty());
-    initialized.find(|it| it.region.range.contains(key.as_bytes()))
-}
-
-/// Returns the context of a client request to this peer.
-pub(crate) fn context(info: &PeerInfo) -> RequestContext {
-    RequestContext {
-        store: info.peer.store.get(),
-        region: info.region.id.get(),
-        peer: info.peer.id.get(),
-        term: 0,
-        epoch: Some(info.region.epoch),
-        replica_read: false,
-    }
-}
-
-pub(crate) fn put_batch(key: &str, value: &[u8]) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(Cf::Default, key.as_bytes(), value);
-    batch
-}
-
 impl TestCluster {
     /// Creates stores 1 to `count`, each with a peer of the region of all keys; peer *n* is on
     /// store *n*.
@@ -168,8 +124,24 @@ impl TestCluster {
 
     /// Creates stores 1 to `count`, of which the first `peers` have a peer.
     pub(crate) fn with(count: u64, peers: u64) -> Self {
-        let region = full_region(peers);
-        Self::of(Options::new(7), (1..=count).map(|number| (number, vec![region.clone()])))
+        Self::with_regions(Options::new(7), count, &[full_region(peers)])
+    }
+
+    /// Like [`Self::new`], with the leader on store 1.
+    pub(crate) fn led(count: u64) -> Self {
+        Self::led_with(Options::new(7), count)
+    }
+
+    /// Like [`Self::led`], with these options.
+    pub(crate) fn led_with(options: Options, count: u64) -> Self {
+        let mut cluster = Self::with_regions(options, count, &[full_region(count)]);
+        cluster.elect(1);
+        cluster
+    }
+
+    /// Creates stores 1 to `count` with their peers of these regions.
+    pub(crate) fn with_regions(options: Options, count: u64, regions: &[Region]) -> Self {
+        Self::of(options, (1..=count).map(|number| (number, regions.to_vec())))
     }
 
     /// Creates stores with the given regions. A store skips regions without a peer on it.
@@ -278,6 +250,12 @@ impl TestCluster {
     pub(crate) fn isolate(&mut self, number: u64) {
         let cut = store_id(number);
         self.message_filter = Box::new(move |it| it.from.store != cut && it.to.store != cut);
+    }
+
+    /// Drops all messages between the stores up to `last` and the others.
+    pub(crate) fn partition(&mut self, last: u64) {
+        self.message_filter =
+            Box::new(move |it| (it.from.store.get() <= last) == (it.to.store.get() <= last));
     }
 
     /// Delivers all messages again.
@@ -404,15 +382,11 @@ impl TestCluster {
 
     /// Resumes a stalled disk.
     pub(crate) fn resume_disk(&mut self, number: u64) {
-        let store = self.store(number);
-        store.is_disk_stalled = false;
-        for out in std::mem::take(&mut store.stalled) {
-            store.sync(out).expect("memory");
-        }
-        self.run_until_idle();
+        self.store(number).is_disk_stalled = false;
+        self.sync_once(number);
     }
 
-    /// Syncs the writes that a stalled disk has held back, and stalls it again.
+    /// Syncs the writes that a stalled disk has held back so far.
     pub(crate) fn sync_once(&mut self, number: u64) {
         let store = self.store(number);
         for out in std::mem::take(&mut store.stalled) {
@@ -513,9 +487,7 @@ impl TestCluster {
                     return self.peer_info(number).term;
                 }
                 let to = self.peer_info(number).peer;
-                let (router, epoch) = (self.router(leader), self.peer_info(leader).region.epoch);
-                let command = AdminCommand::TransferLeader(to);
-                let _ = self.run(router.admin(region_id(REGION), epoch, command));
+                let _ = self.admin(AdminCommand::TransferLeader(to));
             }
         }
         panic!("store {number} does not come to lead");
@@ -580,9 +552,7 @@ impl TestCluster {
             Err(refusal) => return Some(Err(refusal.into())),
         };
         let term = self.peer_info(number).term;
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key.as_bytes(), value.as_bytes());
-        self.poll(replica.propose(term, batch, Box::new(())))
+        self.poll(replica.propose(term, put_batch(key, value.as_bytes()), Box::new(())))
     }
 
     /// Returns the peer of the region with this key on a store.
@@ -593,6 +563,17 @@ impl TestCluster {
     /// Returns the replica of the region with this key, with an up-to-date request context.
     pub(crate) fn replica(&self, number: u64, key: &str) -> Result<Replica, RegionError> {
         self.router(number).replica(&context(&self.peer_for_key(number, key)))
+    }
+
+    /// Returns the first replica of a store for reads, also on a follower.
+    pub(crate) fn any_replica(&self, number: u64) -> Replica {
+        let context = RequestContext { replica_read: true, ..self.request_context(number) };
+        self.router(number).replica(&context).expect("it has data")
+    }
+
+    /// Returns the region with this key, as a store knows it.
+    pub(crate) fn region(&self, number: u64, key: &str) -> Region {
+        Region::clone(&self.peer_for_key(number, key).region)
     }
 
     /// Writes to the region with this key. Returns `None` if the stores become idle without a
@@ -606,9 +587,7 @@ impl TestCluster {
             Ok(view) => view,
             Err(refusal) => return Some(Err(refusal.into())),
         };
-        let mut batch = WriteBatch::new();
-        batch.put(Cf::Default, key.as_bytes(), b"value");
-        self.poll(replica.propose(view.term, batch, Box::new(())))
+        self.poll(replica.propose(view.term, put_batch(key, b"value"), Box::new(())))
     }
 
     /// Returns all pairs of a store.
@@ -621,8 +600,22 @@ impl TestCluster {
     /// Runs an admin command on the leader.
     pub(crate) fn admin(&mut self, command: AdminCommand) -> Result<(), ProposalError> {
         let leader = self.leader().expect("there is a leader");
-        let (router, epoch) = (self.router(leader), self.peer_info(leader).region.epoch);
-        self.run(router.admin(region_id(REGION), epoch, command))
+        self.admin_on(leader, &self.peer_info(leader).region, command)
+    }
+
+    /// Runs an admin command on the peer of a region on this store.
+    pub(crate) fn admin_on(
+        &mut self,
+        number: u64,
+        region: &Region,
+        command: AdminCommand,
+    ) -> Result<(), ProposalError> {
+        self.run(self.router(number).admin(region.id, region.epoch, command))
+    }
+
+    /// Runs a single membership change on the leader.
+    pub(crate) fn change_peer(&mut self, change: PeerChange) -> Result<(), ProposalError> {
+        self.admin(AdminCommand::ChangePeers(vec![change]))
     }
 
     /// Reads a key through the peer of a store.

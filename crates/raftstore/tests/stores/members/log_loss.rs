@@ -11,8 +11,7 @@ use crate::cluster::{REGION, TestCluster, peer, region_id};
 
 /// Returns a cluster whose stores all have the key `k` on disk.
 fn cluster_with_data(stores: u64) -> TestCluster {
-    let mut cluster = TestCluster::new(stores);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(stores);
     put(&mut cluster, "k");
     (1..=stores).for_each(|store| cluster.flush(store));
     cluster

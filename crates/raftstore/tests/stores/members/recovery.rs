@@ -92,8 +92,7 @@ fn acknowledge_with(cluster: &mut TestCluster, follower: u64, key: &str) {
 
 #[test]
 fn an_acknowledged_write_that_the_survivor_has_not_applied_is_kept() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     put(&mut cluster, 1, "a").unwrap();
     acknowledge_with(&mut cluster, 3, "b");
     lose(&mut cluster, &[1, 2]);
@@ -109,8 +108,7 @@ fn an_acknowledged_write_that_the_survivor_has_not_applied_is_kept() {
 #[test]
 fn the_survivor_with_the_longest_log_continues_and_the_other_is_deleted() {
     for best in [4, 5] {
-        let mut cluster = TestCluster::new(5);
-        cluster.elect(1);
+        let mut cluster = TestCluster::led(5);
         put(&mut cluster, 1, "a").unwrap();
         cluster.tick(4);
         let other = 9 - best;
@@ -125,8 +123,7 @@ fn the_survivor_with_the_longest_log_continues_and_the_other_is_deleted() {
 
 #[test]
 fn a_survivor_that_has_missed_a_split_is_named_as_outdated() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     put(&mut cluster, 1, "x").unwrap();
     cluster.tick(4);
     cluster.isolate(3);
@@ -155,8 +152,7 @@ fn keys_without_a_survivor_get_empty_regions_with_their_old_bounds() {
 
 #[test]
 fn a_region_with_a_majority_is_left_alone_and_its_leader_refuses_a_rebuild() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     let alone = cluster.router(1).replica_states().unwrap();
     lose(&mut cluster, &[3]);
     assert_eq!(make_plan(&cluster, &[]), Ok(Plan::default()));
@@ -170,8 +166,7 @@ fn a_region_with_a_majority_is_left_alone_and_its_leader_refuses_a_rebuild() {
 
 #[test]
 fn replicas_whose_logs_have_lost_votes_continue_from_the_most_recent_one() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     put(&mut cluster, 1, "a").unwrap();
     acknowledge_with(&mut cluster, 3, "b");
     for store in [2, 3] {
@@ -190,8 +185,7 @@ fn replicas_whose_logs_have_lost_votes_continue_from_the_most_recent_one() {
 /// As when a store returns to the directory that it had before a recovery.
 #[test]
 fn a_group_whose_keys_the_scheduler_has_elsewhere_does_not_count_as_working() {
-    let mut cluster = TestCluster::new(1);
-    cluster.elect(1);
+    let cluster = TestCluster::led(1);
     let mut newer = Region { id: region_id(90), ..full_region(1) };
     newer.epoch.version += 1;
     assert_eq!(make_plan(&cluster, &[newer]), Err(Unsettled(region_id(REGION))));
@@ -201,8 +195,7 @@ fn a_group_whose_keys_the_scheduler_has_elsewhere_does_not_count_as_working() {
 fn a_crash_at_any_point_of_a_rebuild_loses_nothing() {
     for part in [MachinePart::Log, MachinePart::Engine] {
         for operations in 0.. {
-            let mut cluster = TestCluster::new(3);
-            cluster.elect(1);
+            let mut cluster = TestCluster::led(3);
             put(&mut cluster, 1, "a").unwrap();
             acknowledge_with(&mut cluster, 3, "b");
             lose(&mut cluster, &[1, 2]);
@@ -223,8 +216,7 @@ fn a_crash_at_any_point_of_a_rebuild_loses_nothing() {
 
 #[test]
 fn a_forced_single_voter_serves_and_dissolves_the_old_group_if_that_returns() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     acknowledge_with(&mut cluster, 3, "a");
     cluster.isolate(3);
     let store = cluster.store(3);

@@ -4,14 +4,14 @@ use kiva_base::Timestamp;
 use kiva_raftstore::flashback::FlashbackStep::{self, Finish, Prepare};
 
 use super::*;
+use crate::cluster::put_batch;
 
 const START: Timestamp = Timestamp(50);
 
 /// Proposes a step for the region of "a", through the store that leads it.
 fn step(cluster: &mut TestCluster, number: u64, step: FlashbackStep) -> Result<(), ProposalError> {
-    let (router, region) =
-        (cluster.router(number), cluster.peer_for_key(number, "a").region.clone());
-    let result = cluster.run(router.admin(region.id, region.epoch, AdminCommand::Flashback(step)));
+    let region = cluster.region(number, "a");
+    let result = cluster.admin_on(number, &region, AdminCommand::Flashback(step));
     cluster.tick(3);
     result
 }
@@ -23,8 +23,7 @@ fn states(cluster: &TestCluster) -> [Option<Timestamp>; 3] {
 #[test]
 fn a_flashback_survives_crashes_and_leader_changes() {
     for is_flushed in [false, true] {
-        let mut cluster = TestCluster::new(3);
-        cluster.elect(1);
+        let mut cluster = TestCluster::led(3);
         step(&mut cluster, 1, Prepare(START)).unwrap();
         for number in 1..=3 {
             if is_flushed {
@@ -70,12 +69,10 @@ fn a_region_in_flashback_neither_splits_nor_merges() {
 
 #[test]
 fn a_write_that_was_decided_before_the_preparation_has_no_effect() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     let replica = cluster.replica(1, "a").unwrap();
     step(&mut cluster, 1, Prepare(START)).unwrap();
-    let mut batch = kiva_engine::WriteBatch::new();
-    batch.put(kiva_engine::Cf::Default, b"a", b"late");
+    let batch = put_batch("a", b"late");
     assert!(cluster.run(replica.propose(replica.term(), batch, Box::new(()))).is_err());
     assert_eq!(cluster.stored_value(1, "a"), None);
 }

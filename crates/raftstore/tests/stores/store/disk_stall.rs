@@ -13,8 +13,7 @@ fn leader_of(cluster: &TestCluster, key: &str) -> Option<u64> {
 
 #[test]
 fn a_leader_with_a_hung_disk_resigns_and_stays_a_follower() {
-    let mut cluster = TestCluster::new(3);
-    cluster.elect(1);
+    let mut cluster = TestCluster::led(3);
     cluster.store(1).is_disk_stalled = true;
     assert_eq!(cluster.try_put(1, "k", "first"), None);
     cluster.tick(SECOND - 1);
@@ -40,8 +39,7 @@ fn a_leader_with_a_hung_disk_resigns_and_stays_a_follower() {
 #[test]
 fn only_the_first_region_waits_for_a_hung_disk() {
     let options = Options { hibernate_ticks: 20, ..Options::new(7) };
-    let mut cluster = TestCluster::of(options, (1..=3).map(|it| (it, vec![full_region(3)])));
-    cluster.elect(1);
+    let mut cluster = TestCluster::led_with(options, 3);
     cluster.split(1, &full_region(3), &["b", "c"]).unwrap();
     cluster.tick(3 * SECOND);
     cluster.store(1).is_disk_stalled = true;

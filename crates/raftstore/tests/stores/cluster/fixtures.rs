@@ -1,0 +1,100 @@
+//! Regions, peers, requests and messages for tests.
+
+use std::sync::Arc;
+
+use futures_channel::oneshot;
+use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId};
+use kiva_engine::{Cf, WriteBatch};
+use kiva_raft::{Body, Message, NodeId, Term};
+use kiva_raftstore::proposal::{Guard, ProposalError, WriteProposal};
+use kiva_raftstore::proposal_quota::QuotaPermit;
+use kiva_raftstore::read_delegate::PeerInfo;
+use kiva_raftstore::router::{RequestContext, Router};
+use kiva_raftstore::transport::{Content, Envelope};
+
+use super::REGION;
+
+/// Returns the region of all keys, with one peer on each of this many stores.
+pub(crate) fn full_region(stores: u64) -> Region {
+    let (id, peers) = (region_id(REGION), (1..=stores).map(peer).collect());
+    Region { id, range: KeyRange::ALL, epoch: Epoch::FIRST, peers }
+}
+
+pub(crate) fn peer(number: u64) -> Peer {
+    Peer { id: peer_id(number + 100), store: store_id(number), role: PeerRole::Voter }
+}
+
+pub(crate) fn learner(number: u64) -> Peer {
+    Peer { role: PeerRole::Learner, ..peer(number) }
+}
+
+pub(crate) fn peer_id(id: u64) -> PeerId {
+    PeerId::new(id).expect("not zero")
+}
+
+pub(crate) fn store_id(id: u64) -> StoreId {
+    StoreId::new(id).expect("not zero")
+}
+
+pub(crate) fn region_id(id: u64) -> RegionId {
+    RegionId::new(id).expect("not zero")
+}
+
+/// Returns the peer of the region with this key.
+pub(crate) fn find_peer(router: &Router, key: &str) -> Option<Arc<PeerInfo>> {
+    let mut initialized = router.regions().into_iter().filter(|it| !it.region.peers.is_empty());
+    initialized.find(|it| it.region.range.contains(key.as_bytes()))
+}
+
+/// Returns the context of a client request to this peer.
+pub(crate) fn context(info: &PeerInfo) -> RequestContext {
+    RequestContext {
+        store: info.peer.store.get(),
+        region: info.region.id.get(),
+        peer: info.peer.id.get(),
+        term: 0,
+        epoch: Some(info.region.epoch),
+        replica_read: false,
+    }
+}
+
+pub(crate) fn put_batch(key: &str, value: &[u8]) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Default, key.as_bytes(), value);
+    batch
+}
+
+pub(crate) type Answer = oneshot::Receiver<Result<(), ProposalError>>;
+
+/// Returns a write for a region that has never split, and the receiver of its response.
+pub(crate) fn proposal(term: RaftTerm, batch: WriteBatch, guard: Guard) -> (WriteProposal, Answer) {
+    let (waiter, answer) = oneshot::channel();
+    let write = WriteProposal {
+        term,
+        version: 1,
+        batch,
+        min_commit_ts: None,
+        guard,
+        waiter,
+        is_pipelined: false,
+        permit: QuotaPermit::default(),
+    };
+    (write, answer)
+}
+
+/// Returns a Raft message under the first epoch.
+pub(crate) fn raft_envelope(region: u64, from: Peer, to: Peer, term: Term, body: Body) -> Envelope {
+    let node = |peer: Peer| NodeId::new(peer.id.get()).expect("not zero");
+    let content = Content::Raft(Message { from: node(from), to: node(to), term, body });
+    Envelope::new(region_id(region), from, to, Epoch::FIRST, content)
+}
+
+/// Returns the notice of peer 1 that peer 3 was removed.
+pub(crate) fn removal() -> Envelope {
+    let epoch = Epoch { conf_ver: 9, version: 1 };
+    Envelope::new(region_id(REGION), peer(1), peer(3), epoch, Content::Removed)
+}
+
+pub(crate) fn is_snapshot(envelope: &Envelope) -> bool {
+    matches!(envelope.content, Content::Raft(Message { body: Body::Snapshot(_), .. }))
+}
