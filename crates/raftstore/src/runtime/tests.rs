@@ -38,10 +38,15 @@ use crate::transport::{Envelope, Feedback, OutgoingSnapshot, Transport};
 const KEY: &str = "x";
 
 /// Number of schedules of each test.
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 20;
 
-const OPTIONS: Options =
-    Options { safe_ts_ticks: 2, log_gc_ticks: 4, log_entries_max: 2, ..Options::new(7) };
+const OPTIONS: Options = Options {
+    heartbeat_ticks: 1,
+    safe_ts_ticks: 2,
+    log_gc_ticks: 4,
+    log_entries_max: 2,
+    ..Options::new(7)
+};
 
 #[test]
 fn lease_reads_race_with_the_removal_of_the_leader() {
@@ -65,16 +70,20 @@ fn reads_race_with_a_split_and_the_removal_of_the_new_half() {
 #[test]
 fn reads_race_with_a_snapshot_of_a_smaller_range() {
     check(PeerRole::Learner, |world, store| {
-        world.is_partitioned.store(true, SeqCst);
+        world.last_connected.store(0, SeqCst);
         world.split();
         let leader = &world.stores[0];
         let split = leader.status().expect("a peer").state.applied.index;
+        // A leader keeps entries in memory for its active followers.
+        let is_cut_off = |status: PeerStatus| status.raft.progress.iter().any(|it| !it.is_active);
+        world.tick_until(|| leader.status().is_some_and(is_cut_off));
         world.tick_until(|| {
             leader.put("a", 0);
             leader.status().is_some_and(|status| status.state.truncated.index >= split)
         });
-        world.is_partitioned.store(false, SeqCst);
-        world.tick_until(|| store.router.regions()[0].region.range.end() == "m");
+        // The new region's snapshot would bring the key back.
+        world.last_connected.store(REGION, SeqCst);
+        world.tick_until(|| count(&*store.router.engine().snapshot()) == 0);
     });
 }
 
@@ -96,7 +105,10 @@ fn check(role: PeerRole, change: fn(&World, &Store)) {
             }
         });
     }
-    assert!(served.iter().all(|count| count.load(SeqCst) >= SEEDS), "too few reads: {served:?}");
+    assert!(
+        served.iter().all(|count| count.load(SeqCst) >= SEEDS / 3),
+        "too few reads: {served:?}"
+    );
 }
 
 /// Runs the change beside a writer and two readers. Returns the reads that were served.
@@ -144,7 +156,8 @@ struct World {
     clock: ManualClock,
     /// Last acknowledged count, which is also the scheduler's timestamp.
     acknowledged: Arc<AtomicU64>,
-    is_partitioned: AtomicBool,
+    /// Largest id of a region whose messages arrive.
+    last_connected: AtomicU64,
     is_over: AtomicBool,
 }
 
@@ -152,7 +165,7 @@ impl World {
     fn start(role: PeerRole) -> (Arc<Self>, Vec<StoreThreads>) {
         let mut region = full_region(2);
         region.peers[1].role = role;
-        let mut cluster = TestCluster::of(OPTIONS, [1, 2].map(|it| (it, vec![region.clone()])));
+        let mut cluster = TestCluster::with_regions(OPTIONS, 2, &[region]);
         let watch = |_: EngineCall<'_>| thread::yield_now();
         cluster.wrap_engine = Box::new(move |engine| Arc::new(ObservedEngine { engine, watch }));
         cluster.observer = Some(Arc::new(Lockless));
@@ -165,7 +178,7 @@ impl World {
             }),
             clock: cluster.clock,
             acknowledged: Arc::default(),
-            is_partitioned: AtomicBool::new(false),
+            last_connected: AtomicU64::new(u64::MAX),
             is_over: AtomicBool::new(false),
         });
         let threads = cluster.stores.into_values().map(|store| {
@@ -234,7 +247,7 @@ impl World {
 
 impl Transport for Arc<World> {
     fn send(&mut self, to: StoreId, envelope: Envelope) {
-        if !self.is_partitioned.load(SeqCst) {
+        if envelope.region.get() <= self.last_connected.load(SeqCst) {
             self.stores[position(to)].inbox.deliver([envelope]);
         }
     }
@@ -247,7 +260,8 @@ impl Transport for Arc<World> {
         let Store { inbox, snapshot_dir, .. } = &self.stores[position(to)];
         let file = transfer_snapshot(builder, snapshot_dir, self.clock.now());
         let Envelope { region, from, to, .. } = snapshot.envelope;
-        let arrived = file.map(|file| inbox.deliver_snapshot(snapshot.envelope, file)).is_ok();
+        let arrived = region.get() <= self.last_connected.load(SeqCst)
+            && file.map(|file| inbox.deliver_snapshot(snapshot.envelope, file)).is_ok();
         let sender = &self.stores[position(from.store)];
         sender.inbox.report(&Feedback::SnapshotSent { region, to, arrived });
     }

@@ -10,9 +10,6 @@ use shuttle::scheduler::{RandomScheduler, Schedule, Scheduler, Task, TaskId};
 /// Name of the threads with long pauses.
 pub(super) const READER: &str = "reader";
 
-/// Average number of steps that a thread takes between two pauses.
-const PAUSE_EVERY: u64 = 24;
-
 /// Scheduler of one run, which chooses at random among the threads that are not paused.
 pub(super) struct PausingScheduler {
     random: RandomScheduler,
@@ -32,17 +29,26 @@ impl Scheduler for PausingScheduler {
         self.random.new_execution()
     }
 
-    fn next_task(&mut self, runnable: &[&Task], _: Option<TaskId>, _: bool) -> Option<TaskId> {
+    fn next_task(
+        &mut self,
+        runnable: &[&Task],
+        current: Option<TaskId>,
+        is_yielding: bool,
+    ) -> Option<TaskId> {
+        // Threads yield at the engine, where a pause does the most harm.
+        let odds = if is_yielding { 2 } else { 32 };
+        if self.next_u64().is_multiple_of(odds)
+            && let Some(task) = runnable.iter().find(|task| Some(task.id()) == current)
+        {
+            let magnitudes = if task.name().as_deref() == Some(READER) { 6 } else { 2 };
+            let pause = 16 << (2 * (self.next_u64() % magnitudes));
+            self.paused_until.insert(task.id(), self.step + pause);
+        }
         let due = |task: &&Task| self.paused_until.get(&task.id()).copied().unwrap_or(0);
         // If all threads are paused, the shortest pause ends now.
         self.step = runnable.iter().map(due).min()?.max(self.step + 1);
         let awake: Vec<_> = runnable.iter().filter(|task| due(task) <= self.step).collect();
         let task = awake[self.next_u64() as usize % awake.len()];
-        if self.next_u64().is_multiple_of(PAUSE_EVERY) {
-            let magnitudes = if task.name().as_deref() == Some(READER) { 12 } else { 4 };
-            let pause = 8 << (self.next_u64() % magnitudes);
-            self.paused_until.insert(task.id(), self.step + pause);
-        }
         Some(task.id())
     }
 
