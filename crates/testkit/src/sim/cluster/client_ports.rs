@@ -369,15 +369,11 @@ impl SchedulerPort for SimPorts {
         self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.collect_up_to(to)))
     }
 
-    fn update_gc_barrier(
-        &self,
-        name: String,
-        ts: Timestamp,
-        ttl: i64,
-    ) -> SchedulerFuture<Timestamp> {
+    /// Sets a barrier that never expires, so that its owner can rely on it under all faults.
+    fn update_gc_barrier(&self, name: String, ts: Timestamp, _: i64) -> SchedulerFuture<Timestamp> {
         self.call_scheduler(move |cluster| {
             let leader = &cluster.scheduler.leader;
-            accepted(leader.update_service_safe_point(name.into(), ttl, ts)).0.safe_point
+            accepted(leader.update_service_safe_point(name.into(), i64::MAX, ts)).0.safe_point
         })
     }
 }
