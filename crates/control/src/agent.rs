@@ -33,7 +33,7 @@ pub struct StoreAgent {
     pub store: Store,
     /// Executor of its commands.
     pub executor: Executor,
-    /// Its Raft log.
+    /// Raft log of the store.
     pub log: Log,
     /// Received snapshots; unused ones are removed with every heartbeat.
     pub snapshots: SnapshotDir,

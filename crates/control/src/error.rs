@@ -63,7 +63,7 @@ pub enum SchedulerClientError {
 }
 
 /// Result of a call to the scheduler.
-pub type CallResult<T> = Result<T, SchedulerClientError>;
+pub type SchedulerCallResult<T> = Result<T, SchedulerClientError>;
 
 impl SchedulerClientError {
     /// Creates the error of a call that may succeed later.
@@ -95,11 +95,11 @@ impl SchedulerClientError {
 }
 
 /// Repeats a call of a starting store while the scheduler has no leader, up to [`JOIN_TIMEOUT`].
-pub async fn retry_during_election<T, F: Future<Output = CallResult<T>>>(
+pub async fn retry_during_election<T, F: Future<Output = SchedulerCallResult<T>>>(
     clock: &dyn Clock,
     is_stopping: impl Fn() -> bool,
     mut call: impl FnMut() -> F,
-) -> CallResult<T> {
+) -> SchedulerCallResult<T> {
     let give_up = clock.now() + JOIN_TIMEOUT;
     loop {
         let result = call().await;

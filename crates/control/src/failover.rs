@@ -18,7 +18,7 @@ use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId};
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 
-use crate::error::{CallResult, SchedulerClientError};
+use crate::error::{SchedulerCallResult, SchedulerClientError};
 use crate::limits::SCHEDULER_SLOW_CALL;
 use crate::signal::Signal;
 
@@ -28,7 +28,7 @@ const CALL: &str = "GetMembers";
 #[async_trait]
 pub trait MemberLookup: Send + Sync {
     /// Asks the member at `url` for all members. Fails unless it reaches a leader.
-    async fn members_at(&self, url: &str) -> CallResult<MemberUrls>;
+    async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls>;
 }
 
 /// Members of a scheduler, as one of them lists them.
@@ -133,12 +133,12 @@ impl MemberFailover {
 
     /// Fetches the current members through the one in use, and adds them. Fails if that belongs to
     /// another cluster.
-    pub async fn refresh(&self) -> CallResult<()> {
+    pub async fn refresh(&self) -> SchedulerCallResult<()> {
         self.call(|url| self.ask(url), Result::is_err).await.map(drop)
     }
 
     /// Switches to the first member that answers for a leader.
-    pub(crate) async fn choose(&self) -> CallResult<ServingMember> {
+    pub(crate) async fn choose(&self) -> SchedulerCallResult<ServingMember> {
         let member = self.ask_all().await?;
         self.switch_to(member.position, self.known());
         Ok(member)
@@ -166,7 +166,7 @@ impl MemberFailover {
     }
 
     /// Asks all members at once, because each one that is gone or lacks a majority takes seconds.
-    async fn ask_all(&self) -> CallResult<ServingMember> {
+    async fn ask_all(&self) -> SchedulerCallResult<ServingMember> {
         let urls = self.known().urls.clone();
         let ask = |(position, url)| async move { (position, self.ask(url).await) };
         let mut answers =
@@ -190,7 +190,7 @@ impl MemberFailover {
     }
 
     /// Adds the members that the one at `url` knows, and returns the id of their leader.
-    async fn ask(&self, url: String) -> CallResult<u64> {
+    async fn ask(&self, url: String) -> SchedulerCallResult<u64> {
         let list =
             with_timeout(&*self.clock, SCHEDULER_TIMEOUT, self.lookup.members_at(&url)).await;
         let MemberUrls { cluster, leader, urls } =
@@ -241,7 +241,7 @@ mod tests {
     /// Members whose URLs are their positions.
     #[async_trait]
     impl MemberLookup for Mutex<Vec<Behaviour>> {
-        async fn members_at(&self, url: &str) -> CallResult<MemberUrls> {
+        async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls> {
             let behaviour = self.lock().unwrap()[url.parse::<usize>().unwrap()];
             match behaviour {
                 Answers { cluster, leader } => Ok(MemberUrls { cluster, leader, urls: Vec::new() }),

@@ -17,7 +17,7 @@ use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::{Store, StoreStats};
 
-use crate::error::CallResult;
+use crate::error::SchedulerCallResult;
 use crate::failover::MemberFailover;
 
 /// Connects a client with an API version and a request timeout to the local cluster.
@@ -26,7 +26,7 @@ pub type ClientFactory = Box<
 >;
 
 /// Operator steps on a heartbeat stream.
-pub type CommandStream = BoxStream<'static, CallResult<PlacementCommand>>;
+pub type OperatorSteps = BoxStream<'static, SchedulerCallResult<PlacementCommand>>;
 
 /// Calls of a store to the scheduler. Each goes through [`MemberFailover::call`], and times out.
 #[async_trait]
@@ -34,49 +34,53 @@ pub trait SchedulerCalls: Send + Sync {
     /// Returns the choice among the scheduler's members.
     fn members(&self) -> &MemberFailover;
     /// Allocates an id.
-    async fn alloc_id(&self) -> CallResult<u64>;
+    async fn alloc_id(&self) -> SchedulerCallResult<u64>;
     /// Returns true if the cluster has its first region.
-    async fn is_bootstrapped(&self) -> CallResult<bool>;
+    async fn is_bootstrapped(&self) -> SchedulerCallResult<bool>;
     /// Registers the first region. Has no effect if the cluster has one already.
-    async fn bootstrap(&self, store: Store, region: Region) -> CallResult<()>;
+    async fn bootstrap(&self, store: Store, region: Region) -> SchedulerCallResult<()>;
     /// Registers a store.
-    async fn put_store(&self, store: Store) -> CallResult<()>;
+    async fn put_store(&self, store: Store) -> SchedulerCallResult<()>;
     /// Returns the region with this id.
-    async fn region(&self, id: RegionId) -> CallResult<Option<Region>>;
+    async fn region(&self, id: RegionId) -> SchedulerCallResult<Option<Region>>;
     /// Returns the region that contains a stored key.
-    async fn region_with(&self, key: Bytes) -> CallResult<Option<Region>>;
+    async fn region_with(&self, key: Bytes) -> SchedulerCallResult<Option<Region>>;
     /// Returns true if replicas are known to serve these keys.
-    async fn is_range_served(&self, range: KeyRange) -> CallResult<bool>;
+    async fn is_range_served(&self, range: KeyRange) -> SchedulerCallResult<bool>;
     /// Allocates ids for the new regions of a split.
-    async fn split_ids(&self, request: SplitIdRequest) -> CallResult<Vec<NewRegionIds>>;
+    async fn split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<Vec<NewRegionIds>>;
     /// Allocates a timestamp.
-    async fn timestamp(&self) -> CallResult<Timestamp>;
+    async fn timestamp(&self) -> SchedulerCallResult<Timestamp>;
     /// Returns the GC safe point.
-    async fn safe_point(&self) -> CallResult<Timestamp>;
+    async fn safe_point(&self) -> SchedulerCallResult<Timestamp>;
     /// Opens a heartbeat stream. The scheduler ends it when it has processed all `reports`.
     async fn open_stream(
         &self,
         reports: BoxStream<'static, RegionReport>,
-    ) -> CallResult<CommandStream>;
+    ) -> SchedulerCallResult<OperatorSteps>;
     /// Sends a store heartbeat. The only refusal that counts is that of a tombstone.
-    async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> CallResult<()>;
+    async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> SchedulerCallResult<()>;
     /// Reports the position at which the Raft log ends.
-    async fn report_log(&self, store: StoreId, report: LogReport) -> CallResult<LogVerdict>;
+    async fn report_log(
+        &self,
+        store: StoreId,
+        report: LogReport,
+    ) -> SchedulerCallResult<LogVerdict>;
     /// Reports the timestamp up to which all replicas can serve stale reads.
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> CallResult<()>;
+    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()>;
     /// Reports lock waits, and returns the cycles that this store should break.
     async fn report_waits(
         &self,
         store: StoreId,
         waits: Vec<WaitFor>,
-    ) -> CallResult<Vec<Vec<WaitFor>>>;
+    ) -> SchedulerCallResult<Vec<Vec<WaitFor>>>;
     /// Reports the versions of a store, and the state of its machine.
     async fn report_node(
         &self,
         store: StoreId,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> CallResult<NodeVerdict>;
+    ) -> SchedulerCallResult<NodeVerdict>;
 }
 
 /// Answer of the scheduler to a log report.

@@ -19,7 +19,7 @@ use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::wire::WireError;
 use kiva_scheduler::{ApiVersion, Store, replica};
 
-use crate::error::{CallResult, SchedulerClientError};
+use crate::error::{SchedulerCallResult, SchedulerClientError};
 use crate::initial_regions;
 use crate::port::{LogVerdict, SchedulerCalls};
 
@@ -100,7 +100,7 @@ pub async fn register_store(
     engine: &dyn Engine,
     api: ApiVersion,
     describe: &(dyn Fn(StoreId) -> Store + Sync),
-) -> CallResult<Store> {
+) -> SchedulerCallResult<Store> {
     let store = describe(match load_ident(&*engine.snapshot())? {
         Some(ident) => ident.store,
         None => {
@@ -139,7 +139,7 @@ pub async fn verify_log(
     store: StoreId,
     log: &Log,
     report: LogReport,
-) -> CallResult<LogVerdict> {
+) -> SchedulerCallResult<LogVerdict> {
     let verdict = scheduler.report_log(store, report).await?;
     if Some(verdict.log_id) != report.log_id && verdict.log_id != 0 {
         let mut batch = LogBatch::new();
@@ -155,7 +155,7 @@ async fn first_region(
     scheduler: &dyn SchedulerCalls,
     engine: &dyn Engine,
     store: StoreId,
-) -> CallResult<Region> {
+) -> SchedulerCallResult<Region> {
     if let Some((record, _)) = load_regions(&*engine.snapshot())?.pop() {
         return Ok(record.region);
     }
@@ -172,7 +172,7 @@ async fn finish_bootstrap(
     engine: &dyn Engine,
     region: &Region,
     api: ApiVersion,
-) -> CallResult<()> {
+) -> SchedulerCallResult<()> {
     if scheduler.region(region.id).await?.is_none() {
         return Ok(save(engine, |batch| meta::remove_region(region.id, batch))?);
     }
@@ -192,7 +192,7 @@ async fn report_single_peers(
     scheduler: &dyn SchedulerCalls,
     engine: &dyn Engine,
     store: StoreId,
-) -> CallResult<()> {
+) -> SchedulerCallResult<()> {
     let reports = load_regions(&*engine.snapshot())?.into_iter().filter_map(move |(record, _)| {
         Some(RegionReport {
             leader: record.region.peer_on(store).filter(|_| record.region.peers.len() == 1)?,
@@ -210,7 +210,10 @@ async fn report_single_peers(
     Ok(())
 }
 
-async fn new_id<T>(scheduler: &dyn SchedulerCalls, kind: fn(u64) -> Option<T>) -> CallResult<T> {
+async fn new_id<T>(
+    scheduler: &dyn SchedulerCalls,
+    kind: fn(u64) -> Option<T>,
+) -> SchedulerCallResult<T> {
     let source = WireError { field: "id", reason: "is 0, which is not a valid id" };
     kind(scheduler.alloc_id().await?)
         .ok_or(SchedulerClientError::Malformed { call: "AllocID", source })

@@ -16,9 +16,9 @@ use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::WaitFor;
 use kiva_base::{ClusterId, ClusterVersion, KeyRange, Region, RegionId, StoreId, Timestamp};
-use kiva_control::error::CallResult;
+use kiva_control::error::SchedulerCallResult;
 use kiva_control::failover::MemberFailover;
-use kiva_control::port::{CommandStream, LogVerdict, NodeVerdict, SchedulerCalls};
+use kiva_control::port::{LogVerdict, NodeVerdict, OperatorSteps, SchedulerCalls};
 use kiva_control::wire::{report_to_wire, split_ids_from_wire, step_from_wire};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
@@ -114,17 +114,17 @@ impl SchedulerCalls for SchedulerConnection {
         &self.channel.members
     }
 
-    async fn alloc_id(&self) -> CallResult<u64> {
+    async fn alloc_id(&self) -> SchedulerCallResult<u64> {
         let request = AllocIdRequest { header: self.header(), count: 1 };
         Ok(checked!("AllocID", self.pd().alloc_id(request)).id)
     }
 
-    async fn is_bootstrapped(&self) -> CallResult<bool> {
+    async fn is_bootstrapped(&self) -> SchedulerCallResult<bool> {
         let request = IsBootstrappedRequest { header: self.header() };
         Ok(checked!("IsBootstrapped", self.pd().is_bootstrapped(request)).bootstrapped)
     }
 
-    async fn bootstrap(&self, store: Store, region: Region) -> CallResult<()> {
+    async fn bootstrap(&self, store: Store, region: Region) -> SchedulerCallResult<()> {
         let store = Some(wire::store_to_wire(&store));
         let region = Some(wire::region_to_wire(&region));
         let answer =
@@ -136,20 +136,20 @@ impl SchedulerCalls for SchedulerConnection {
         check_header("Bootstrap", &header)
     }
 
-    async fn put_store(&self, store: Store) -> CallResult<()> {
+    async fn put_store(&self, store: Store) -> SchedulerCallResult<()> {
         let store = Some(wire::store_to_wire(&store));
         checked!("PutStore", self.pd().put_store(PutStoreRequest { header: self.header(), store }));
         Ok(())
     }
 
-    async fn region(&self, id: RegionId) -> CallResult<Option<Region>> {
+    async fn region(&self, id: RegionId) -> SchedulerCallResult<Option<Region>> {
         let header = self.header();
         let request = GetRegionByIdRequest { header, region_id: id.get(), ..Default::default() };
         let answer = checked!("GetRegionByID", self.pd().get_region_by_id(request));
         decode_region("GetRegionByID", answer.region.as_ref())
     }
 
-    async fn region_with(&self, key: Bytes) -> CallResult<Option<Region>> {
+    async fn region_with(&self, key: Bytes) -> SchedulerCallResult<Option<Region>> {
         let request = ScanRegionsRequest {
             header: self.header(),
             end_key: kiva_base::successor(&key),
@@ -161,7 +161,7 @@ impl SchedulerCalls for SchedulerConnection {
         decode_region("ScanRegions", answer.region_metas.first())
     }
 
-    async fn is_range_served(&self, range: KeyRange) -> CallResult<bool> {
+    async fn is_range_served(&self, range: KeyRange) -> SchedulerCallResult<bool> {
         let request = IsRangeServedRequest {
             header: self.header(),
             start_key: range.start().clone(),
@@ -171,7 +171,7 @@ impl SchedulerCalls for SchedulerConnection {
         Ok(if_implemented("IsRangeServed", answer)?.is_served)
     }
 
-    async fn split_ids(&self, request: SplitIdRequest) -> CallResult<Vec<NewRegionIds>> {
+    async fn split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<Vec<NewRegionIds>> {
         let request = AskBatchSplitRequest {
             header: self.header(),
             region: Some(wire::region_to_wire(&request.record.region)),
@@ -181,7 +181,7 @@ impl SchedulerCalls for SchedulerConnection {
             .map_err(|source| SchedulerClientError::Malformed { call: "AskBatchSplit", source })
     }
 
-    async fn timestamp(&self) -> CallResult<Timestamp> {
+    async fn timestamp(&self) -> SchedulerCallResult<Timestamp> {
         let request = TsoRequest { header: self.header(), count: 1, ..Default::default() };
         let mut answers = self.pd().tso(stream::iter([request])).await.map_err(rpc_error("Tso"))?;
         let answer = timeout(SCHEDULER_TIMEOUT, answers.get_mut().message()).await;
@@ -192,7 +192,7 @@ impl SchedulerCalls for SchedulerConnection {
         Ok(Timestamp::new(ts.physical as u64, ts.logical as u64))
     }
 
-    async fn safe_point(&self) -> CallResult<Timestamp> {
+    async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {
         let request = GetGcSafePointRequest { header: self.header() };
         Ok(Timestamp(checked!("GetGCSafePoint", self.pd().get_gc_safe_point(request)).safe_point))
     }
@@ -200,7 +200,7 @@ impl SchedulerCalls for SchedulerConnection {
     async fn open_stream(
         &self,
         reports: BoxStream<'static, RegionReport>,
-    ) -> CallResult<CommandStream> {
+    ) -> SchedulerCallResult<OperatorSteps> {
         let this = self.clone();
         let requests = reports.map(move |report| {
             this.metrics().on_report(&report);
@@ -218,7 +218,7 @@ impl SchedulerCalls for SchedulerConnection {
         &self,
         store: &Store,
         stats: kiva_scheduler::StoreStats,
-    ) -> CallResult<()> {
+    ) -> SchedulerCallResult<()> {
         let start_time = u32::try_from(store.start_timestamp).unwrap_or(u32::MAX);
         let stats = Some(StoreStats { start_time, ..wire::stats_to_wire(store.id, &stats) });
         let request = StoreHeartbeatRequest { header: self.header(), stats };
@@ -230,7 +230,11 @@ impl SchedulerCalls for SchedulerConnection {
         Ok(())
     }
 
-    async fn report_log(&self, store: StoreId, report: LogReport) -> CallResult<LogVerdict> {
+    async fn report_log(
+        &self,
+        store: StoreId,
+        report: LogReport,
+    ) -> SchedulerCallResult<LogVerdict> {
         let request = ReportLogRequest {
             header: self.header(),
             store_id: store.get(),
@@ -247,7 +251,7 @@ impl SchedulerCalls for SchedulerConnection {
         })
     }
 
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> CallResult<()> {
+    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()> {
         let header = self.header();
         let request =
             ReportMinResolvedTsRequest { header, store_id: store.get(), min_resolved_ts: ts.0 };
@@ -259,7 +263,7 @@ impl SchedulerCalls for SchedulerConnection {
         &self,
         store: StoreId,
         waits: Vec<WaitFor>,
-    ) -> CallResult<Vec<Vec<WaitFor>>> {
+    ) -> SchedulerCallResult<Vec<Vec<WaitFor>>> {
         let waits = waits.into_iter().map(wire::wait_to_wire).collect();
         let request = ReportWaitsRequest { header: self.header(), store_id: store.get(), waits };
         let cycles = checked!("ReportWaits", self.cluster_service().report_waits(request)).circles;
@@ -272,7 +276,7 @@ impl SchedulerCalls for SchedulerConnection {
         store: StoreId,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> CallResult<NodeVerdict> {
+    ) -> SchedulerCallResult<NodeVerdict> {
         let request = ReportVersionRequest {
             header: self.header(),
             node: Some(ClusterNode::Store(store).encode()),
@@ -297,7 +301,7 @@ fn has_error(header: &Option<ResponseHeader>, kind: ErrorType) -> bool {
 fn if_implemented<T: Default>(
     call: &'static str,
     answer: Result<Response<T>, Status>,
-) -> CallResult<T> {
+) -> SchedulerCallResult<T> {
     match answer {
         Err(status) if status.code() == Code::Unimplemented => Ok(T::default()),
         answer => answer.map(Response::into_inner).map_err(rpc_error(call)),
@@ -307,7 +311,7 @@ fn if_implemented<T: Default>(
 fn decode_region(
     call: &'static str,
     region: Option<&metapb::Region>,
-) -> CallResult<Option<Region>> {
+) -> SchedulerCallResult<Option<Region>> {
     let decoded = region.map(wire::region_from_wire).transpose();
     decoded.map_err(|source| SchedulerClientError::Malformed { call, source })
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use kiva_base::Timestamp;
 use kiva_client::{Client, Options};
 use kiva_net::Dialer;
-use kiva_server::recovery::StoreRecovery;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -1,6 +1,7 @@
 //! Heartbeats of a store and its regions: at once, at every interval, and after each reconnection.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::mem::{discriminant, replace};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +16,7 @@ use kiva_scheduler::limits::{RESOLVED_TS_INTERVAL, SCHEDULER_RETRY_PAUSE, SCHEDU
 use kiva_scheduler::log_loss::LogReport;
 
 use super::{StoreAgent, first_of};
-use crate::error::{CallResult, SchedulerClientError};
+use crate::error::{SchedulerCallResult, SchedulerClientError};
 use crate::limits::{REPORTS_QUEUED_MAX, SLOWNESS_POLL_INTERVAL};
 
 /// Latest report of every region led here, to be repeated after a reconnection.
@@ -46,9 +47,7 @@ impl StoreAgent {
         let mut logged = None;
         loop {
             let mut was_accepted = false;
-            let Err(error) = self.report_to_one_member(&latest, &mut was_accepted).await else {
-                continue;
-            };
+            let Err(error) = self.report_to_one_member(&latest, &mut was_accepted).await;
             let is_tombstone = matches!(error, SchedulerClientError::Tombstone);
             if is_tombstone && self.executor.router().regions().iter().any(|it| it.is_leader()) {
                 return tracing::error!(
@@ -70,7 +69,7 @@ impl StoreAgent {
         &self,
         latest: &LatestReports,
         was_accepted: &mut bool,
-    ) -> CallResult<()> {
+    ) -> SchedulerCallResult<Infallible> {
         let member = self.scheduler.members().choose().await?;
         let superseded = async {
             self.scheduler.members().superseded(member).await;
@@ -82,7 +81,11 @@ impl StoreAgent {
         first_of([Box::pin(self.run_stream(latest, was_accepted)), Box::pin(superseded)]).await
     }
 
-    async fn run_stream(&self, latest: &LatestReports, was_accepted: &mut bool) -> CallResult<()> {
+    async fn run_stream(
+        &self,
+        latest: &LatestReports,
+        was_accepted: &mut bool,
+    ) -> SchedulerCallResult<Infallible> {
         let (mut stream, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
         let opened = self.scheduler.open_stream(Box::pin(reports));
         let opened = with_timeout(self.clock(), SCHEDULER_TIMEOUT, opened).await;
@@ -128,7 +131,7 @@ impl StoreAgent {
         &self,
         stream: &mut mpsc::Sender<RegionReport>,
         report: RegionReport,
-    ) -> CallResult<()> {
+    ) -> SchedulerCallResult<()> {
         let room = std::future::poll_fn(|context| stream.poll_ready(context));
         with_timeout(self.clock(), SCHEDULER_TIMEOUT, room).await;
         stream.try_send(report).map_err(|_| broken("heartbeats are not accepted"))
@@ -138,7 +141,7 @@ impl StoreAgent {
         &self,
         latest: &LatestReports,
         mut last: LastHeartbeat,
-    ) -> CallResult<()> {
+    ) -> SchedulerCallResult<Infallible> {
         loop {
             // A change of slowness is reported at once, so that leaders move early.
             let change = async {
@@ -152,7 +155,7 @@ impl StoreAgent {
         }
     }
 
-    async fn send_heartbeat(&self, last: &mut LastHeartbeat) -> CallResult<()> {
+    async fn send_heartbeat(&self, last: &mut LastHeartbeat) -> SchedulerCallResult<()> {
         let slowness = self.slowness();
         let written = self.executor.stats().proposed;
         let before = replace(last, LastHeartbeat { slowness, written });
@@ -178,7 +181,7 @@ impl StoreAgent {
 
     /// Reports the timestamp up to which every replica here can serve stale reads. Hibernating
     /// regions do not hold it back.
-    async fn report_resolved_ts(&self) -> CallResult<()> {
+    async fn report_resolved_ts(&self) -> SchedulerCallResult<Infallible> {
         loop {
             let least = self.executor.router().safe_ts_in_range(&KeyRange::ALL);
             self.scheduler

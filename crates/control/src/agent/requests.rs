@@ -1,6 +1,7 @@
 //! Answers to the requests of store loops: stale peers, ids for splits, and timestamps.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 
 use kiva_base::{Moment, Peer, Region};
 use kiva_raftstore::flaw::StoreFlaw;
@@ -8,13 +9,13 @@ use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{PlacementCommand, SplitIdRequest};
 
 use super::StoreAgent;
-use crate::error::CallResult;
+use crate::error::SchedulerCallResult;
 use crate::limits::STALE_REPLICA_LOG_INTERVAL;
 use crate::report_queue::SchedulerRequest;
 
 impl StoreAgent {
     /// Answers requests until a call fails.
-    pub(super) async fn serve_requests(&self) -> CallResult<()> {
+    pub(super) async fn serve_requests(&self) -> SchedulerCallResult<Infallible> {
         let mut quiet_until = Moment::default();
         loop {
             match self.queue.requests.next(VecDeque::pop_front).await {
@@ -35,7 +36,7 @@ impl StoreAgent {
         }
     }
 
-    pub(super) async fn fetch_timestamps(&self) -> CallResult<()> {
+    pub(super) async fn fetch_timestamps(&self) -> SchedulerCallResult<Infallible> {
         loop {
             let requested_at = self.queue.timestamp_wanted.next(Option::take).await;
             match self.scheduler.timestamp().await {
@@ -46,7 +47,7 @@ impl StoreAgent {
         }
     }
 
-    async fn fetch_split_ids(&self, request: SplitIdRequest) -> CallResult<()> {
+    async fn fetch_split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<()> {
         let Region { id: region, epoch, .. } = request.record.region;
         match self.scheduler.split_ids(request).await {
             Ok(ids) => {
@@ -65,7 +66,7 @@ impl StoreAgent {
         &self,
         record: &RegionRecord,
         peer: Peer,
-    ) -> CallResult<Option<PlacementCommand>> {
+    ) -> SchedulerCallResult<Option<PlacementCommand>> {
         if let Some(known) = self.scheduler.region(record.region.id).await? {
             return Ok(PlacementCommand::for_known_region(&known, peer));
         }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterId};
-use kiva_control::error::{CallResult, SchedulerClientError};
+use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::failover::{MemberFailover, MemberLookup, MemberUrls};
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::pdpb::GetMembersRequest;
@@ -67,7 +67,7 @@ impl MemberChannels {
 
 #[tonic::async_trait]
 impl MemberLookup for MemberChannels {
-    async fn members_at(&self, url: &str) -> CallResult<MemberUrls> {
+    async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls> {
         let channel =
             self.get(url).map_err(|it| SchedulerClientError::unanswered("GetMembers", it));
         let request = GetMembersRequest { header: Some(header(self.cluster)) };

@@ -7,7 +7,7 @@
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,7 +16,7 @@ use kiva_base::{KeyRange, RegionId};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
 use kiva_net::Dialer;
-use kiva_raftstore::meta::{load_ident, load_regions};
+use kiva_raftstore::meta::load_regions;
 use kiva_server::clock::SystemClock;
 use kiva_server::config::SchedulerConfig;
 use kiva_server::runtime::{self, ShutdownTrigger};

@@ -557,11 +557,11 @@ impl SimCluster {
                         let removal = process.scheduler.clone().remove_member(member);
                         sim.executor.start(to, "member removal", removal);
                     }
-                    None => drop(
-                        self.scheduler
-                            .stream(to)
-                            .map(|it| it.commands.unbounded_send(Ok(step)).is_ok()),
-                    ),
+                    None => {
+                        if let Some(stream) = self.scheduler.stream(to) {
+                            let _ = stream.commands.unbounded_send(Ok(step));
+                        }
+                    }
                 }
             }
         }

@@ -45,7 +45,7 @@ pub struct SimConfig {
     pub heartbeat_interval: Duration,
     /// Stores start from empty directories, and an administrator makes mistakes.
     pub has_administrator: bool,
-    /// There are no faults beside the administrator's, so the status has time to become right.
+    /// The administrator causes the only faults, so the status has time to become right.
     pub is_calm: bool,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,

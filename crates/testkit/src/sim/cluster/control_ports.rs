@@ -16,10 +16,10 @@ use kiva_base::{
 };
 use kiva_client::rpc::SchedulerPort;
 use kiva_client::{ApiVersion, Client};
-use kiva_control::error::{CallResult, SchedulerClientError};
+use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::failover::{MemberFailover, MemberLookup, MemberUrls};
 use kiva_control::gc::{GcError, GcPort};
-use kiva_control::port::{CommandStream, LogVerdict, NodeVerdict, SchedulerCalls};
+use kiva_control::port::{LogVerdict, NodeVerdict, OperatorSteps, SchedulerCalls};
 use kiva_control::recovery::{RecoveryCallError, RecoveryPort};
 use kiva_raftstore::placement::{RegionReport, SplitIdRequest};
 use kiva_raftstore::recovery::{Rebuild, ReplicaState};
@@ -32,7 +32,7 @@ use kiva_scheduler::{Error, RegionHeartbeat, RequestError, Scheduler, Store, Sto
 
 use super::client_ports::SimPorts;
 use super::message::ClusterMsg;
-use super::scheduler::{CutOff, HeartbeatStream, MEMBERS, at_once};
+use super::scheduler::{CutOff, MEMBERS, SimHeartbeatStream, at_once};
 use super::{SCHEDULER, SimCluster};
 
 const CALL: &str = "a call";
@@ -55,7 +55,7 @@ impl SimConnection {
     async fn call_member<T: Send + 'static>(
         &self,
         serve: impl FnOnce(&mut SimCluster, u64) -> Result<T, Error> + Send + 'static,
-    ) -> CallResult<T> {
+    ) -> SchedulerCallResult<T> {
         let own = self.members.cluster();
         let serve = move |cluster: &mut SimCluster, member| {
             if cluster.scheduler.leader.cluster_id() != own {
@@ -67,19 +67,19 @@ impl SimConnection {
             })
         };
         let is_failure =
-            |answer: &CallResult<T>| answer.as_ref().is_err_and(|it| it.is_temporary());
+            |answer: &SchedulerCallResult<T>| answer.as_ref().is_err_and(|it| it.is_temporary());
         self.members.call(|url| self.ports.call_member(url, Box::new(serve)), is_failure).await
     }
 
     async fn call<T: Send + 'static>(
         &self,
         serve: impl FnOnce(&Scheduler) -> Result<T, Error> + Send + 'static,
-    ) -> CallResult<T> {
+    ) -> SchedulerCallResult<T> {
         self.call_member(|cluster, _| serve(&cluster.scheduler.leader)).await
     }
 }
 
-type MemberCall<T> = Box<dyn FnOnce(&mut SimCluster, u64) -> CallResult<T> + Send>;
+type MemberCall<T> = Box<dyn FnOnce(&mut SimCluster, u64) -> SchedulerCallResult<T> + Send>;
 
 impl SimPorts {
     /// Sends a call over a connection with the current delays of the network.
@@ -87,7 +87,7 @@ impl SimPorts {
         &self,
         url: String,
         serve: MemberCall<T>,
-    ) -> CallResult<T> {
+    ) -> SchedulerCallResult<T> {
         let member = url.parse().expect("the URL is an id");
         let call = async {
             self.clock.sleep(self.handle.run(|it, _| it.rpc_net.stream_delay()).await).await;
@@ -128,7 +128,7 @@ fn member_urls() -> Vec<String> {
 
 #[async_trait]
 impl MemberLookup for SimPorts {
-    async fn members_at(&self, url: &str) -> CallResult<MemberUrls> {
+    async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls> {
         let list = |it: &mut SimCluster, _| {
             let cluster = it.scheduler.leader.cluster_id().get();
             Ok(MemberUrls { cluster, leader: it.scheduler.leader_id, urls: member_urls() })
@@ -143,15 +143,15 @@ impl SchedulerCalls for SimConnection {
         &self.members
     }
 
-    async fn alloc_id(&self) -> CallResult<u64> {
+    async fn alloc_id(&self) -> SchedulerCallResult<u64> {
         self.call(|it| at_once(it.ids(1))).await
     }
 
-    async fn is_bootstrapped(&self) -> CallResult<bool> {
+    async fn is_bootstrapped(&self) -> SchedulerCallResult<bool> {
         self.call(|it| Ok(it.is_bootstrapped())).await
     }
 
-    async fn bootstrap(&self, store: Store, region: Region) -> CallResult<()> {
+    async fn bootstrap(&self, store: Store, region: Region) -> SchedulerCallResult<()> {
         self.call(|it| match at_once(it.bootstrap(store, RegionHeartbeat::new(region))) {
             Err(Error::Rejected(RequestError::AlreadyBootstrapped)) => Ok(()),
             result => result,
@@ -159,23 +159,23 @@ impl SchedulerCalls for SimConnection {
         .await
     }
 
-    async fn put_store(&self, store: Store) -> CallResult<()> {
+    async fn put_store(&self, store: Store) -> SchedulerCallResult<()> {
         self.call(|it| at_once(it.put_store(store))).await
     }
 
-    async fn region(&self, id: RegionId) -> CallResult<Option<Region>> {
+    async fn region(&self, id: RegionId) -> SchedulerCallResult<Option<Region>> {
         self.call(move |it| Ok(it.region_by_id(id.get())?.map(|it| it.region.clone()))).await
     }
 
-    async fn region_with(&self, key: Bytes) -> CallResult<Option<Region>> {
+    async fn region_with(&self, key: Bytes) -> SchedulerCallResult<Option<Region>> {
         self.call(move |it| Ok(it.region_by_key(&key)?.map(|it| it.region.clone()))).await
     }
 
-    async fn is_range_served(&self, range: KeyRange) -> CallResult<bool> {
+    async fn is_range_served(&self, range: KeyRange) -> SchedulerCallResult<bool> {
         self.call(move |it| Ok(it.is_range_served(&range))).await
     }
 
-    async fn split_ids(&self, request: SplitIdRequest) -> CallResult<Vec<NewRegionIds>> {
+    async fn split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<Vec<NewRegionIds>> {
         self.call(move |it| {
             let region = &request.record.region;
             let mut ids = at_once(it.split_ids(region, request.count as u32))?..;
@@ -189,7 +189,7 @@ impl SchedulerCalls for SimConnection {
         .await
     }
 
-    async fn timestamp(&self) -> CallResult<Timestamp> {
+    async fn timestamp(&self) -> SchedulerCallResult<Timestamp> {
         self.call_member(|cluster, _| match cluster.config.version_lifetime {
             // Clients draw timestamps from the same TSO.
             Some(_) => Ok(cluster.tso.draw(cluster.time.now(), 1)),
@@ -198,14 +198,14 @@ impl SchedulerCalls for SimConnection {
         .await
     }
 
-    async fn safe_point(&self) -> CallResult<Timestamp> {
+    async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {
         self.call(|it| Ok(at_once(it.safe_point())?)).await
     }
 
     async fn open_stream(
         &self,
         reports: BoxStream<'static, RegionReport>,
-    ) -> CallResult<CommandStream> {
+    ) -> SchedulerCallResult<OperatorSteps> {
         let SimPorts { host, handle, clock, .. } = self.ports.clone();
         let (commands, received) = mpsc::unbounded();
         let open = move |cluster: &mut SimCluster, member| {
@@ -213,7 +213,7 @@ impl SchedulerCalls for SimConnection {
             cluster
                 .scheduler
                 .streams
-                .insert(host, HeartbeatStream { member, commands, store: None });
+                .insert(host, SimHeartbeatStream { member, commands, store: None });
             Ok(())
         };
         self.call_member(open).await?;
@@ -233,12 +233,16 @@ impl SchedulerCalls for SimConnection {
         Ok(Box::pin(received.take_until(processed)))
     }
 
-    async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> CallResult<()> {
+    async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> SchedulerCallResult<()> {
         let id = store.id.get();
         self.call(move |it| Ok(it.on_store_heartbeat(id, stats)?)).await
     }
 
-    async fn report_log(&self, store: StoreId, report: LogReport) -> CallResult<LogVerdict> {
+    async fn report_log(
+        &self,
+        store: StoreId,
+        report: LogReport,
+    ) -> SchedulerCallResult<LogVerdict> {
         self.call(move |it| {
             at_once(it.admit_store(store.get(), Some(ClusterVersion::CURRENT), report.is_start))?;
             let log = at_once(it.on_log_report(store.get(), report))?;
@@ -247,7 +251,7 @@ impl SchedulerCalls for SimConnection {
         .await
     }
 
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> CallResult<()> {
+    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()> {
         self.call(move |it| Ok(it.on_resolved_ts(store.get(), ts)?)).await
     }
 
@@ -255,7 +259,7 @@ impl SchedulerCalls for SimConnection {
         &self,
         store: StoreId,
         waits: Vec<WaitFor>,
-    ) -> CallResult<Vec<Vec<WaitFor>>> {
+    ) -> SchedulerCallResult<Vec<Vec<WaitFor>>> {
         self.call(move |it| Ok(it.report_waits(store, waits))).await
     }
 
@@ -264,7 +268,7 @@ impl SchedulerCalls for SimConnection {
         store: StoreId,
         versions: VersionReport,
         machine: NodeReport,
-    ) -> CallResult<NodeVerdict> {
+    ) -> SchedulerCallResult<NodeVerdict> {
         self.call(move |it| {
             it.on_version_report(ClusterNode::Store(store), versions)?;
             let time_ms = it.on_node_report(ClusterNode::Store(store), machine).unwrap_or(0);

@@ -8,11 +8,11 @@ use futures_channel::oneshot;
 use super::SimCluster;
 use crate::sim::SimContext;
 
-type Action = Box<dyn FnOnce(&mut SimCluster, &mut SimContext) + Send>;
+type ClusterAction = Box<dyn FnOnce(&mut SimCluster, &mut SimContext) + Send>;
 
 /// Queue of actions, each of which becomes a step of the cluster. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct ClusterHandle(Arc<Mutex<VecDeque<Action>>>);
+pub(super) struct ClusterHandle(Arc<Mutex<VecDeque<ClusterAction>>>);
 
 impl ClusterHandle {
     /// Queues an action.
@@ -37,7 +37,7 @@ impl ClusterHandle {
         result.await.expect("every action runs")
     }
 
-    pub(super) fn queue(&self) -> MutexGuard<'_, VecDeque<Action>> {
+    pub(super) fn queue(&self) -> MutexGuard<'_, VecDeque<ClusterAction>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

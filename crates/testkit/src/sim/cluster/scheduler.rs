@@ -1,7 +1,7 @@
 //! The product's scheduler in a simulated cluster.
 //!
-//! Its records are on one engine that never fails; the workloads `schedule` and `members` test
-//! their replication. Stores see three members, one of which may be cut off. A new leader loads the
+//! Its records are on one engine that never fails; the workload `schedule` tests their
+//! replication. Stores see three members, one of which may be cut off. A new leader loads the
 //! records again, and knows nothing else.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_channel::mpsc::UnboundedSender;
 use futures_util::FutureExt;
 use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Region, StoreId};
-use kiva_control::error::{CallResult, SchedulerClientError};
+use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::wire::{report_to_wire, step_from_wire};
 use kiva_engine::memory::MemoryEngine;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
@@ -38,7 +38,7 @@ pub(super) struct SimScheduler {
     pub(super) leader_id: u64,
     /// Member without a majority. Its streams stay open, and carry nothing.
     pub(super) cut_off: Option<(u64, CutOff)>,
-    pub(super) streams: BTreeMap<Host, HeartbeatStream>,
+    pub(super) streams: BTreeMap<Host, SimHeartbeatStream>,
     /// Number that changes with the leader; messages of other terms are lost.
     pub(super) term: u64,
     engine: Arc<MemoryEngine>,
@@ -54,9 +54,9 @@ pub(super) enum CutOff {
 }
 
 /// Scheduler's end of a heartbeat stream.
-pub(super) struct HeartbeatStream {
+pub(super) struct SimHeartbeatStream {
     pub(super) member: u64,
-    pub(super) commands: UnboundedSender<CallResult<PlacementCommand>>,
+    pub(super) commands: UnboundedSender<SchedulerCallResult<PlacementCommand>>,
     /// Store whose leaders have reported on it.
     pub(super) store: Option<StoreId>,
 }
@@ -131,7 +131,7 @@ impl SimScheduler {
         self.end_streams(|_, stream| Some(stream.member) != cut_off);
     }
 
-    pub(super) fn end_streams(&mut self, ends: impl Fn(Host, &HeartbeatStream) -> bool) {
+    pub(super) fn end_streams(&mut self, ends: impl Fn(Host, &SimHeartbeatStream) -> bool) {
         for (_, stream) in self.streams.extract_if(.., |host, stream| ends(*host, stream)) {
             let reset = SchedulerClientError::unanswered("RegionHeartbeat", "connection reset");
             let _ = stream.commands.unbounded_send(Err(reset));
@@ -140,7 +140,7 @@ impl SimScheduler {
     }
 
     /// Returns the stream of a host if it reaches the leader.
-    pub(super) fn stream(&mut self, host: Host) -> Option<&mut HeartbeatStream> {
+    pub(super) fn stream(&mut self, host: Host) -> Option<&mut SimHeartbeatStream> {
         let cut_off = self.cut_off.map(|(member, _)| member);
         self.streams.get_mut(&host).filter(|stream| Some(stream.member) != cut_off)
     }
