@@ -3,6 +3,7 @@
 //! | process | protocol |
 //! |---|---|
 //! | store | [`registration`] at its start, then the [`agent`]'s reports, with [`failover`] |
+//! | [`member`] of the scheduler | founding or joining, reports, changes of its two groups |
 //! | leader of the scheduler | rounds of [`gc`], the facts of the [`status`] |
 //! | `kiva ctl recover` | [`recovery`] of regions without a majority |
 //!
@@ -16,6 +17,7 @@ pub mod failover;
 pub mod gc;
 mod initial_regions;
 pub mod limits;
+pub mod member;
 pub mod port;
 pub mod recovery;
 pub mod registration;

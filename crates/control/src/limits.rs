@@ -52,6 +52,13 @@ pub const GC_INTERVAL: Range<Duration> = Duration::from_secs(1)..Duration::from_
 /// Timeout of one request in such a round. No client waits for it.
 pub const GC_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Time without a leader after which requests that require one end: several elections.
+pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);
+
+/// Raft tick of the scheduler's members. They exchange few messages, and requests for timestamps
+/// wait for a leader: a lost one is replaced within a second.
+pub const MEMBER_TICK: Duration = Duration::from_millis(30);
+
 /// Time between two surveys of a recovery: enough for an election and a split.
 pub(crate) const RECOVERY_SETTLE_TIME: Duration = Duration::from_secs(2);
 

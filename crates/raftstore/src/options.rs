@@ -70,7 +70,22 @@ pub struct Options {
     pub flaws: StoreFlaws,
 }
 
+/// Ticks that are never reached, which disables hibernation.
+pub const NEVER_TICKS: u64 = 1 << 40;
+
 impl Options {
+    /// Returns the options of a single region, which never splits or hibernates.
+    pub fn single_region(tick: Duration, seed: u64) -> Self {
+        let unlimited = Size { bytes: u64::MAX, keys: u64::MAX };
+        Self {
+            tick,
+            region_bounds: SizeBounds { max: unlimited, piece: unlimited },
+            region_load_max: u64::MAX,
+            hibernate_ticks: NEVER_TICKS,
+            ..Self::new(seed)
+        }
+    }
+
     /// Returns the default options with this seed.
     pub const fn new(seed: u64) -> Self {
         Self {

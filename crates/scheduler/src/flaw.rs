@@ -18,6 +18,12 @@ pub enum SchedulerFlaw {
     AcceptedStaleReport,
     /// A silent store is banned for good when another one starts at its address.
     AddressBansStore,
+    /// A starting member says that it has no cluster until it has loaded its identity.
+    DiscoveryBeforeIdentity,
+    /// A member becomes a voter although it has never acknowledged an entry.
+    UnstartedLearnerPromoted,
+    /// A new leader takes its own clock for the cluster time.
+    NewLeaderTrustsItsClock,
     /// A peer is removed before its replacement is added.
     RemovalBeforeAddition,
     /// Data moves to any store that has less, however small the difference.
@@ -36,6 +42,13 @@ impl SchedulerFlaw {
         Self::UncheckedLease,
         Self::UnsavedSafePoint,
         Self::AcceptedStaleReport,
+    ];
+
+    /// Bugs that show when members start, join and take over.
+    pub const IN_MEMBERSHIP: [Self; 3] = [
+        Self::DiscoveryBeforeIdentity,
+        Self::UnstartedLearnerPromoted,
+        Self::NewLeaderTrustsItsClock,
     ];
 
     /// Bugs in placement.

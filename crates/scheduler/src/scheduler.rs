@@ -122,7 +122,9 @@ impl Scheduler {
         flaws: SchedulerFlaws,
     ) -> Result<Self, SchedulerOpenError> {
         let state = state::load(view)?.ok_or(SchedulerOpenError::NoCluster)?;
-        let time = ClusterTime::new(state.window_end_ms(), clock.now(), clock.wall_ms());
+        let is_trusting = flaws.has(SchedulerFlaw::NewLeaderTrustsItsClock);
+        let known_ms = if is_trusting { 0 } else { state.window_end_ms() };
+        let time = ClusterTime::new(known_ms, clock.now(), clock.wall_ms());
         let scheduler = Self::with_state(storage, state, time, clock, flaws);
         // The only node of a cluster has nobody to wait for.
         scheduler.vote_on_time();

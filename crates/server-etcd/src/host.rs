@@ -5,17 +5,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kiva_base::{FeatureDisabled, PeerRole, StoreId};
+use kiva_base::FeatureDisabled;
+use kiva_control::member::MemberGroups;
 use kiva_engine::tree::TreeEngine;
 use kiva_etcd::EtcdMember;
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::InlineRunner;
-use kiva_scheduler::leadership::LeaderLoop;
 use kiva_scheduler::meta_storage::MetaStorage;
 use kiva_scheduler::state::load_meta_storage;
-use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{PortService, Shutdown};
 use kiva_server_transport::network::{AddressResolver, TransportOptions};
@@ -38,6 +37,7 @@ pub struct EtcdHost {
     /// Probes and metrics.
     pub monitor: Monitor,
     pub(crate) phase: watch::Sender<GroupPhase>,
+    pub(crate) groups: OnceLock<Arc<MemberGroups>>,
     /// Replica, once it is open.
     pub group: OnceLock<Arc<EtcdGroup>>,
 }
@@ -97,13 +97,9 @@ impl EtcdHost {
         self.phase.borrow().disabled
     }
 
-    /// Returns the voters of the group as known here; none until the replica is open.
-    pub fn voters(&self) -> Vec<StoreId> {
-        let Some(info) = self.group.get().and_then(|it| it.member.peer()) else {
-            return Vec::new();
-        };
-        let voters = info.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter);
-        voters.map(|peer| peer.store).collect()
+    /// Returns the member's replicas. Panics before [`EtcdHost::start`].
+    pub fn groups(&self) -> &Arc<MemberGroups> {
+        self.groups.get().expect("the member has started")
     }
 
     /// Waits until the replica is open.
@@ -125,23 +121,6 @@ impl EtcdHost {
             sleep(RETRY_INTERVAL).await;
         }
         group
-    }
-
-    /// Waits until the group has removed this member, for which it may need its vote or its data.
-    pub async fn leave_group(&self) {
-        let Some(group) = self.group.get() else { return };
-        while group.member.peer().is_some() && !self.phase.borrow().is_leaderless {
-            group.transfer_leadership().await;
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-}
-
-impl EtcdGroup {
-    pub(crate) async fn transfer_leadership(&self) {
-        LeaderLoop::new(self.member.router().clone(), Arc::new(SystemClock))
-            .transfer_leadership()
-            .await;
     }
 }
 

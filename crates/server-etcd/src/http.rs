@@ -98,7 +98,7 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     match name {
         "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),
         "linearizable_read" => group.member.linearizable_view().await.map(drop),
-        "non_learner" if group.stays_learner(group.member.id().get()) => {
+        "non_learner" if host.groups().stays_learner(group.member.id().get()) => {
             Err(EtcdError::other("is a learner"))
         }
         _ => Ok(()),

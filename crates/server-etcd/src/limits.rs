@@ -22,6 +22,3 @@ pub const ETCD_RECLAIM_BYTES_MIN: i64 = 16 * 1024 * 1024;
 
 /// Most bytes of etcd's data that are rewritten to reclaim space: a matter of seconds.
 pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
-
-/// Time without a leader after which requests that require one end: several elections.
-pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);

@@ -7,34 +7,34 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use kiva_base::{Clock, ClusterId, Epoch, Feature, KeyRange, Peer, PeerId, PeerRole, Region};
+use kiva_base::{Clock, ClusterId, Feature};
+use kiva_control::member::MemberGroups;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_etcd::limits::RETRY_INTERVAL;
-use kiva_etcd::{EtcdMember, REGION, backup};
+use kiva_etcd::{EtcdMember, backup};
 use kiva_net::Listener;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftlog::{Log, LogOpenError};
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident, save_initial_region};
+use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_raftstore::open;
-use kiva_raftstore::options::Options;
+use kiva_raftstore::options::{NEVER_TICKS, Options};
 use kiva_scheduler::SchedulerOpenError;
-use kiva_scheduler::replica::LeaderReplica;
-use kiva_scheduler::state::{ETCD_FOUNDER, load_cluster_meta, load_version};
-use kiva_scheduler::storage::RecordStorage;
+use kiva_scheduler::flaw::SchedulerFlaws;
+use kiva_scheduler::state::{load_cluster_meta, load_version};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::resources::MemoryLimit;
 use kiva_server_rpc::runtime::{
-    BackgroundRuntime, PortService, RunningServer, Shutdown, cores, serve, shutdown, spawn_guarded,
+    BackgroundRuntime, PortService, RunningServer, Shutdown, cores, random_seed, serve, shutdown,
+    spawn_guarded,
 };
 use kiva_server_rpc::start_error::{StartIoError, io_error};
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{
-    ENGINE_FOLDER, LOG_FOLDER, NEVER_TICKS, NoPlacement, ReplicaPorts, RunningReplicas,
-    single_region,
+    ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
 };
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -94,6 +94,7 @@ impl EtcdHost {
             monitor: Monitor::new(stop.clone()),
             stop,
             phase: watch::Sender::default(),
+            groups: OnceLock::new(),
             group: OnceLock::new(),
         });
         http::register_metrics(&host);
@@ -103,6 +104,9 @@ impl EtcdHost {
 
     /// Opens the replica in the background, and runs it until the member stops.
     pub fn start(self: &Arc<Self>, place: EtcdPlace) -> Result<RunningEtcd, EtcdStartError> {
+        let router = place.scheduler.clone();
+        self.groups
+            .get_or_init(|| MemberGroups::new(router, Arc::new(SystemClock), SchedulerFlaws::NONE));
         let mut runtime = BackgroundRuntime::start("etcd")
             .map_err(io_error("start", "the thread of etcd's API"))?;
         let (alive, failure) = shutdown();
@@ -166,14 +170,15 @@ impl EtcdHost {
         let mut stop = self.stop.clone();
         let is_founder = async {
             self.enabled(&place).await?;
-            place.is_founder().await
+            Ok::<_, EtcdStartError>(self.groups().is_founder().await?)
         };
         let is_founder = tokio::select! {
             is_founder = is_founder => is_founder?,
             () = stop.requested() => return Ok(()),
         };
-        let engine = place.open_engine(&self.config, is_founder)?;
+        let engine = place.open_engine(self, is_founder)?;
         let (member, replicas) = place.open(&self.config, engine.clone())?;
+        self.groups().attach(member.clone());
         replicas.watch_disk(&self.monitor);
         let (end_streams, streams) = shutdown();
         let peers = peer_service(
@@ -201,7 +206,7 @@ impl EtcdHost {
         tokio::select! {
             () = background::run(self, group) => {}
             () = failure.requested() => {}
-            () = stop.requested() => group.transfer_leadership().await,
+            () = stop.requested() => self.groups().transfer_leadership().await,
         }
         group.member.close();
         drop((tasks, end_streams));
@@ -219,29 +224,6 @@ impl RunningEtcd {
 }
 
 impl EtcdPlace {
-    /// Waits until the founder of the group is recorded.
-    async fn is_founder(&self) -> Result<bool, EtcdStartError> {
-        let (family, key) = ETCD_FOUNDER;
-        let me = self.ident.store.get().to_be_bytes();
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        loop {
-            if let Some(founder) = self.scheduler.engine().snapshot().get(family, key)? {
-                return Ok(founder[..] == me);
-            }
-            if let Some(replica) = LeaderReplica::if_leader(&self.scheduler, &clock)
-                && let Ok(view) = replica.take_over().await
-                && view.snapshot.get(family, key)?.is_none()
-            {
-                let mut record = WriteBatch::new();
-                record.put(family, key, &me);
-                if replica.save(record).await.is_ok() {
-                    continue;
-                }
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
     fn open(
         &self,
         config: &EtcdConfig,
@@ -257,7 +239,7 @@ impl EtcdPlace {
             log_entries_max: config.log_entries_max,
             // A digest would read all data. `HashKV` compares the members on request.
             consistency_check_ticks: NEVER_TICKS,
-            ..single_region(Duration::from_millis(settings.tick_ms.into()))
+            ..Options::single_region(Duration::from_millis(settings.tick_ms.into()), random_seed())
         };
         let path = self.path.join(LOG_FOLDER);
         let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
@@ -289,9 +271,10 @@ impl EtcdPlace {
     /// Opens the engine, and gives a new one its first records. Safe to repeat after a crash.
     fn open_engine(
         &self,
-        config: &EtcdConfig,
+        host: &EtcdHost,
         is_founder: bool,
     ) -> Result<Arc<TreeEngine>, EtcdStartError> {
+        let config = &host.config;
         let path = self.path.join(ENGINE_FOLDER);
         create_engine_folder(&self.path).map_err(io_error("create", path.display()))?;
         MemoryLimit::of_process().warn_if_above("cache-bytes", config.cache_bytes);
@@ -309,7 +292,7 @@ impl EtcdPlace {
             tracing::warn!("discarding the data of an interrupted restore");
             drop(engine);
             fs::remove_dir_all(&path).map_err(io_error("remove", path.display()))?;
-            return self.open_engine(config, is_founder);
+            return self.open_engine(host, is_founder);
         }
         let mut batch = WriteBatch::new();
         save_ident(&self.ident, &mut batch);
@@ -323,16 +306,7 @@ impl EtcdPlace {
                 let revision = backup::restore(file, &engine, token_key()?)?;
                 tracing::info!(revision, "restored a snapshot");
             }
-            let store = self.ident.store;
-            let peer = Peer {
-                id: PeerId::new(store.get()).expect("not zero"),
-                store,
-                role: PeerRole::Voter,
-            };
-            save_initial_region(
-                Region { id: REGION, range: KeyRange::ALL, epoch: Epoch::FIRST, peers: vec![peer] },
-                &mut batch,
-            );
+            host.groups().found(&mut batch);
         }
         engine.write(&batch)?;
         engine.flush()?;

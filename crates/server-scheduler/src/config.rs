@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kiva_base::address;
+pub use kiva_control::member::BootstrapMode;
 use kiva_scheduler::limits::{REPLICAS_MAX, STORE_DOWN_MS_MAX, STORE_DOWN_MS_MIN};
 use kiva_scheduler::{ApiVersion, RequestedSettings};
 use kiva_server_etcd::EtcdConfig;
@@ -186,17 +187,6 @@ impl SchedulerConfig {
             Some(_) => Ok(BootstrapMode::InitialCluster(all)),
         }
     }
-}
-
-/// Start of a scheduler member with an empty data directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum BootstrapMode {
-    /// Creates a cluster alone.
-    NewCluster,
-    /// Joins the cluster behind these client addresses.
-    Join(Vec<String>),
-    /// Creates a cluster together with other members: peer addresses by name.
-    InitialCluster(BTreeMap<String, String>),
 }
 
 #[cfg(test)]

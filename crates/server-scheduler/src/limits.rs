@@ -23,10 +23,6 @@ pub const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Interval of attempts to reach the leader during that wait.
 pub const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Raft tick of the scheduler's members. They exchange few messages, and requests for timestamps
-/// wait for a leader: a lost one is replaced within a second.
-pub const MEMBER_TICK: Duration = Duration::from_millis(30);
-
 /// Size of a log segment of a member in bytes: some hundred thousand records.
 pub const MEMBER_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
 

@@ -10,7 +10,6 @@
 
 mod addresses;
 mod background;
-mod bootstrap;
 mod gc;
 mod grpc;
 mod member_port;
@@ -18,7 +17,6 @@ mod metrics;
 mod migration;
 mod start;
 mod status_page;
-mod upgrade;
 mod users;
 
 use std::net::SocketAddr;
@@ -28,6 +26,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use kiva_base::{KeyRange, Region};
+use kiva_control::member::MemberError;
 use kiva_engine::EngineError;
 use kiva_net::Listener;
 use kiva_raftlog::LogOpenError;
@@ -109,6 +108,18 @@ pub enum SchedulerStartError {
     },
 }
 
+impl From<MemberError> for SchedulerStartError {
+    fn from(error: MemberError) -> Self {
+        match error {
+            MemberError::Engine(error) => error.into(),
+            MemberError::Meta(error) => error.into(),
+            MemberError::Records(error) => error.into(),
+            MemberError::Settings(error) => error.into(),
+            MemberError::Refused(reason) => Self::JoinRefused { reason },
+        }
+    }
+}
+
 impl From<EtcdStartError> for SchedulerStartError {
     fn from(error: EtcdStartError) -> Self {
         match error {
@@ -158,14 +169,14 @@ pub fn run(
         .map_err(io_error("start", "the leadership thread"))?;
     start.check_addresses(&background, address, peer_address);
     start.monitor.set_starting("the member waits for the others, to join or create the cluster");
-    let bootstrapped = start.bootstrap(&background, &meeting)?;
+    let bootstrapped = start.bootstrap(&background)?;
     start.monitor.set_starting("the member opens its data");
     let ident = bootstrapped.ident;
     let (replicas, etcd) = start.start_replicas(bootstrapped)?;
     let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let (background_end, ended) =
-        start.start_background(&mut background, ident, &replicas, port.clone(), peer_route);
+        start.start_background(&mut background, ident, port.clone(), peer_route);
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
     etcd.handle.monitor.set_started();
     Ok(RunningScheduler {

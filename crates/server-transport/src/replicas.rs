@@ -6,22 +6,19 @@
 use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use kiva_base::{Clock, Moment, Peer};
-use kiva_engine::{Engine, Health, Size};
+use kiva_engine::{Engine, Health};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::open::OpenedStore;
-use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
 use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
-use kiva_raftstore::split::check::SizeBounds;
 use kiva_server_rpc::monitor::{Monitor, Probe};
-use kiva_server_rpc::runtime::{Shutdown, Supervisor, random_seed, shutdown};
+use kiva_server_rpc::runtime::{Shutdown, Supervisor, shutdown};
 use kiva_server_rpc::start_error::{StartIoError, io_error};
 
 use crate::network::{AddressResolver, LocalStore, Network, TransportOptions};
@@ -122,21 +119,6 @@ impl RunningReplicas {
         }
         drop(self.threads);
         drop(self.network);
-    }
-}
-
-/// Ticks that are never reached, which disables hibernation.
-pub const NEVER_TICKS: u64 = 1 << 40;
-
-/// Returns the options of a single region, which never splits or hibernates.
-pub fn single_region(tick: Duration) -> Options {
-    let unlimited = Size { bytes: u64::MAX, keys: u64::MAX };
-    Options {
-        tick,
-        region_bounds: SizeBounds { max: unlimited, piece: unlimited },
-        region_load_max: u64::MAX,
-        hibernate_ticks: NEVER_TICKS,
-        ..Options::new(random_seed())
     }
 }
 

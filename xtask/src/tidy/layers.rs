@@ -35,12 +35,16 @@ const TABLE: &[Row] = &[
     row("scheduler", "base auth proto metrics api engine raftlog raftstore"),
     row("etcd", "base auth proto engine raftstore"),
     row("client", "base proto net api"),
-    row("control", "base proto api status engine txn raft raftlog raftstore kv scheduler client"),
+    row(
+        "control",
+        "base proto api status engine txn raft raftlog raftstore kv scheduler etcd client",
+    ),
     row("server-rpc", "base proto metrics net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
     row(
         "server-etcd",
-        "base proto net api engine raftlog raftstore scheduler etcd server-rpc server-transport",
+        "base proto net api engine raftlog raftstore scheduler etcd control server-rpc \
+         server-transport",
     ),
     row(
         "server-store",

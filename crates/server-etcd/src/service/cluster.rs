@@ -1,7 +1,6 @@
 //! `etcdserverpb.Cluster`. The scheduler keeps the list of members, and the group follows it.
 
 use kiva_etcd::EtcdError;
-use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use kiva_etcd::pb::*;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
@@ -206,8 +205,7 @@ impl EtcdService {
     }
 
     async fn set_learner(&self, id: u64, is_learner: bool) -> Result<(), Status> {
-        let member = Member { id, is_learner, ..Default::default() };
-        self.member.execute(&INTERNAL, Op::SetLearner(member)).await.map(drop).map_err(status)
+        self.host.groups().set_learner(id, is_learner).await.map_err(status)
     }
 }
 

@@ -53,7 +53,7 @@ impl maintenance_server::Maintenance for EtcdService {
             raft_applied_index: peer.as_ref().map_or(0, |it| it.state.applied.index.0),
             errors: no_leader.into_iter().chain(view.state.alarms.iter().map(alarm)).collect(),
             db_size_in_use: size,
-            is_learner: self.group.stays_learner(self.member.id().get()),
+            is_learner: self.host.groups().stays_learner(self.member.id().get()),
             storage_version: STORAGE_VERSION.into(),
             db_size_quota: self
                 .member

@@ -82,19 +82,6 @@ impl MemberPort {
         self.shared.scheduler.subscribe()
     }
 
-    /// Client addresses of the other members as applied here, the leader first if it is known.
-    pub(super) fn other_members(&self) -> Vec<String> {
-        let mut other_members = match &*self.shared.route.borrow() {
-            LeaderRoute::Remote(find) => Vec::from_iter(find()),
-            LeaderRoute::Local(_) | LeaderRoute::NoLeader(_) => Vec::new(),
-        };
-        if let Ok(members) = state::load_members(&*self.shared.engine.snapshot()) {
-            let known = members.present().filter(|member| member.id != self.shared.me);
-            other_members.extend(known.map(|member| member.client_address.clone()));
-        }
-        other_members
-    }
-
     /// Logs a warning when there is no leader for longer than an election takes. Never returns.
     pub(super) async fn warn_without_leader(&self) {
         let is_without_leader = |route: &LeaderRoute| matches!(route, LeaderRoute::NoLeader(_));
@@ -207,12 +194,5 @@ impl LeaderObserver for MemberPort {
         if let Some(service) = &self.term().service {
             service.send_instruction(instruction);
         }
-    }
-
-    /// Lets a member vote once it does in etcd's group. A learner of that group then neither counts
-    /// as a successor, nor blocks the scheduler when it dies.
-    fn may_vote(&self, member: StoreId) -> bool {
-        let etcd = &self.shared.etcd;
-        etcd.awaits_upgrade().is_some() || etcd.voters().contains(&member)
     }
 }

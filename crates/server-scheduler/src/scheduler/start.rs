@@ -8,18 +8,22 @@ use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use futures_util::future::{Either, select};
-use kiva_base::Clock;
+use kiva_base::{Clock, ClusterId};
+use kiva_control::limits::MEMBER_TICK;
+use kiva_control::member::{
+    Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig,
+};
 use kiva_engine::Engine;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_regions};
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_scheduler::LeadershipLost;
-use kiva_scheduler::leadership::LeaderLoop;
+use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::replica::is_member_region;
 use kiva_server_etcd::service::{ClientFront, PeerFront};
 use kiva_server_etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
@@ -28,32 +32,29 @@ use kiva_server_rpc::config::advertised_address;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::reachability::AdvertisedAddress;
 use kiva_server_rpc::runtime::{
-    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger, cores,
-    random_seed, serve, shutdown, spawn,
+    BackgroundRuntime, FrontRuntimes, PortService, RunningServer, Shutdown, ShutdownTrigger,
+    blocking, cores, random_seed, serve, shutdown, spawn,
 };
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{
     ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
-    single_region,
 };
 use tokio::sync::watch;
 use tonic::service::Routes;
 
 use super::SchedulerStartError;
 use super::addresses::MemberAddressResolver;
-use super::background::{FileSettings, MemberTask};
-use super::bootstrap::{Bootstrapped, MemberConfig, bootstrap_member};
+use super::background::MemberTask;
+use super::grpc::GrpcMemberCalls;
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
-use super::upgrade::UpgradeTask;
 use super::users::MemberUsers;
 use crate::config::{BootstrapMode, SchedulerConfig};
 use crate::leader_proxy::{LeaderProxy, LeaderRoute};
 use crate::limits::{
-    MEMBER_SEGMENT_BYTES, MEMBER_TICK, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES,
-    UPGRADE_DELAY_MS,
+    MEMBER_SEGMENT_BYTES, SCHEDULER_CACHE_BYTES, SCHEDULER_MEMTABLE_BYTES, UPGRADE_DELAY_MS,
 };
 use crate::service::discovery::DiscoveryService;
 
@@ -61,6 +62,8 @@ use crate::service::discovery::DiscoveryService;
 pub(super) struct MemberStart<'a> {
     config: &'a SchedulerConfig,
     member_config: MemberConfig,
+    member: MemberBootstrap,
+    dialer: Dialer,
     clock: Arc<dyn Clock>,
     engine: Arc<TreeEngine>,
     etcd: EtcdHandle,
@@ -93,7 +96,6 @@ impl<'a> MemberStart<'a> {
             peer_address,
         );
         let member_config = MemberConfig {
-            dialer,
             name: config.name.clone(),
             client_address: if config.etcd.is_standalone() {
                 // The scheduler only keeps the list of members then, out of reach of etcd's
@@ -103,7 +105,7 @@ impl<'a> MemberStart<'a> {
                 advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
             },
             peer_address,
-            is_standalone: config.etcd.is_standalone(),
+            flaws: SchedulerFlaws::NONE,
             settings: config.settings()?,
             bootstrap_mode: config.bootstrap_mode()?,
         };
@@ -115,13 +117,32 @@ impl<'a> MemberStart<'a> {
             return Err(SchedulerStartError::StoreDirectory { path: config.data_dir.clone() });
         }
         let mut etcd = config.etcd.clone();
-        let has_users = !etcd.is_standalone() && matches!(member_config.dialer, Dialer::Tls(_));
+        let has_users = !etcd.is_standalone() && matches!(dialer, Dialer::Tls(_));
         let users = has_users.then(|| MemberUsers::load(engine.clone()));
         etcd.has_certificate_users |= has_users;
         let etcd = EtcdHost::new(etcd, stop.clone());
         let clock = Arc::new(SystemClock);
         let monitor = etcd.monitor.clone();
-        Ok(Self { config, etcd, member_config, clock, engine, users, stop, monitor })
+        let calls =
+            GrpcMemberCalls::new(dialer.clone(), config.name.clone(), config.etcd.is_standalone());
+        let member = MemberBootstrap::new(
+            member_config.clone(),
+            engine.clone(),
+            clock.clone(),
+            Arc::new(calls),
+        )?;
+        Ok(Self {
+            config,
+            etcd,
+            member_config,
+            member,
+            dialer,
+            clock,
+            engine,
+            users,
+            stop,
+            monitor,
+        })
     }
 
     /// Answers other members that discover this one.
@@ -130,16 +151,11 @@ impl<'a> MemberStart<'a> {
         listener: Listener,
     ) -> Result<MemberMeeting, SchedulerStartError> {
         let MemberConfig { name, client_address, .. } = &self.member_config;
-        let discovery = DiscoveryService::new(name, client_address);
-        // Before the first answer: a member that has lost its disk creates a second cluster if all
-        // others say that they have none.
-        if let Some(ident) = load_ident(&*self.engine.snapshot())? {
-            discovery.joined(ident.cluster);
-        }
+        let discovery = DiscoveryService::new(name, client_address, self.member.cluster());
         let routes = Routes::new(discovery.clone().into_server());
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
         let route = watch::Sender::new(route);
-        let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
+        let proxy = LeaderProxy::new(self.dialer.clone(), route.subscribe());
         let etcd = self.etcd.clone();
         let make =
             move || proxy.clone().into_port_service().with_front(Arc::new(PeerFront(etcd.clone())));
@@ -162,11 +178,11 @@ impl<'a> MemberStart<'a> {
         clients: SocketAddr,
         peers: SocketAddr,
     ) {
-        let MemberConfig { dialer, client_address, peer_address, .. } = &self.member_config;
+        let MemberConfig { client_address, peer_address, .. } = &self.member_config;
         let check = |advertised: &String, bound, flag| {
             let address =
                 AdvertisedAddress { advertised: advertised.clone(), bound, flag, server: None };
-            let check = address.warn_until_answered(dialer.clone());
+            let check = address.warn_until_answered(self.dialer.clone());
             background.block_on(async { spawn(check) });
         };
         if self.config.etcd.is_standalone() {
@@ -181,24 +197,18 @@ impl<'a> MemberStart<'a> {
     pub(super) fn bootstrap(
         &self,
         background: &BackgroundRuntime,
-        meeting: &MemberMeeting,
     ) -> Result<Bootstrapped, SchedulerStartError> {
-        let member_config = self.member_config.clone();
+        let member = self.member.clone();
         let mut stop = self.stop.clone();
-        let engine = self.engine.clone();
-        let clock = self.clock.clone();
-        let bootstrapped = background.block_on(async move {
-            let stopped = pin!(stop.requested());
-            let bootstrapped = pin!(bootstrap_member(member_config, engine, clock));
-            match select(bootstrapped, stopped).await {
-                Either::Left((bootstrapped, _)) => bootstrapped,
+        let new = ClusterId::new(random_seed()).expect("a seed is never zero");
+        background.block_on(async move {
+            match select(pin!(member.run(new)), pin!(stop.requested())).await {
+                Either::Left((bootstrapped, _)) => Ok(bootstrapped?),
                 Either::Right(_) => Err(SchedulerStartError::JoinRefused {
                     reason: "stopped before it had joined".into(),
                 }),
             }
-        })?;
-        meeting.discovery.joined(bootstrapped.ident.cluster);
-        Ok(bootstrapped)
+        })
     }
 
     /// Starts the replica of the scheduler's region, and that of etcd's group.
@@ -209,7 +219,8 @@ impl<'a> MemberStart<'a> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
         let quorum_reads = self.config.quorum_reads;
-        let options = Options { quorum_reads, ..single_region(MEMBER_TICK) };
+        let options =
+            Options { quorum_reads, ..Options::single_region(MEMBER_TICK, random_seed()) };
         let log = {
             let path = self.config.data_dir.join(LOG_FOLDER);
             let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
@@ -227,7 +238,7 @@ impl<'a> MemberStart<'a> {
             engine,
             clock,
             transport: TransportOptions {
-                dialer: self.member_config.dialer.clone(),
+                dialer: self.dialer.clone(),
                 address: Some(self.member_config.peer_address.clone()),
                 supervisor: self.stop.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
@@ -274,7 +285,7 @@ impl<'a> MemberStart<'a> {
         listener: Listener,
     ) -> Result<(RunningServer, watch::Sender<LeaderRoute>, LeaderProxy), SchedulerStartError> {
         let route = watch::Sender::new(LeaderRoute::NoLeader(LeadershipLost.to_string().into()));
-        let proxy = LeaderProxy::new(self.member_config.dialer.clone(), route.subscribe());
+        let proxy = LeaderProxy::new(self.dialer.clone(), route.subscribe());
         let scheduler = proxy.clone();
         let etcd = self.etcd.clone();
         let page = StatusPage {
@@ -312,7 +323,7 @@ impl<'a> MemberStart<'a> {
         replica: &RunningReplicas,
     ) -> MemberPort {
         let engine = self.engine.clone();
-        let dialer = self.member_config.dialer.clone();
+        let dialer = self.dialer.clone();
         let port = MemberPort::new(
             ident.store,
             engine,
@@ -333,7 +344,6 @@ impl<'a> MemberStart<'a> {
         self,
         background: &mut BackgroundRuntime,
         ident: StoreIdent,
-        replica: &RunningReplicas,
         port: MemberPort,
         peer_route: watch::Sender<LeaderRoute>,
     ) -> (ShutdownTrigger, Shutdown) {
@@ -341,20 +351,20 @@ impl<'a> MemberStart<'a> {
         let (alive, ended) = shutdown();
         let delay_ms = self.config.upgrade_delay_ms.unwrap_or(UPGRADE_DELAY_MS);
         let task = MemberTask {
-            upgrade: UpgradeTask {
+            agent: MemberAgent {
+                member: self.member,
                 ident,
-                engine: self.engine,
-                dialer: self.member_config.dialer.clone(),
+                groups: self.etcd.groups().clone(),
+                settings: FileSettings {
+                    store_down_ms: self.config.store_down_ms,
+                    labels: self.config.location_labels.clone(),
+                    upgrade_delay: Duration::from_millis(delay_ms.into()),
+                },
                 machine: self.monitor.machine.clone(),
-                delay: Duration::from_millis(delay_ms.into()),
+                pool: Arc::new(RuntimePool),
             },
-            leader_loop: LeaderLoop::new(replica.router.clone(), self.clock),
-            ident,
-            member_config: self.member_config,
-            file_settings: FileSettings {
-                store_down_ms: self.config.store_down_ms,
-                labels: self.config.location_labels.clone(),
-            },
+            dialer: self.dialer,
+            client_address: self.member_config.client_address,
             port,
             peer_route,
             etcd: self.etcd,
@@ -375,4 +385,13 @@ fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerSta
         ..tree::Options::default()
     };
     Ok(Arc::new(TreeEngine::open(path, options)?))
+}
+
+/// Blocking threads of the current runtime.
+struct RuntimePool;
+
+impl kiva_kv::BlockingPool for RuntimePool {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        spawn(blocking(job));
+    }
 }

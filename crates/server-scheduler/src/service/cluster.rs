@@ -2,7 +2,7 @@
 //! before they join, and report their log and their lock waits; administrators inspect and change
 //! the cluster.
 
-use kiva_api::placement::{ClusterNode, ConfigChange, MemberDetail, OperatorInfo};
+use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
 use kiva_base::{ClusterVersion, KeyRange, StoreId};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
@@ -129,14 +129,8 @@ impl Cluster for SchedulerService {
         }
         let id = StoreId::new(member_id);
         let newcomer = JoinRequest { id, name, peer_address, client_address };
-        let joining = async {
-            // An announcement comes from an administrator, not from the binary of the member.
-            if !newcomer.client_address.is_empty() {
-                let binary = ClusterVersion::new(binary_version);
-                self.scheduler.admit_node(id.map(ClusterNode::Member), binary).await?;
-            }
-            self.scheduler.join_member(newcomer).await
-        };
+        let binary = ClusterVersion::new(binary_version);
+        let joining = self.etcd.groups().enrol(&self.scheduler, newcomer, binary);
         let (header, member) = self.respond(joining.await)?;
         Ok(Response::new(EnrolResponse {
             header,
@@ -174,13 +168,7 @@ impl Cluster for SchedulerService {
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let RemoveMemberRequest { header, member_id } = request.into_inner();
         self.check(&header)?;
-        // Earlier versions have let learners of etcd's group vote in the scheduler's.
-        let removed = match self.etcd.voters()[..] {
-            [id] if id.get() == member_id => {
-                Err(RequestError::MemberRequired { id, active: 0, others: 0 }.into())
-            }
-            _ => self.scheduler.remove_member(member_id).await,
-        };
+        let removed = self.etcd.groups().remove(&self.scheduler, member_id).await;
         let (header, _) = self.respond(removed)?;
         Ok(Response::new(RemoveMemberResponse { header }))
     }

@@ -16,15 +16,8 @@ pub(crate) struct DiscoveryService {
 }
 
 impl DiscoveryService {
-    /// Creates the service of a member without a cluster.
-    pub(crate) fn new(name: &str, client_address: &str) -> Self {
-        let cluster = Arc::default();
+    pub(crate) fn new(name: &str, client_address: &str, cluster: Arc<OnceLock<ClusterId>>) -> Self {
         Self { name: name.into(), client_address: client_address.into(), cluster }
-    }
-
-    /// Sets the cluster of this member, once.
-    pub(crate) fn joined(&self, cluster: ClusterId) {
-        self.cluster.get_or_init(|| cluster);
     }
 
     pub(crate) fn into_server(self) -> MeetingServer<Self> {

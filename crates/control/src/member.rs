@@ -1,0 +1,14 @@
+//! Protocols of a scheduler member, in the order of its life.
+//!
+//! [`MemberBootstrap`] gives it an identity. Then the [`MemberAgent`] leads or reports to the
+//! leader, and [`MemberGroups`] keeps the peers of its two Raft groups in line with the member list.
+
+mod agent;
+mod bootstrap;
+mod groups;
+mod port;
+
+pub use agent::{FileSettings, MemberAgent};
+pub use bootstrap::{BootstrapMode, Bootstrapped, MemberBootstrap, MemberConfig, MemberError};
+pub use groups::MemberGroups;
+pub use port::{EnrolError, Enrolled, MemberCalls};

@@ -1,0 +1,284 @@
+//! Founding and joining: how a member gets its id, and a cluster its first records.
+//!
+//! A cluster always starts with one member, and the others join it. So every voter was admitted by
+//! a leader, and a member that has lost its disk comes back under a new id. Of several initial
+//! members the one with the first name in order creates the cluster, once all of them have answered
+//! that they belong to none. If one of them did, this member would be the one that has lost its
+//! disk.
+//!
+//! ```text
+//!   directory with an id ─────────────────────────────▶ continues under that id
+//!   --join, or an initial member has a cluster ───────▶ joins through the leader
+//!   alone, or first by name of the initial members ───▶ creates the cluster
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
+use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
+use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
+use kiva_scheduler::replica::create_cluster;
+use kiva_scheduler::settings::SettingsMismatch;
+use kiva_scheduler::state::{self, ClusterMeta};
+use kiva_scheduler::{JoinRequest, Member, RequestedSettings, SchedulerOpenError};
+
+use super::port::{Enrolled, MemberCalls};
+
+/// Reasons why a member cannot start or go on.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberError {
+    /// Engine failure.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// Unreadable metadata.
+    #[error(transparent)]
+    Meta(#[from] MetaError),
+    /// Unreadable scheduler records.
+    #[error(transparent)]
+    Records(#[from] SchedulerOpenError),
+    /// A setting differs from the cluster's.
+    #[error(transparent)]
+    Settings(#[from] SettingsMismatch),
+    /// The existing members refuse this one.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Start of a scheduler member with an empty data directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BootstrapMode {
+    /// Creates a cluster alone.
+    NewCluster,
+    /// Joins the cluster behind these client addresses.
+    Join(Vec<String>),
+    /// Creates a cluster together with other members: peer addresses by name.
+    InitialCluster(BTreeMap<String, String>),
+}
+
+/// Name, addresses and requested settings of this member.
+#[derive(Clone, Debug)]
+pub struct MemberConfig {
+    /// Name, unique in the cluster.
+    pub name: String,
+    /// Address for other members.
+    pub peer_address: String,
+    /// Address for clients.
+    pub client_address: String,
+    /// Settings that the cluster must have.
+    pub settings: RequestedSettings,
+    /// Way to start with an empty directory.
+    pub bootstrap_mode: BootstrapMode,
+    /// Seeded bugs.
+    pub flaws: SchedulerFlaws,
+}
+
+impl MemberConfig {
+    pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
+        let Self { name, peer_address, client_address, .. } = self.clone();
+        JoinRequest { id, name, peer_address, client_address }
+    }
+}
+
+/// Identity of a member after bootstrap.
+pub struct Bootstrapped {
+    /// Cluster and member ids.
+    pub ident: StoreIdent,
+    /// All members at the time of joining, until the member's own replica has the list.
+    pub members: Vec<Member>,
+}
+
+/// Member whose replicas are not open yet.
+#[derive(Clone)]
+pub struct MemberBootstrap {
+    pub(super) config: MemberConfig,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) calls: Arc<dyn MemberCalls>,
+    cluster: Arc<OnceLock<ClusterId>>,
+}
+
+impl MemberBootstrap {
+    /// Reads to which cluster the directory belongs.
+    pub fn new(
+        config: MemberConfig,
+        engine: Arc<dyn Engine>,
+        clock: Arc<dyn Clock>,
+        calls: Arc<dyn MemberCalls>,
+    ) -> Result<Self, MetaError> {
+        // Before the first answer: a member that has lost its disk creates a second cluster if all
+        // others say that they have none.
+        let ident = load_ident(&*engine.snapshot())?
+            .filter(|_| !config.flaws.has(SchedulerFlaw::DiscoveryBeforeIdentity));
+        let cluster = Arc::new(ident.map_or_else(OnceLock::new, |it| it.cluster.into()));
+        Ok(Self { config, engine, clock, calls, cluster })
+    }
+
+    /// Returns the cluster to name when other members ask. It is set once this one has joined.
+    pub fn cluster(&self) -> Arc<OnceLock<ClusterId>> {
+        self.cluster.clone()
+    }
+
+    /// Loads the identity of this member, joins a cluster, or creates one with the id `new`. Safe
+    /// to repeat after a crash at any point.
+    pub async fn run(&self, new: ClusterId) -> Result<Bootstrapped, MemberError> {
+        let bootstrapped = self.identify(new).await?;
+        self.cluster.get_or_init(|| bootstrapped.ident.cluster);
+        Ok(bootstrapped)
+    }
+
+    async fn identify(&self, new: ClusterId) -> Result<Bootstrapped, MemberError> {
+        let ident = match load_ident(&*self.engine.snapshot())? {
+            Some(ident) => Some(ident),
+            None => self.migrate_ident()?,
+        };
+        // A member that has joined may still lack the records of the scheduler.
+        if let Some(ident) = ident
+            && let Some(cluster_meta) = state::load_cluster_meta(&*self.engine.snapshot())?
+        {
+            self.config.settings.check(cluster_meta.settings)?;
+            return Ok(Bootstrapped { ident, members: Vec::new() });
+        }
+        let addresses = match self.config.bootstrap_mode.clone() {
+            BootstrapMode::NewCluster => None,
+            BootstrapMode::Join(addresses) => {
+                self.calls.check_reachable(&self.config.client_address, &addresses).await;
+                Some(addresses)
+            }
+            BootstrapMode::InitialCluster(others) => {
+                let addresses: Vec<_> = others.values().cloned().collect();
+                self.calls.check_reachable(&self.config.peer_address, &addresses).await;
+                self.wait_for_initial_members(others).await
+            }
+        };
+        match (addresses, ident) {
+            (Some(addresses), _) => self.join_cluster(ident, &addresses).await,
+            (None, Some(StoreIdent { cluster, store, .. })) => Err(MemberError::Refused(format!(
+                "the directory belongs to member {store} of cluster {cluster}, which was \
+                 removed or has not finished joining: name a running member with --join or \
+                 --initial-cluster"
+            ))),
+            (None, None) => self.bootstrap_cluster(new),
+        }
+    }
+
+    /// Converts the records of a directory from before the scheduler had members.
+    fn migrate_ident(&self) -> Result<Option<StoreIdent>, MemberError> {
+        let mut batch = WriteBatch::new();
+        let Some(cluster_meta) = state::migrate_records(&*self.engine.snapshot(), &mut batch)?
+        else {
+            return Ok(None);
+        };
+        self.save_first_member(cluster_meta, batch).map(Some)
+    }
+
+    fn bootstrap_cluster(&self, cluster: ClusterId) -> Result<Bootstrapped, MemberError> {
+        let cluster_meta = ClusterMeta {
+            cluster,
+            settings: self.config.settings.or_default(),
+            created_ms: self.clock.wall_ms(),
+        };
+        let ident = self.save_first_member(cluster_meta, WriteBatch::new())?;
+        tracing::info!(cluster = cluster_meta.cluster.get(), "created a cluster");
+        Ok(Bootstrapped { ident, members: Vec::new() })
+    }
+
+    /// Saves identity and first records in one batch: after a crash the directory has all of it or
+    /// is empty.
+    fn save_first_member(
+        &self,
+        cluster_meta: ClusterMeta,
+        mut batch: WriteBatch,
+    ) -> Result<StoreIdent, MemberError> {
+        let MemberConfig { name, peer_address, client_address, .. } = self.config.clone();
+        let first = Member::founder(name, peer_address, client_address);
+        let api = cluster_meta.settings.api_version;
+        let ident = StoreIdent { cluster: cluster_meta.cluster, store: first.id, api };
+        save_ident(&ident, &mut batch);
+        create_cluster(cluster_meta, &first, &mut batch);
+        self.engine.write(&batch)?;
+        self.engine.flush()?;
+        Ok(ident)
+    }
+
+    /// Waits until all initial members answer. Returns the client address of a member that already
+    /// has a cluster, or `None` when this member is to create one.
+    async fn wait_for_initial_members(
+        &self,
+        others: BTreeMap<String, String>,
+    ) -> Option<Vec<String>> {
+        let is_first = others.keys().all(|name| self.config.name < *name);
+        let mut last_missing = None;
+        loop {
+            let mut missing = Vec::new();
+            for (name, address) in &others {
+                match self.calls.introduce(address).await {
+                    Ok(Some(client_address)) => return Some(vec![client_address]),
+                    Ok(None) => {}
+                    Err(_) => missing.push((name, address)),
+                }
+            }
+            if missing.is_empty() && is_first {
+                return None;
+            }
+            if last_missing.as_ref() != Some(&missing) {
+                let mut waits_for = Vec::new();
+                for (name, address) in &missing {
+                    waits_for
+                        .push(format!("{name}: {address} {}", self.calls.describe(address).await));
+                }
+                let waits_for =
+                    if missing.is_empty() { "the cluster".into() } else { waits_for.join("; ") };
+                tracing::warn!(waits_for, "waiting for all initial members to create the cluster");
+                last_missing = Some(missing);
+            }
+            self.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+        }
+    }
+
+    /// Joins an existing cluster through any member, which forwards the request to the leader.
+    async fn join_cluster(
+        &self,
+        ident: Option<StoreIdent>,
+        addresses: &[String],
+    ) -> Result<Bootstrapped, MemberError> {
+        let give_up = self.clock.now() + JOIN_TIMEOUT;
+        let request = self.config.join_request(ident.map(|it| it.store));
+        let answer = loop {
+            let mut last = "no address was given".to_owned();
+            let mut found = None;
+            for address in addresses {
+                match self.calls.enrol(address, ident.map(|it| it.cluster), request.clone()).await {
+                    Ok(answer) => {
+                        found = Some(answer);
+                        break;
+                    }
+                    Err(error) => last = format!("{address}: {error}"),
+                }
+            }
+            if let Some(answer) = found {
+                break answer;
+            }
+            if self.clock.now() > give_up {
+                return Err(MemberError::Refused(last));
+            }
+            if let Some(reason) =
+                self.calls.permanent_failure(addresses, &last, self.clock.now()).await
+            {
+                return Err(MemberError::Refused(reason));
+            }
+            self.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+        };
+        let Enrolled { cluster, member, settings, members } = answer;
+        self.config.settings.check(settings)?;
+        let ident = StoreIdent { cluster, store: member, api: settings.api_version };
+        let mut batch = WriteBatch::new();
+        save_ident(&ident, &mut batch);
+        self.engine.write(&batch)?;
+        self.engine.flush()?;
+        tracing::info!(cluster = cluster.get(), member = member.get(), "joined the scheduler");
+        Ok(Bootstrapped { ident, members })
+    }
+}

@@ -1,0 +1,77 @@
+//! Calls between members of the scheduler, before and after they form a cluster.
+
+use async_trait::async_trait;
+use kiva_api::placement::VersionReport;
+use kiva_base::{ClusterId, Moment, StoreId};
+use kiva_raftstore::meta::StoreIdent;
+use kiva_scheduler::node_report::NodeReport;
+use kiva_scheduler::wire::WireError;
+use kiva_scheduler::{ClusterSettings, JoinRequest, Member};
+
+/// Reasons why a member could not join.
+#[derive(Debug, thiserror::Error)]
+pub enum EnrolError {
+    /// No leader has answered.
+    #[error("{0}")]
+    Failed(String),
+    /// The leader has refused.
+    #[error("{0}")]
+    Refused(String),
+    /// Malformed response.
+    #[error("malformed response: {0}")]
+    Malformed(#[from] WireError),
+}
+
+/// The leader's answer to a joining member.
+pub struct Enrolled {
+    /// Cluster id.
+    pub cluster: ClusterId,
+    /// Assigned member id.
+    pub member: StoreId,
+    /// Cluster settings.
+    pub settings: ClusterSettings,
+    /// All members.
+    pub members: Vec<Member>,
+}
+
+/// Connections to the other members. Every call ends in bounded time.
+#[async_trait]
+pub trait MemberCalls: Send + Sync {
+    /// Asks the member at a peer address for its client address; `None` when it has no cluster yet.
+    async fn introduce(&self, address: &str) -> Result<Option<String>, EnrolError>;
+
+    /// Asks the leader, through any client address, to add or update a member.
+    async fn enrol(
+        &self,
+        address: &str,
+        cluster: Option<ClusterId>,
+        request: JoinRequest,
+    ) -> Result<Enrolled, EnrolError>;
+
+    /// Reports to the leader, through any client address. Returns the cluster time, if known.
+    async fn report(
+        &self,
+        address: &str,
+        sender: StoreIdent,
+        versions: VersionReport,
+        machine: NodeReport,
+    ) -> Option<u64>;
+
+    /// Describes what is at an address where no member answers, for the log.
+    async fn describe(&self, _address: &str) -> String {
+        "does not answer".into()
+    }
+
+    /// Warns if the members at `others` may be unable to reach the advertised address `own`.
+    async fn check_reachable(&self, _own: &str, _others: &[String]) {}
+
+    /// Returns the reason if no scheduler can ever answer at these addresses.
+    async fn permanent_failure(
+        &self,
+        _addresses: &[String],
+        _last_error: &str,
+        _now: Moment,
+    ) -> Option<String> {
+        None
+    }
+}
