@@ -109,8 +109,8 @@ pub enum StoreFlaw {
     VotersUnchecked,
     /// The heartbeat stream stays with a scheduler member that other calls have left.
     StreamStaysOnOldMember,
-    /// A peer without a leader is removed if the scheduler does not know its region yet.
-    UnreportedRegionRemoved,
+    /// A peer without a leader is removed for having missed a change, although it is still listed.
+    LaggingPeerRemoved,
 }
 
 /// Set of seeded bugs of a store.
@@ -167,6 +167,6 @@ impl StoreFlaw {
         Self::ExcludedReplicaDeleted,
         Self::VotersUnchecked,
         Self::StreamStaysOnOldMember,
-        Self::UnreportedRegionRemoved,
+        Self::LaggingPeerRemoved,
     ];
 }

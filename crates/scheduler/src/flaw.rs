@@ -35,22 +35,18 @@ pub type SchedulerFlaws = kiva_base::flaw::SeededFlaws<SchedulerFlaw>;
 
 #[cfg(feature = "seeded-bugs")]
 impl SchedulerFlaw {
-    /// Bugs in allocation, storage and heartbeats of the members.
-    pub const IN_MEMBERS: [Self; 5] = [
+    /// All bugs.
+    pub const ALL: [Self; 11] = [
         Self::UnsavedTimestampWindow,
         Self::UnsavedIdRange,
         Self::UncheckedLease,
         Self::UnsavedSafePoint,
         Self::AcceptedStaleReport,
-    ];
-
-    /// Bugs that show when members start, join and take over.
-    pub const IN_MEMBERSHIP: [Self; 3] = [
+        Self::AddressBansStore,
         Self::DiscoveryBeforeIdentity,
         Self::UnstartedLearnerPromoted,
         Self::NewLeaderTrustsItsClock,
+        Self::RemovalBeforeAddition,
+        Self::NoBalanceTolerance,
     ];
-
-    /// Bugs in placement.
-    pub const IN_PLACEMENT: [Self; 2] = [Self::RemovalBeforeAddition, Self::NoBalanceTolerance];
 }

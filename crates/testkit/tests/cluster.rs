@@ -191,6 +191,13 @@ fn the_cluster_survives_its_administrator() {
     pass(0..seeds().div_ceil(5), WorkloadKind::Operations);
 }
 
+/// Members that never start, die as learners, lose their directories or are switched off after
+/// their removal never cost a group its majority, and no second cluster appears.
+#[test]
+fn the_members_survive_their_operator() {
+    pass(0..seeds().div_ceil(5), WorkloadKind::Members);
+}
+
 /// Two processes, because differences between processes must not matter.
 #[test]
 fn a_seed_gives_the_same_run_in_another_process() {

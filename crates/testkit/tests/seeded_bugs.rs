@@ -38,10 +38,9 @@ fn workload_kind(flaw: StoreFlaw, seed: u64) -> WorkloadKind {
         StoreFlaw::ExcludedReplicaDeleted
         | StoreFlaw::VotersUnchecked
         | StoreFlaw::StreamStaysOnOldMember => WorkloadKind::Operations,
-        StoreFlaw::UnreportedRegionRemoved => WorkloadKind::Splits,
-        StoreFlaw::NewMemberToldRemoved | StoreFlaw::ReadOfDeletedReplica => {
-            WorkloadKind::Membership
-        }
+        StoreFlaw::LaggingPeerRemoved
+        | StoreFlaw::NewMemberToldRemoved
+        | StoreFlaw::ReadOfDeletedReplica => WorkloadKind::Membership,
         StoreFlaw::SnapshotWithoutGcWatermark | StoreFlaw::FollowerReadTsLost => WorkloadKind::Bank,
         _ => WorkloadKind::ALL[(seed % WorkloadKind::ALL.len() as u64) as usize],
     }
@@ -108,17 +107,26 @@ fn every_seeded_bug_of_transactions_is_found() {
     });
 }
 
-/// Seeded bugs of the scheduler's members.
 #[test]
 fn every_seeded_bug_of_the_scheduler_is_found() {
     use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
-    find_bugs(&SchedulerFlaw::IN_MEMBERS, |flaw, seed| {
+    find_bugs(&SchedulerFlaw::ALL, |flaw, seed| {
         let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
-        failure(seed, WorkloadKind::Scheduler, Duration::from_secs(20), change)
+        let (workload, seconds) = match flaw {
+            SchedulerFlaw::AddressBansStore => (WorkloadKind::Operations, 20),
+            SchedulerFlaw::DiscoveryBeforeIdentity
+            | SchedulerFlaw::UnstartedLearnerPromoted
+            | SchedulerFlaw::NewLeaderTrustsItsClock => (WorkloadKind::Members, 20),
+            SchedulerFlaw::RemovalBeforeAddition | SchedulerFlaw::NoBalanceTolerance => {
+                (WorkloadKind::Placement, 6)
+            }
+            _ => (WorkloadKind::Scheduler, 20),
+        };
+        failure(seed, workload, Duration::from_secs(seconds), change)
     });
 }
 
-/// Seeded bugs of the scheduler's policies, first in the placement model.
+/// Seeded bugs of the scheduler's policies, in the placement model.
 #[test]
 fn every_seeded_bug_of_placement_is_found() {
     use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
@@ -137,19 +145,10 @@ fn every_seeded_bug_of_placement_is_found() {
         }),
     };
     assert_eq!(violation(SchedulerFlaws::NONE), None);
-    for flaw in SchedulerFlaw::IN_PLACEMENT {
+    for flaw in [SchedulerFlaw::RemovalBeforeAddition, SchedulerFlaw::NoBalanceTolerance] {
         let found = violation(SchedulerFlaws::one(flaw));
         println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("not found: {flaw:?}")));
     }
-    // The same bugs, with simulated stores.
-    find_bugs(&SchedulerFlaw::IN_PLACEMENT, |flaw, seed| {
-        let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
-        failure(seed, WorkloadKind::Placement, Duration::from_secs(6), change)
-    });
-    find_bugs(&[SchedulerFlaw::AddressBansStore], |flaw, seed| {
-        let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
-        failure(seed, WorkloadKind::Operations, Duration::from_secs(20), change)
-    });
 }
 
 /// Seeded bugs of etcd's API.

@@ -67,11 +67,11 @@ impl StoreAgent {
         record: &RegionRecord,
         peer: Peer,
     ) -> SchedulerCallResult<Option<PlacementCommand>> {
-        if let Some(known) = self.scheduler.region(record.region.id).await? {
+        if let Some(mut known) = self.scheduler.region(record.region.id).await? {
+            if self.options.flaws.has(StoreFlaw::LaggingPeerRemoved) {
+                known.peers.clear();
+            }
             return Ok(PlacementCommand::for_known_region(&known, peer));
-        }
-        if self.options.flaws.has(StoreFlaw::UnreportedRegionRemoved) {
-            return Ok(PlacementCommand::for_replaced_region(record, peer, u64::MAX));
         }
         let owner = self.scheduler.region_with(record.region.range.start().clone()).await?;
         // The region may have been reported between the two calls.

@@ -31,6 +31,7 @@ mod invariants;
 mod key_coverage;
 mod large_txn;
 mod machine;
+mod members;
 mod message;
 mod placement_changes;
 mod process;
@@ -50,6 +51,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::{Clock, Moment, RegionId, StoreId};
 use kiva_control::gc::run_rounds;
+use kiva_kv::CommandContext;
 use kiva_raftstore::wire;
 
 pub use self::config::SimConfig;
@@ -145,17 +147,18 @@ enum SimStep {
 }
 
 impl SimCluster {
-    /// Creates and bootstraps a cluster.
-    pub fn new(sim: &mut SimContext, config: SimConfig) -> Self {
-        let ids: Vec<_> =
-            (1..=config.stores).map(|id| StoreId::new(id).expect("ids start at one")).collect();
+    /// Creates machines with empty directories and without processes.
+    fn switched_off(sim: &SimContext, config: SimConfig) -> Self {
+        let machine = |id| {
+            Machine::new(Host::store(id), sim.time.clock(), sim.rng.numbered_stream("machine", id))
+        };
         let directory = RegionDirectory::default();
         // Without a spare store a peer that has lost its log goes before its successor comes.
         let keeps_voters = config.scheduler_places && !config.has_administrator;
-        let mut cluster = Self {
+        Self {
             rng: sim.rng.stream("world"),
             time: sim.time.clone(),
-            machines: Vec::new(),
+            machines: (1..=config.stores).map(machine).collect(),
             raft_net: SimNetwork::new(sim.rng.stream("frames"), LinkConditions::GOOD),
             snapshot_net: SimNetwork::new(sim.rng.stream("streams"), LinkConditions::GOOD),
             rpc_net: SimNetwork::new(sim.rng.stream("door"), LinkConditions::GOOD),
@@ -165,7 +168,7 @@ impl SimCluster {
                 if keeps_voters { REPLICAS } else { 0 },
             ),
             tso: SimTso::new(config.tso_clock_step),
-            handle: ClusterHandle::default(),
+            handle: ClusterHandle::new(),
             clock: sim.time.clock(),
             have_faults_ended: false,
             directory,
@@ -183,16 +186,19 @@ impl SimCluster {
             disconnects: BTreeMap::new(),
             counts: BTreeMap::new(),
             config,
-        };
+        }
+    }
+
+    /// Creates and bootstraps a cluster.
+    pub fn new(sim: &mut SimContext, config: SimConfig) -> Self {
+        let ids = Vec::from_iter((1..=config.stores).filter_map(StoreId::new));
+        let mut cluster = Self::switched_off(sim, config);
         let regions = cluster.config.regions(&ids);
-        for id in ids {
-            let rng = sim.rng.numbered_stream("machine", id.get());
-            let mut machine = Machine::new(Host::Store(id), sim.time.clock(), rng);
+        for (machine, id) in cluster.machines.iter_mut().zip(ids) {
             if !cluster.config.has_administrator {
                 machine.dir.id = id;
                 machine.bootstrap(&regions, &cluster.config);
             }
-            cluster.machines.push(machine);
         }
         let ports = cluster.client_ports(SCHEDULER, 0);
         if cluster.config.has_administrator {
@@ -603,6 +609,7 @@ impl SimCluster {
             self.running_commands.insert(call, (host, client));
         }
         let (replies, spawner) = (Arc::clone(&self.replies), sim.executor.spawner(host));
+        let CommandContext { region, peer, replica_read, .. } = request.target;
         let work = async move {
             let reply = match (request, etcd) {
                 (StoreRequest { body: RequestBody::Etcd(call), .. }, Some(etcd)) => {
@@ -621,6 +628,10 @@ impl SimCluster {
         let task =
             if self.rng.happens(self.config.task_stalls) {
                 self.count("stalled tasks", 1);
+                // By chance alone, a replica is hardly ever deleted within a stall.
+                if replica_read && self.config.changes_members {
+                    self.placement.remove_peer(region, peer);
+                }
                 let wake = [1, 1, 2, 3][self.rng.index(4)];
                 // A caller waits for a second, so only shorter stalls can show a wrong answer.
                 let longest_ms = [1_000, 1_000, 5_000][self.rng.index(3)];

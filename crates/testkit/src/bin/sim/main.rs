@@ -17,25 +17,14 @@ use std::time::Duration;
 
 use kiva_testkit::sim::cluster::{WorkloadKind, simulate};
 use kiva_testkit::sim::{EventTrace, RunFailure, RunSummary};
-#[cfg(feature = "seeded-bugs")]
-use options::SeededBug;
-use options::{Options, usage};
+use options::Options;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(options) => options,
-        Err(error) => {
-            eprintln!("{error}\n{}", usage());
-            return ExitCode::from(2);
-        }
-    };
-    let Some(workloads) = workloads(options.workload.as_deref()) else {
-        eprintln!("unknown workload\n{}", usage());
-        return ExitCode::from(2);
-    };
+    let options = Options::from_args();
+    let workloads = &options.workload;
     let (mut totals, mut failed) = (RunTotals::default(), 0_u64);
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
         let workload = workloads[(seed % workloads.len() as u64) as usize];
@@ -94,13 +83,6 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn workloads(name: Option<&str>) -> Option<Vec<WorkloadKind>> {
-    match name {
-        None => Some(WorkloadKind::ALL.to_vec()),
-        Some(name) => WorkloadKind::from_name(name).map(|workload| vec![workload]),
-    }
-}
-
 fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String {
     let (name, seconds) = (workload.name(), options.seconds);
     format!(
@@ -116,20 +98,12 @@ fn simulate_seed(
     trace: &EventTrace,
 ) -> Result<RunSummary, RunFailure> {
     simulate(seed, workload, Duration::from_secs(options.seconds), trace, |config| {
-        #[cfg(feature = "seeded-bugs")]
-        match options.flaw {
-            None => {}
-            Some(SeededBug::Store(flaw)) => {
-                config.options.flaws = kiva_raftstore::flaw::StoreFlaws::one(flaw);
-            }
-            Some(SeededBug::Etcd(flaw)) => {
-                let flaws = kiva_etcd::flaw::EtcdFlaws::one(flaw);
-                config.etcd.iter_mut().for_each(|options| options.flaws = flaws);
-            }
-            Some(SeededBug::Transactions(flaw)) => kiva_txn::flaw::plant(Some(flaw)),
+        if let Some(name) = &options.flaw
+            && options::plant(name, config).is_none()
+        {
+            eprintln!("unknown bug {name}; seeded bugs need the feature `seeded-bugs`");
+            std::process::exit(2);
         }
-        #[cfg(not(feature = "seeded-bugs"))]
-        let _ = config;
     })
 }
 

@@ -81,7 +81,7 @@ impl SimConfig {
         let mut rng = rng.stream("setup");
         let mut options = Options::new(0);
         options.report_ticks = 4;
-        options.stale_peer_check_ticks = 60;
+        options.stale_peer_check_ticks = [15, 60][rng.stream("stale peers").index(2)];
         options.safe_ts_ticks = 3;
         options.boundary = kiva_kv::split::boundary;
         options.hibernate_ticks = 1 + rng.number(0..60);

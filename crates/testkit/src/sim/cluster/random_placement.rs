@@ -192,6 +192,15 @@ impl RandomPlacement {
         self.goals.entry(region).or_default().queue.extend(goals);
     }
 
+    /// Removes a peer next, if its region has three or more.
+    pub(super) fn remove_peer(&mut self, region: u64, peer: u64) {
+        let Some(known) = RegionId::new(region).and_then(|id| self.known.get(&id)) else { return };
+        let peers = &known.record.region.peers;
+        let removed = peers.iter().find(|it| it.id.get() == peer && peers.len() > 2);
+        let goal = removed.map(|it| PlacementGoal::ChangePeers(vec![PeerChange::Remove(*it)]));
+        self.goals.entry(known.record.region.id).or_default().queue.extend(goal);
+    }
+
     /// Handles a region report; returns the next step for the leader, or the violated rule.
     pub(super) fn on_report(
         &mut self,

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use clap::ValueEnum;
 use kiva_raftstore::options::Options;
 
+use super::members::MemberCluster;
 use super::{SimCluster, SimConfig};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
-    SimContext, StopMode,
+    SimContext, StopMode, SystemUnderTest,
 };
 use crate::workload::bank::account;
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
@@ -24,7 +26,7 @@ const INCIDENT_TIME_MAX: Duration = Duration::from_secs(400);
 const SNAPSHOT_TTL: Duration = Duration::from_secs(120);
 
 /// Workload, with the cluster and the faults that go with it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum WorkloadKind {
     /// Reads and writes of a few keys.
     Register,
@@ -33,8 +35,10 @@ pub enum WorkloadKind {
     /// Reads and writes of a few keys, with membership changes and lost disks.
     Membership,
     /// Mostly reads, with leader transfers and paused processes.
+    #[value(name = "leaders", alias = "leader-transfers")]
     LeaderTransfers,
     /// Mostly compare-and-swaps, often decided by one leader and proposed by the next.
+    #[value(name = "swaps", alias = "compare-and-swaps")]
     CompareAndSwaps,
     /// Lists, with frequent splits and membership changes.
     Splits,
@@ -51,13 +55,17 @@ pub enum WorkloadKind {
     /// Transactions on lists by the real client, with splits and merges.
     Lists,
     /// Lists, with splits, placed by the real scheduler.
+    #[value(name = "place", alias = "placement")]
     Placement,
     /// Lists, on a cluster that bootstraps itself and has a careless administrator.
     Operations,
     /// Requests to the scheduler; its members run on the stores.
+    #[value(name = "schedule", alias = "scheduler")]
     Scheduler,
     /// Keys, leases and watches of etcd's API; its members run on the stores.
     Etcd,
+    /// Scheduler members that bootstrap themselves, and an operator who adds and removes them.
+    Members,
 }
 
 impl WorkloadKind {
@@ -72,43 +80,9 @@ impl WorkloadKind {
         Self::Merges,
     ];
 
-    /// Returns the workload with this command-line name or alias.
-    pub fn from_name(name: &str) -> Option<Self> {
-        let name = match name {
-            "leader-transfers" => "leaders",
-            "compare-and-swaps" => "swaps",
-            "placement" => "place",
-            "scheduler" => "schedule",
-            name => name,
-        };
-        Self::ALL
-            .into_iter()
-            .chain([Self::Bank, Self::LargeBank, Self::Lists, Self::Placement, Self::Scheduler])
-            .chain([Self::Operations])
-            .chain([Self::Feed, Self::RawSnapshots, Self::Etcd])
-            .find(|kind| kind.name() == name)
-    }
-
     /// Returns the command-line name.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Register => "register",
-            Self::Append => "append",
-            Self::Membership => "membership",
-            Self::LeaderTransfers => "leaders",
-            Self::CompareAndSwaps => "swaps",
-            Self::Splits => "splits",
-            Self::Merges => "merges",
-            Self::Bank => "bank",
-            Self::LargeBank => "large-bank",
-            Self::Feed => "feed",
-            Self::RawSnapshots => "raw-snapshots",
-            Self::Lists => "lists",
-            Self::Placement => "place",
-            Self::Operations => "operations",
-            Self::Scheduler => "schedule",
-            Self::Etcd => "etcd",
-        }
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no workload is hidden").get_name().into()
     }
 
     /// Creates the clients.
@@ -135,6 +109,12 @@ impl WorkloadKind {
                 Box::new(Bank::new(options))
             }
             Self::RawSnapshots => Box::new(RawSnapshotWorkload::default()),
+            // The operator is the only client.
+            Self::Members => Box::new(Register::new(workload::register::Options {
+                clients: 0,
+                keys: 0,
+                ..Default::default()
+            })),
             Self::Lists => Box::new(Lists::default()),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
@@ -174,13 +154,16 @@ impl WorkloadKind {
             2 | 6 => everything,
             _ => FaultProfile { poor_link: LinkConditions::LOSSY, ..everything },
         };
-        if profile.disk_faults.is_some() {
+        if profile.disk_faults.is_some() && self != Self::Members {
             let more = [DiskFault::SyncFailure, DiskFault::Full, DiskFault::BitFlip];
             profile.disk_fault_kinds.extend(more);
         }
         match self {
             Self::Register | Self::Append => {}
-            Self::Operations if is_calm(seed) => return FaultProfile::none(fault_duration),
+            Self::Operations | Self::Members if is_calm(seed) => {
+                return FaultProfile::none(fault_duration);
+            }
+            Self::Members => profile.clock_jumps = None,
             Self::Placement | Self::Operations => {
                 // Nobody sets a clock right again, so the status would keep warning.
                 profile.clock_jumps.take_if(|_| self == Self::Operations);
@@ -297,12 +280,16 @@ pub fn simulate(
         config.injected_crashes =
             Probability::percent([0, 10, 30][sim.rng.stream("ambushes").index(3)]);
         adjust(&mut config);
-        let mut cluster = SimCluster::new(&mut sim, config);
+        let mut cluster: Box<dyn SystemUnderTest> = if kind == WorkloadKind::Members {
+            Box::new(MemberCluster::new(&mut sim, SimConfig { is_calm: is_calm(seed), ..config }))
+        } else {
+            Box::new(SimCluster::new(&mut sim, config))
+        };
         let expiry = match kind {
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
-            WorkloadKind::Operations => INCIDENT_TIME_MAX,
+            WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,
         };
-        run_workload(&mut cluster, &mut sim, &*workload, &profile, RECOVERY_TIME + expiry)
+        run_workload(&mut *cluster, &mut sim, &*workload, &profile, RECOVERY_TIME + expiry)
     })
 }

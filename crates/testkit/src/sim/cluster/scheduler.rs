@@ -77,7 +77,11 @@ impl SimScheduler {
         let options = Options {
             cluster_id_if_new: ClusterId::new(cluster).expect("not zero"),
             settings: RequestedSettings { replicas: Some(REPLICAS as u32), ..Default::default() },
-            flaws: config.scheduler_flaws,
+            flaws: if config.scheduler_places {
+                config.scheduler_flaws
+            } else {
+                Default::default()
+            },
         };
         let engine = Arc::new(MemoryEngine::new());
         let clock = Arc::new(clock);

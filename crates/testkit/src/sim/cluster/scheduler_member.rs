@@ -100,7 +100,7 @@ pub(super) fn removed_member(command: &PlacementCommand) -> Option<StoreId> {
 }
 
 impl MemberScheduler {
-    fn if_leader(&self) -> Option<Scheduler> {
+    pub(super) fn if_leader(&self) -> Option<Scheduler> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

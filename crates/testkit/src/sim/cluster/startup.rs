@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join};
-use kiva_base::Clock;
+use kiva_base::{Clock, StoreId};
 use kiva_control::agent::{AgentOptions, StoreAgent};
 use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
@@ -28,7 +28,7 @@ use super::process::{InlinePool, ProcessOptions, StoreProcess};
 use super::{SimCluster, scheduler_member};
 use crate::sim::{Host, SimContext, SimRng};
 
-type StartError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type StartError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Process that is ready to open its replicas.
 struct StartingStore {
@@ -104,15 +104,31 @@ impl SimCluster {
         self.check_last_copy();
     }
 
-    fn open_replicas(&mut self, starting: StartingStore) -> Result<(), StartError> {
-        let StartingStore { ports, scheduler, store, opened, lost_peers } = starting;
-        let SimPorts { host, spawner, calls, handle, .. } = ports.clone();
+    /// Opens the replica of a scheduler member, which has no store agent.
+    pub(super) fn open_member_replica(
+        &mut self,
+        host: Host,
+        id: StoreId,
+    ) -> Result<&mut StoreProcess, StartError> {
+        let StartingStore { ports, opened, lost_peers, .. } = self.open_log(host)?;
+        let process = self.open_process(&ports, id, opened, lost_peers)?;
+        Ok(self.machine(host).process.insert(process))
+    }
+
+    fn open_process(
+        &mut self,
+        ports: &SimPorts,
+        id: StoreId,
+        opened: OpenedLog,
+        lost_peers: LostPeers,
+    ) -> Result<StoreProcess, StartError> {
+        let SimPorts { host, spawner, calls, .. } = ports.clone();
         let config = &self.config;
         let machine = &mut self.machines[Self::position(host)];
         let clock = Arc::new(machine.clock.clone());
-        machine.dir.id = store.id;
+        machine.dir.id = id;
         let mut process = StoreProcess::start(ProcessOptions {
-            id: store.id,
+            id,
             options: Options { seed: machine.rng().next_u64(), ..config.options.clone() },
             engine: machine.dir.engine.clone(),
             opened,
@@ -130,7 +146,7 @@ impl SimCluster {
             maintenance_at: machine.next_maintenance(self.time.now()),
         })?;
         machine.dir.filter.set_gc_watermark(process.router.gc_watermark());
-        self.invariants.on_start(store.id, process.store.statuses());
+        self.invariants.on_start(id, process.store.statuses());
         if config.hosts_scheduler {
             process.scheduler =
                 scheduler_member::start_member(&spawner, &process.router, clock.clone(), config);
@@ -138,6 +154,15 @@ impl SimCluster {
         if let Some(etcd) = &process.etcd {
             etcd.start(&spawner, EtcdConnection { host, calls, clock: clock.clone() });
         }
+        Ok(process)
+    }
+
+    fn open_replicas(&mut self, starting: StartingStore) -> Result<(), StartError> {
+        let StartingStore { ports, scheduler, store, opened, lost_peers } = starting;
+        let process = self.open_process(&ports, store.id, opened, lost_peers)?;
+        let SimPorts { host, spawner, handle, clock, .. } = ports.clone();
+        let config = &self.config;
+        let machine = &mut self.machines[Self::position(host)];
         let agent = StoreAgent {
             scheduler: Arc::new(scheduler),
             store,
@@ -145,7 +170,7 @@ impl SimCluster {
             log: process.log.clone(),
             snapshots: process.snapshot_dir.clone(),
             queue: process.queue.clone(),
-            machine: Arc::new(MachineMonitor::new(clock)),
+            machine: Arc::new(MachineMonitor::new(Arc::new(clock))),
             disk_space: Box::new(|| Space { total: 1 << 40, free: 1 << 39 }),
             pool: Arc::new(InlinePool),
             is_draining: Arc::default(),

@@ -1,0 +1,269 @@
+//! Operator of the members, who follows the documented procedures with pauses and mistakes.
+//!
+//! Each step is repeated until it succeeds, so a cluster that has stopped serving fails the run.
+
+use std::future::ready;
+use std::time::Duration;
+
+use kiva_base::{Clock, StoreId, Timestamp};
+use kiva_control::member::{BootstrapMode, MemberCalls};
+use kiva_etcd::pb::{Caller, PutRequest};
+use kiva_scheduler::{Error, JoinRequest, RequestError};
+
+use super::process::{MemberNetwork, name};
+use super::{MACHINES, SCHEDULER_GROUP};
+use crate::sim::cluster::machine::{Directory, UNREGISTERED};
+use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
+
+/// Procedures in one run.
+const PROCEDURES: usize = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Error of a wrong clock. Timestamps may be ahead by a hundredth of it.
+const CLOCK_ERROR_MS: i64 = 3 * 3_600_000;
+
+struct MemberOperator {
+    network: MemberNetwork,
+    rng: SimRng,
+    /// Running voters, in random order.
+    voters: Vec<Host>,
+    /// Version of the key that each check writes.
+    version: i64,
+    timestamp: Timestamp,
+}
+
+/// Founds a cluster and works on it. `is_calm` says that there are no other faults.
+pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) {
+    let voters = Vec::from_iter((1..=[1, 3][rng.index(2)]).map(Host::store));
+    let mut operator = MemberOperator {
+        network,
+        rng,
+        voters: voters.clone(),
+        version: 0,
+        timestamp: Timestamp::ZERO,
+    };
+    for host in voters {
+        operator.switch_on(host).await;
+    }
+    operator.check_service().await;
+    for _ in 0..PROCEDURES {
+        operator.rng.shuffle(&mut operator.voters);
+        let spare = (1..=MACHINES).map(Host::store).find(|it| !operator.voters.contains(it));
+        match (operator.rng.index(6), operator.voters.len(), spare) {
+            (0, 3.., _) => operator.lose_power().await,
+            // A leader that hears no other clock in time goes on with its own.
+            (1, 3.., _) if is_calm => operator.elect_wrong_clock().await,
+            (0..4, _, Some(host)) => operator.add(host).await,
+            _ => operator.remove_voter().await,
+        }
+        operator.check_service().await;
+    }
+    operator.network.handle.post(|it, _| it.activity = None);
+}
+
+impl MemberOperator {
+    /// Adds a voter or a learner, which may never start, or die before its promotion.
+    async fn add(&mut self, host: Host) {
+        let is_learner = self.toss();
+        self.begin(if is_learner { "adds a learner" } else { "adds a voter" }, host);
+        let request = JoinRequest {
+            id: None,
+            name: host.to_string(),
+            peer_address: host.to_string(),
+            client_address: String::new(),
+        };
+        let address = self.voters[0].to_string();
+        let announce = async || self.network.enrol(&address, None, request.clone()).await.ok();
+        let announced = self.retry(announce).await.member;
+        self.set_learner(announced, is_learner).await;
+        self.pause().await;
+        if self.rng.happens(Probability::percent(25)) {
+            self.begin("never starts a member", host);
+            self.check_service().await;
+            return self.remove(host, announced).await;
+        }
+        self.switch_on(host).await;
+        // A member whose first answer was lost has joined once more, as a voter.
+        if self.ready(host).await == announced && is_learner {
+            self.pause().await;
+            if self.toss() {
+                self.begin("loses a learner", host);
+                self.switch_off(host).await;
+                self.check_service().await;
+                return self.remove(host, announced).await;
+            }
+            self.begin("promotes a learner", host);
+            self.set_learner(announced, false).await;
+        }
+        let id = self.ready(host).await;
+        let votes = async || {
+            let votes =
+                self.network.call_leader(&address, move |it, _| ready(Ok(it.is_voting_member(id))));
+            votes.await.ok().filter(|votes| *votes)
+        };
+        self.retry(votes).await;
+        self.voters.push(host);
+    }
+
+    async fn remove_voter(&mut self) {
+        let host = self.voters[0];
+        self.begin("removes a voter", host);
+        let id = self.ready(host).await;
+        if self.voters.len() == 1 {
+            return assert!(self.try_remove(id).await.is_none(), "the only voter was removed");
+        }
+        self.voters.remove(0);
+        self.remove(host, id).await;
+        // The others must remember the removal.
+        if self.toss() {
+            self.restart_voters().await;
+        }
+    }
+
+    /// Removes a member, and erases its machine as soon as that has succeeded.
+    async fn remove(&mut self, host: Host, id: StoreId) {
+        self.retry(async || self.try_remove(id).await).await;
+        self.switch_off(host).await;
+        self.erase(host).await;
+    }
+
+    async fn try_remove(&self, id: StoreId) -> Option<()> {
+        let address = self.voters[0].to_string();
+        let removal = self.network.call_leader(&address, move |leader, groups| async move {
+            groups.remove(&leader, id.get()).await
+        });
+        matches!(removal.await, Ok(()) | Err(Error::Rejected(RequestError::MemberNotFound(_))))
+            .then_some(())
+    }
+
+    /// Restarts all machines. One of them comes late, or with an empty directory.
+    async fn lose_power(&mut self) {
+        self.pause().await;
+        let host = self.voters.remove(0);
+        let is_late = self.toss();
+        self.begin(if is_late { "starts a member late" } else { "loses a directory" }, host);
+        self.switch_off(host).await;
+        self.restart_voters().await;
+        if is_late {
+            self.check_service().await;
+        } else {
+            self.erase(host).await;
+        }
+        self.switch_on(host).await;
+        self.voters.push(host);
+    }
+
+    async fn elect_wrong_clock(&mut self) {
+        let host = self.voters[0];
+        self.begin("sets a wrong clock", host);
+        for by_ms in [CLOCK_ERROR_MS, -CLOCK_ERROR_MS] {
+            let jump = Fault::ClockJump(host, by_ms);
+            self.network.handle.post(move |it, sim| it.groups[SCHEDULER_GROUP].inject(&jump, sim));
+            self.restart_voters().await;
+            self.check_service().await;
+        }
+    }
+
+    /// Checks that each voter serves both APIs, and that no write or timestamp was lost.
+    async fn check_service(&mut self) {
+        for host in self.voters.clone() {
+            let address = host.to_string();
+            let allocate = async || {
+                self.network
+                    .call_leader(&address, |it, _| async move { it.timestamps(1).await })
+                    .await
+                    .ok()
+            };
+            let timestamp = self.retry(allocate).await;
+            let ahead_ms = timestamp.physical_ms().saturating_sub(self.network.clock.wall_ms());
+            assert!(timestamp > self.timestamp, "a timestamp went back");
+            assert!(ahead_ms < CLOCK_ERROR_MS.unsigned_abs() / 100, "timestamps jumped ahead");
+            self.timestamp = timestamp;
+
+            let put = async || {
+                let request = PutRequest { key: "key".into(), prev_kv: true, ..Default::default() };
+                self.network
+                    .call(host, |it| async { it.etcd?.put(&Caller::default(), request).await.ok() })
+                    .await
+            };
+            let previous = self.retry(put).await.prev_kv.map_or(0, |it| it.version);
+            assert!(previous >= self.version, "{host} has lost a write");
+            self.version = previous + 1;
+        }
+    }
+
+    async fn set_learner(&self, id: StoreId, is_learner: bool) {
+        let set = async || {
+            let call = self.network.call(self.voters[0], move |it| async move {
+                it.etcd.and(it.groups)?.set_learner(id.get(), is_learner).await.ok()
+            });
+            call.await
+        };
+        self.retry(set).await;
+    }
+
+    /// Waits until a member is ready, and returns its id.
+    async fn ready(&self, host: Host) -> StoreId {
+        self.retry(async || self.network.call(host, |it| ready(it.etcd)).await).await.id()
+    }
+
+    /// Starts a member with the other voters as its `--initial-cluster`.
+    async fn switch_on(&self, host: Host) {
+        let others = self.voters.iter().filter(|it| **it != host);
+        let mode =
+            BootstrapMode::InitialCluster(others.map(|it| (name(*it), it.to_string())).collect());
+        let start = self.network.handle.run(move |it, sim| {
+            it.services.insert(host, mode);
+            it.start(host, sim);
+        });
+        start.await;
+    }
+
+    async fn switch_off(&self, host: Host) {
+        let stop = self.network.handle.run(move |it, sim| {
+            it.services.remove(&host);
+            it.inject(&Fault::StopProcess(host, StopMode::PowerLoss), sim);
+        });
+        stop.await;
+    }
+
+    async fn restart_voters(&self) {
+        for host in &self.voters {
+            self.switch_off(*host).await;
+            self.switch_on(*host).await;
+        }
+    }
+
+    async fn erase(&self, host: Host) {
+        let erase = self.network.handle.run(move |it, _| {
+            for machine in it.groups.iter_mut().map(|group| group.machine(host)) {
+                machine.dir = Directory::empty(UNREGISTERED, &machine.clock);
+            }
+        });
+        erase.await;
+    }
+
+    fn begin(&self, procedure: &'static str, host: Host) {
+        self.network.handle.post(move |it, sim| {
+            sim.trace.record(sim.time.now(), host, format_args!("the operator {procedure}"));
+            it.groups[SCHEDULER_GROUP].count(procedure, 1);
+            it.activity = Some(format!("{procedure}: {host}"));
+        });
+    }
+
+    async fn retry<T>(&self, attempt: impl AsyncFn() -> Option<T>) -> T {
+        loop {
+            match attempt().await {
+                Some(answer) => return answer,
+                None => self.network.clock.sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    async fn pause(&mut self) {
+        self.network.clock.sleep(Duration::from_millis(self.rng.number(0..4_000))).await;
+    }
+
+    fn toss(&mut self) -> bool {
+        self.rng.happens(Probability::percent(50))
+    }
+}
