@@ -111,7 +111,6 @@ pub struct MessageCounts {
 pub struct SimNetwork<M> {
     rng: SimRng,
     default_conditions: LinkConditions,
-    overrides: BTreeMap<(Host, Host), LinkConditions>,
     blocked: BTreeSet<(Host, Host)>,
     /// Messages by due time, then by a random tie-breaker, then by sequence number.
     in_flight: BTreeMap<(Moment, u64, u64), Delivery<M>>,
@@ -127,7 +126,6 @@ impl<M: Clone> SimNetwork<M> {
         Self {
             rng,
             default_conditions,
-            overrides: BTreeMap::new(),
             blocked: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             last_in_order: BTreeMap::new(),
@@ -136,17 +134,9 @@ impl<M: Clone> SimNetwork<M> {
         }
     }
 
-    /// Changes all links without an override.
+    /// Changes all links.
     pub fn set_default_conditions(&mut self, link: LinkConditions) {
         self.default_conditions = link;
-    }
-
-    /// Overrides the conditions in one direction between two hosts; `None` removes the override.
-    pub fn set_link(&mut self, from: Host, to: Host, link: Option<LinkConditions>) {
-        match link {
-            Some(link) => self.overrides.insert((from, to), link),
-            None => self.overrides.remove(&(from, to)),
-        };
     }
 
     /// Blocks traffic from `from` to `to`. The other direction is unchanged.
@@ -177,7 +167,7 @@ impl<M: Clone> SimNetwork<M> {
     /// Sends a message.
     pub fn send(&mut self, now: Moment, from: Host, to: Host, message: M) {
         self.counts.sent += 1;
-        let link = self.overrides.get(&(from, to)).unwrap_or(&self.default_conditions).clone();
+        let link = self.default_conditions.clone();
         // Drawn in any case, so that blocking a link does not change later draws.
         let is_lost = self.rng.happens(link.loss);
         let is_duplicated = self.rng.happens(link.duplication);
