@@ -5,12 +5,18 @@
 
 mod background;
 mod config;
+mod error;
+mod forward;
+mod front;
 mod host;
 mod http;
 pub mod limits;
-pub mod service;
+#[cfg(feature = "etcd")]
+mod service;
 mod start;
 
 pub use config::EtcdConfig;
+pub use error::status;
+pub use front::{ClientFront, PeerFront};
 pub use host::{ETCD_VERSION, EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace};
 pub use start::{EtcdStartError, RunningEtcd};

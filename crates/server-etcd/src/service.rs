@@ -3,13 +3,12 @@
 mod audit;
 mod auth;
 mod cluster;
-mod forward;
-mod front;
-mod gateway;
+pub(crate) mod gateway;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod routes;
 mod watch;
 
 use std::sync::Arc;
@@ -24,10 +23,10 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::error::{Served, respond, status};
 use crate::host::{EtcdGroup, EtcdHandle};
 
-pub(crate) use forward::{GrpcLeaderPort, peer_service};
-pub use front::{ClientFront, PeerFront};
+pub(crate) use routes::EtcdApi;
 
 /// Metadata of a request that is to fail without a leader.
 const REQUIRES_LEADER: &str = "hasleader";
@@ -39,9 +38,6 @@ const CERTIFICATE_USER: &str = "kiva-certificate-user";
 /// Metadata that the front sets for a user of the cluster who is no administrator.
 const RESTRICTED: &str = "kiva-restricted";
 
-/// Result of a method.
-type Served<T> = Result<Response<T>, Status>;
-
 /// All services on one runtime.
 #[derive(Clone)]
 struct EtcdService {
@@ -49,15 +45,6 @@ struct EtcdService {
     group: Arc<EtcdGroup>,
     member: Arc<EtcdMember>,
     wakeups: WakeBatch,
-}
-
-/// Converts an error, with its exact text.
-pub fn status(error: EtcdError) -> Status {
-    Status::new(error.code.into(), error.text)
-}
-
-fn respond<T>(result: EtcdResult<T>) -> Served<T> {
-    result.map(Response::new).map_err(status)
 }
 
 impl EtcdService {

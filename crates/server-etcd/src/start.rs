@@ -40,11 +40,12 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::config::EtcdConfig;
+use crate::forward::{GrpcLeaderPort, peer_service};
+use crate::front::ClientFront;
 use crate::host::{EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
 use crate::limits::{
     ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
 };
-use crate::service::{ClientFront, GrpcLeaderPort, peer_service};
 use crate::{background, http};
 
 /// Reasons why a member cannot serve etcd's API.

@@ -23,12 +23,12 @@ use serde_json::{Deserializer, Serializer, Value, json};
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-use super::ClientFront;
+use super::EtcdApi;
 
-pub(super) use kiva_server_rpc::grpc::gateway::method;
+pub(crate) use kiva_server_rpc::grpc::gateway::method;
 
-pub(super) async fn serve(
-    front: &ClientFront,
+pub(crate) async fn serve(
+    api: &EtcdApi,
     method: MethodDescriptor,
     request: Request<Body>,
 ) -> Response {
@@ -39,14 +39,14 @@ pub(super) async fn serve(
         )
             .into_response();
     }
-    match call(front, method, request).await {
+    match call(api, method, request).await {
         Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
         Err(status) => (http_status(status.code()), Json(error_json(&status))).into_response(),
     }
 }
 
 async fn call(
-    front: &ClientFront,
+    api: &EtcdApi,
     method: MethodDescriptor,
     request: Request<Body>,
 ) -> Result<Body, Status> {
@@ -57,7 +57,7 @@ async fn call(
         chunks: body.into_data_stream(),
         buffer: Vec::new(),
         scanner: ObjectScanner::default(),
-        size_max: 2 * front.message_size_max(),
+        size_max: 2 * api.message_size_max(),
         message: method.input(),
         memory,
     };
@@ -86,7 +86,7 @@ async fn call(
             call = call.header(name, value);
         }
     }
-    let response = front.call(call.body(Body::from_stream(frames)).map_err(invalid)?).await;
+    let response = api.call(call.body(Body::from_stream(frames)).map_err(invalid)?).await;
     if let Some(refusal) = Status::from_header_map(response.headers()) {
         return Err(refusal);
     }

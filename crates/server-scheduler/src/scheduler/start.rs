@@ -25,7 +25,7 @@ use kiva_raftstore::options::Options;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::replica::is_member_region;
-use kiva_server_etcd::service::{ClientFront, PeerFront};
+use kiva_server_etcd::{ClientFront, PeerFront};
 use kiva_server_etcd::{EtcdHandle, EtcdHost, EtcdPlace, RunningEtcd};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;

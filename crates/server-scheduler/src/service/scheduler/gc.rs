@@ -10,7 +10,7 @@ use kiva_base::Timestamp;
 use kiva_proto::pdpb::{GcBarrierInfo, GcState, GlobalGcBarrierInfo, KeyspaceScope};
 use kiva_scheduler::gc::{GC_WORKER, GcBarrier};
 use kiva_scheduler::{RequestError, SafePointAdvance};
-use kiva_server_etcd::service::status;
+use kiva_server_etcd::status;
 use kiva_server_rpc::access::{self, Caller};
 use tonic::{Extensions, Request, Status};
 

@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use kiva_etcd::keys::prefix;
 use kiva_etcd::pb::{self as etcd, Caller};
 use kiva_proto::pdpb::*;
-use kiva_server_etcd::service::status;
+use kiva_server_etcd::status;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::codegen::BoxStream;

@@ -13,7 +13,7 @@ use kiva_etcd::watch::WatchStream;
 use kiva_etcd::{EtcdError, EtcdMember, EtcdResult};
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorage;
 use kiva_proto::meta_storagepb::*;
-use kiva_server_etcd::service::status;
+use kiva_server_etcd::status;
 use tokio::time::timeout;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};

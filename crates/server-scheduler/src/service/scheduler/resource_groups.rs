@@ -16,7 +16,7 @@ use kiva_etcd::pb::{self as etcd, Caller, Operation};
 use kiva_proto::resource_manager::resource_manager_server::ResourceManager;
 use kiva_proto::resource_manager::*;
 use kiva_scheduler::quota::{self, TokenRequest};
-use kiva_server_etcd::service::status;
+use kiva_server_etcd::status;
 use prost::Message;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};

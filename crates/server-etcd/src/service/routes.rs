@@ -1,15 +1,10 @@
-//! Routes requests for etcd's API to its services, before a port forwards anything to the
-//! scheduler's leader.
+//! Routes of etcd's gRPC services and of their JSON gateway.
 
-use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
-use axum::Router;
 use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderValue, Request, Response};
-use futures_util::future::BoxFuture;
+use axum::http::{HeaderValue, Request, Response};
 use futures_util::stream;
 use kiva_etcd::limits::REQUEST_TIMEOUT;
 use kiva_etcd::{EncodedList, EtcdError};
@@ -24,32 +19,22 @@ use kiva_proto::v3electionpb::election_server::ElectionServer;
 use kiva_proto::v3lockpb::lock_server::LockServer;
 use kiva_server_rpc::access::Caller;
 use kiva_server_rpc::call_memory::BufferedBytes;
-use kiva_server_rpc::grpc::is_grpc;
 use kiva_server_rpc::grpc_message;
-use kiva_server_rpc::monitor::log_level;
-use kiva_server_rpc::runtime::{FrontService, spawn};
+use kiva_server_rpc::runtime::spawn;
 use kiva_server_rpc::wake_batch::WakeBatch;
-use kiva_server_transport::network::GROUP_HEADER;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
-use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, gateway, status};
+use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, status};
 use crate::host::EtcdHandle;
-use crate::http;
 use crate::limits::ETCD_REQUEST_SLACK;
 
-/// Beginnings of the paths that a scheduler's port leaves to etcd's API. `/health` is not among
-/// them: the scheduler has its own.
-const PATHS: [&str; 7] =
-    ["/etcdserverpb.", "/v3", "/version", "/livez", "/ready", "/metrics", "/log-level"];
-
-/// Client port on one runtime.
-pub struct ClientFront {
+/// etcd's API on one runtime.
+pub(crate) struct EtcdApi {
     host: EtcdHandle,
     wakeups: WakeBatch,
-    http: Router,
     grpc: OnceLock<EtcdRoutes>,
 }
 
@@ -59,18 +44,17 @@ struct EtcdRoutes {
     others: Routes,
 }
 
-impl ClientFront {
-    /// Creates the front on the current runtime.
-    pub fn start(host: EtcdHandle) -> Arc<Self> {
+impl EtcdApi {
+    /// Creates the API on the current runtime.
+    pub(crate) fn start(host: EtcdHandle) -> Self {
         let wakeups = WakeBatch::default();
         spawn(host.stop.supervisor().task("the delivery of answers", wakeups.driver()));
-        let http = if host.config.is_standalone() {
-            // Everything else that changes such a member is subject to etcd's users and roles.
-            http::routes(host.clone())
-        } else {
-            http::routes(host.clone()).merge(log_level::routes())
-        };
-        Arc::new(Self { http, host, wakeups, grpc: OnceLock::new() })
+        Self { host, wakeups, grpc: OnceLock::new() }
+    }
+
+    /// Serves a gRPC call on a connection's task.
+    pub(crate) async fn serve_grpc(&self, request: Request<Body>) -> Response<Body> {
+        self.wakeups.wait_for(pin!(self.call(request))).await.map(Body::new)
     }
 
     /// Returns the size limit of a message.
@@ -145,54 +129,6 @@ impl ClientFront {
                 .add_service(LockServer::new(service.clone()).max_decoding_message_size(limit))
                 .add_service(ElectionServer::new(service.clone()).max_decoding_message_size(limit))
                 .prepare(),
-        })
-    }
-}
-
-impl FrontService for ClientFront {
-    fn claims(&self, path: &str, _: &HeaderMap) -> bool {
-        self.host.config.is_standalone() || PATHS.iter().any(|start| path.starts_with(start))
-    }
-
-    fn serve(
-        self: Arc<Self>,
-        request: Request<Body>,
-    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        if request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return Box::pin(async move {
-                Ok(self.wakeups.wait_for(pin!(self.call(request))).await.map(Body::new))
-            });
-        }
-        match gateway::method(request.uri().path()) {
-            Some(method) => {
-                Box::pin(async move { Ok(gateway::serve(&self, method, request).await) })
-            }
-            None => Box::pin(self.http.clone().call(request)),
-        }
-    }
-}
-
-/// Peer port: Raft messages of the group, and forwarded commands.
-pub struct PeerFront(pub EtcdHandle);
-
-impl FrontService for PeerFront {
-    fn claims(&self, path: &str, headers: &HeaderMap) -> bool {
-        path.starts_with("/kivaetcdpb.") || headers.contains_key(GROUP_HEADER)
-    }
-
-    fn serve(
-        self: Arc<Self>,
-        request: Request<Body>,
-    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        Box::pin(async move {
-            let group = match self.0.group.get() {
-                Some(group) => Ok(group),
-                None => timeout(kiva_server_transport::limits::LINK_TIMEOUT, self.0.opened()).await,
-            };
-            match group {
-                Ok(group) => group.peers.clone().call(request).await,
-                Err(_) => Ok(status(EtcdError::NO_LEADER).into_http()),
-            }
         })
     }
 }

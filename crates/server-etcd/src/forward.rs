@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{ConnectError, Request};
 
-use super::{Served, respond};
+use crate::error::{Served, respond};
 use crate::host::EtcdPlace;
 
 /// Returns the services for the other members.
