@@ -160,6 +160,8 @@ pub struct PeerStatus {
     pub is_installing: bool,
     /// True while the removed peer's data is being deleted.
     pub is_destroying: bool,
+    /// True while a crash could undo the removal of another peer.
+    pub has_unsaved_removal: bool,
 }
 
 /// Work to do once a log write is durable.

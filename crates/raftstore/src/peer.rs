@@ -428,6 +428,7 @@ impl PeerFsm {
             state: self.hot.state,
             is_installing: self.is_installing(),
             is_destroying: self.is_destroying(),
+            has_unsaved_removal: self.removals.are_pending(),
         }
     }
 

@@ -15,7 +15,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::select;
+use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Peer, PeerRole, StoreId};
+use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::router::Router;
 use tracing::{info, warn};
@@ -52,6 +54,11 @@ pub trait LeaderObserver: Send + Sync {
     /// Returns false while a member has to stay a learner even if it has caught up.
     fn may_vote(&self, _member: StoreId) -> bool {
         true
+    }
+
+    /// Returns true while a removed member has to keep its peer, without which it cannot restart.
+    fn needs(&self, _member: StoreId) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
     }
 }
 
@@ -179,7 +186,7 @@ impl LeaderLoop {
     }
 
     /// Updates the progress of the members, and makes the region's peers match the list. Returns
-    /// true if a peer has changed.
+    /// true while changes are under way.
     async fn update_members(&self, scheduler: &Scheduler, observer: &dyn LeaderObserver) -> bool {
         let Some(status) = self.router.inspect(REGION).await else { return false };
         let Some(record) = status.record.as_ref().filter(|it| !it.membership.is_joint()) else {
@@ -189,6 +196,16 @@ impl LeaderLoop {
         progress.caught_up.retain(|id| progress.voters.contains(id) || observer.may_vote(*id));
         let change = scheduler.on_member_progress(&record.region, &progress);
         let Some(change) = change else { return false };
+        if let AdminCommand::ChangePeers(changes) = &change
+            && let [PeerChange::Remove(peer)] = changes[..]
+            && observer.needs(peer.store).await
+        {
+            // A leader that is leaving as well may never learn that the need has ended.
+            if scheduler.member(progress.leader.get()).is_err() {
+                self.transfer_leadership().await;
+            }
+            return true;
+        }
         info!(?change, "changing the peers of the scheduler's region");
         let changed = self.router.admin(REGION, record.region.epoch, change).await;
         if let Err(error) = &changed {

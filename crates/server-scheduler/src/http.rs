@@ -187,7 +187,7 @@ async fn members(State(service): State<SchedulerService>) -> Json<Value> {
 }
 
 async fn remove_member(State(service): State<SchedulerService>, Path(id): Path<u64>) -> HttpResult {
-    service.scheduler().remove_member(id).await?;
+    service.etcd.groups().remove(service.scheduler(), id).await?;
     Ok(Json("The member is removed.".into()))
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use futures_util::{FutureExt, select_biased};
 use kiva_api::placement::{ClusterNode, VersionReport};
+use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterVersion, StoreId};
 use kiva_kv::BlockingPool;
 use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
@@ -214,6 +215,10 @@ impl LeaderObserver for LeaderWatch<'_> {
 
     fn send_instruction(&self, instruction: Instruction) {
         self.services.send_instruction(instruction);
+    }
+
+    fn needs(&self, member: StoreId) -> BoxFuture<'_, bool> {
+        Box::pin(self.groups.etcd_needs(member))
     }
 
     fn may_vote(&self, member: StoreId) -> bool {

@@ -3,18 +3,22 @@
 //! etcd's group is founded once, also in a cluster from before it existed: the leader of the
 //! scheduler records itself as the founder and starts as the only voter. All others start empty,
 //! and are added by the leader of the group.
+//!
+//! A member gains its vote in etcd's group first, and leaves that group first. So it can always
+//! restart while either group needs its vote.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kiva_api::placement::ClusterNode;
+use kiva_base::clock::with_timeout;
 use kiva_base::{
     Clock, ClusterVersion, Epoch, Feature, KeyRange, Peer, PeerId, PeerRole, Region, StoreId,
 };
 use kiva_engine::{EngineError, WriteBatch};
 use kiva_etcd::auth::INTERNAL;
-use kiva_etcd::limits::{RETRY_INTERVAL, TICK};
+use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
 use kiva_etcd::pb::{self, Op};
 use kiva_etcd::{EtcdMember, EtcdResult, REGION};
 use kiva_raftstore::meta::save_initial_region;
@@ -25,7 +29,7 @@ use kiva_scheduler::members::MemberProgress;
 use kiva_scheduler::replica::{self, LeaderReplica};
 use kiva_scheduler::state::{ETCD_FOUNDER, load_members, load_version};
 use kiva_scheduler::storage::RecordStorage;
-use kiva_scheduler::{Error, JoinRequest, Member, RequestError, Scheduler};
+use kiva_scheduler::{Error, JoinRequest, LeadershipLost, Member, RequestError, Scheduler};
 
 use crate::limits::ETCD_LEADERLESS_MAX;
 
@@ -58,6 +62,13 @@ impl MemberGroups {
         request: JoinRequest,
         binary: Option<ClusterVersion>,
     ) -> Result<Member, Error> {
+        // A refusal would stop the process.
+        if let Some(id) = request.id
+            && leader.member(id.get()).is_err()
+            && self.needs(id).await
+        {
+            return Err(LeadershipLost.into());
+        }
         // An announcement comes from an administrator, not from the binary of the member.
         if !request.client_address.is_empty() {
             leader.admit_node(request.id.map(ClusterNode::Member), binary).await?;
@@ -65,7 +76,8 @@ impl MemberGroups {
         leader.join_member(request).await
     }
 
-    /// Removes a member, as the scheduler's leader.
+    /// Removes a member, as the scheduler's leader. Once that has succeeded, or has not found the
+    /// member, it may be switched off.
     pub async fn remove(&self, leader: &Scheduler, member: u64) -> Result<(), Error> {
         // Earlier versions have let learners of etcd's group vote in the scheduler's.
         if let [id] = self.etcd_voters()[..]
@@ -73,7 +85,31 @@ impl MemberGroups {
         {
             return Err(RequestError::MemberRequired { id, active: 0, others: 0 }.into());
         }
-        leader.remove_member(member).await
+        let removed = leader.remove_member(member).await;
+        if let Ok(()) | Err(Error::Rejected(RequestError::MemberNotFound(_))) = removed
+            && let Some(id) = StoreId::new(member)
+        {
+            let left = async {
+                while self.needs(id).await {
+                    self.clock.sleep(RETRY_INTERVAL).await;
+                }
+            };
+            // The outcome is unknown, as after a change of the leader, and callers try again.
+            with_timeout(&*self.clock, REQUEST_TIMEOUT, left).await.ok_or(LeadershipLost)?;
+        }
+        removed
+    }
+
+    async fn needs(&self, member: StoreId) -> bool {
+        has_peer(&self.scheduler, member).await || self.etcd_needs(member).await
+    }
+
+    /// Returns true unless etcd's group is known to do without a member.
+    pub(super) async fn etcd_needs(&self, member: StoreId) -> bool {
+        match self.etcd.get() {
+            Some(etcd) => has_peer(etcd.router(), member).await,
+            None => !self.awaits_upgrade(),
+        }
     }
 
     /// Lets a member vote in the scheduler's group once it does in etcd's. A learner of that group
@@ -82,7 +118,7 @@ impl MemberGroups {
         self.awaits_upgrade() || self.etcd_voters().contains(&member)
     }
 
-    /// Waits until etcd's group has removed this member, for which it may need its vote or data.
+    /// Waits until etcd's group has removed this member, which leaders of earlier versions do not.
     pub(super) async fn leave(&self) {
         let Some(etcd) = self.etcd.get() else { return };
         let mut last_led = self.clock.now();
@@ -248,4 +284,13 @@ fn voters(router: &Router) -> Vec<StoreId> {
     let info = router.read_delegate(REGION).map(|it| it.info());
     let peers = info.iter().flat_map(|it| &it.region.peers);
     peers.filter(|peer| peer.role == PeerRole::Voter).map(|peer| peer.store).collect()
+}
+
+/// Returns true unless the local replica knows that a group has durably removed a member.
+async fn has_peer(router: &Router, member: StoreId) -> bool {
+    let Some(status) = router.inspect(REGION).await else {
+        // A replica is destroyed only after its own removal is durable.
+        return member != router.store() || router.read_delegate(REGION).is_some();
+    };
+    status.has_unsaved_removal || status.record.is_none_or(|it| it.region.peer_on(member).is_some())
 }

@@ -43,6 +43,10 @@ pub(super) struct Removals {
 }
 
 impl Removals {
+    pub(super) fn are_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Adds the peers that the entry at `index` removed.
     pub(super) fn add(&mut self, index: Index, removed: Vec<Peer>) {
         if !removed.is_empty() {

@@ -62,18 +62,6 @@ impl cluster_server::Cluster for EtcdService {
             .remove_member(kivapb::RemoveMemberRequest { header, member_id })
             .await?;
         check(removed.into_inner().header).map_err(|_| status(EtcdError::NOT_ENOUGH_MEMBERS))?;
-        // The caller may switch the member off next, so the group should not need it any more.
-        let is_peer = || {
-            self.member
-                .peer()
-                .is_some_and(|it| it.region.peers.iter().any(|peer| peer.store.get() == member_id))
-        };
-        let left = async {
-            while is_peer() {
-                sleep(RETRY_INTERVAL).await;
-            }
-        };
-        timeout(REQUEST_TIMEOUT, left).await.map_err(|_| status(EtcdError::TIMEOUT))?;
         respond(Ok(MemberRemoveResponse { header: self.header(&view), members }))
     }
 

@@ -108,7 +108,7 @@ pub struct SchedulerService {
     leader_id: StoreId,
     leader_streams: LeaderStreams,
     /// Keeps the pairs that clients share.
-    pub(super) etcd: EtcdHandle,
+    pub(crate) etcd: EtcdHandle,
     dialer: Dialer,
     /// Version of PD and TiKV that is reported for all members and stores.
     pub(crate) reported_version: Arc<str>,
