@@ -38,8 +38,8 @@
 //!
 //! ## Features
 //!
-//! `default-features = false` leaves out `sql`, the coprocessor that only TiDB needs. Backups and
-//! S3 are never part of this crate.
+//! `default-features = false` leaves out `sql`, the coprocessor, and `etcd`, the services of etcd's
+//! API. TiDB needs both. Backups and S3 are never part of this crate.
 //!
 //! ## Limitations
 //!
