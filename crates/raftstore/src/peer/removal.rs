@@ -36,6 +36,9 @@ pub(super) struct Removals {
     /// Removed peers that are not notified yet, by the index of their removal.
     pending: VecDeque<(Index, Vec<Peer>)>,
     is_saving: bool,
+    /// True after a membership change. An idle group would never save its commit index, and a
+    /// restarted peer would not count the vote of a new voter.
+    has_unsaved_change: bool,
     /// Tick at which a removed peer sends its commit index again.
     next_announcement_at: u64,
     /// Replies to follower reads that would disclose the commit index too early.
@@ -49,6 +52,7 @@ impl Removals {
 
     /// Adds the peers that the entry at `index` removed.
     pub(super) fn add(&mut self, index: Index, removed: Vec<Peer>) {
+        self.has_unsaved_change = true;
         if !removed.is_empty() {
             self.pending.push_back((index, removed));
         }
@@ -112,12 +116,14 @@ impl PeerFsm {
         }
     }
 
-    /// Saves the commit index if a removal waits for it.
+    /// Saves the commit index after a membership change.
     pub(super) fn save_commit_index(&mut self, out: &mut Outbox) {
-        let is_waiting = !self.removals.pending.is_empty() && !self.removals.is_saving;
+        let is_waiting = (self.removals.has_unsaved_change || self.removals.are_pending())
+            && !self.removals.is_saving;
         if !is_waiting || matches!(self.hot.phase, PeerPhase::InstallingSnapshot(_)) {
             return;
         }
+        self.removals.has_unsaved_change = false;
         // The node has no pending writes at the end of an iteration, so this differs from the log
         // in the commit index only.
         let hard_state = self.node.status().hard_state;
