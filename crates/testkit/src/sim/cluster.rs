@@ -625,23 +625,31 @@ impl SimCluster {
             let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
             replies.push_back((host, client, call, reply));
         };
-        let task =
-            if self.rng.happens(self.config.task_stalls) {
-                self.count("stalled tasks", 1);
-                // By chance alone, a replica is hardly ever deleted within a stall.
-                if replica_read && self.config.changes_members {
-                    self.placement.remove_peer(region, peer);
-                }
-                let wake = [1, 1, 2, 3][self.rng.index(4)];
-                // A caller waits for a second, so only shorter stalls can show a wrong answer.
+        // By chance alone, a replica is hardly ever deleted while one of its reads stalls.
+        let is_ambushed = replica_read
+            && !is_command
+            && self.config.changes_members
+            && !self.config.task_stalls.is_never()
+            && self.rng.happens(Probability::percent(20));
+        let stall_at = if is_ambushed {
+            self.placement.remove_peer(region, peer);
+            Some((1, 950))
+        } else {
+            // A caller waits for a second, so only shorter stalls can show a wrong answer.
+            self.rng.happens(self.config.task_stalls).then(|| {
                 let longest_ms = [1_000, 1_000, 5_000][self.rng.index(3)];
-                let delay = Duration::from_millis(self.rng.number(300..longest_ms));
-                let clock = self.clock.clone();
-                sim.executor
-                    .start(host, "request", async move { stall(work, wake, delay, &clock).await })
-            } else {
-                sim.executor.start(host, "request", work)
-            };
+                ([1, 1, 2, 3][self.rng.index(4)], self.rng.number(300..longest_ms))
+            })
+        };
+        let task = if let Some((wake, delay_ms)) = stall_at {
+            self.count("stalled tasks", 1);
+            let clock = self.clock.clone();
+            let stalled =
+                async move { stall(work, wake, Duration::from_millis(delay_ms), &clock).await };
+            sim.executor.start(host, "request", stalled)
+        } else {
+            sim.executor.start(host, "request", work)
+        };
         if self.rng.happens(self.config.disconnects) {
             let at = self.time.now() + crash_injection::log_uniform_delay(&mut self.rng, 18);
             self.disconnects.insert((at, task), (host, call));

@@ -44,6 +44,18 @@ impl MemberCluster {
     pub(super) fn new(sim: &mut SimContext, config: SimConfig) -> Self {
         let group = |tick, etcd| {
             let Options { log_entries_max, flaws, .. } = config.options;
+            // Every change of voters is checked as well, which would mask this bug.
+            #[cfg(feature = "seeded-bugs")]
+            let flaws = if config
+                .scheduler_flaws
+                .has(kiva_scheduler::flaw::SchedulerFlaw::UnstartedLearnerPromoted)
+            {
+                kiva_raftstore::flaw::StoreFlaws::one(
+                    kiva_raftstore::flaw::StoreFlaw::VotersUnchecked,
+                )
+            } else {
+                flaws
+            };
             let config = SimConfig {
                 stores: MACHINES,
                 options: Options { log_entries_max, flaws, ..Options::single_region(tick, 0) },
