@@ -46,7 +46,7 @@ mod tests;
 pub use cluster::{decode_labels, decode_regions, decode_timestamps, encode_labels};
 pub use details::{SLOW_SCORE, SLOW_SCORE_MAX};
 pub use error::{
-    decode_key_error, decode_lock, decode_region_error, encode_key_error, encode_lock,
+    decode_key_error, decode_lock, decode_region_error, decode_wait, encode_key_error, encode_lock,
     encode_region_error, encode_wait,
 };
 pub use invalid::{UNKNOWN, WireError, invalid};

@@ -17,6 +17,8 @@
 //! | [`codec`] | order-preserving encodings of numbers and byte strings |
 //! | [`clock`] | the only source of time and of timers |
 //! | [`map`] | hash maps with a deterministic order |
+//! | [`split_mix`] | seeded random numbers |
+//! | [`fixtures`] | peers and regions for tests |
 //! | [`flaw`] | seeded bugs for tests |
 
 pub mod address;
@@ -26,11 +28,13 @@ pub mod codec;
 pub mod deadlock;
 mod disk_full;
 pub mod error;
+pub mod fixtures;
 pub mod flaw;
 pub mod id;
 pub mod key;
 pub mod map;
 pub mod region;
+pub mod split_mix;
 pub mod timestamp;
 pub mod version;
 

@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kiva_base::Moment;
+use kiva_base::{Moment, split_mix};
 
 use crate::error::{GaveUp, RetryCause};
 use crate::limits::{
@@ -130,11 +130,7 @@ impl Jitter {
     }
 
     fn next(&self) -> u64 {
-        const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-        let mut z = self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP);
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        split_mix::next(&mut self.0.fetch_add(split_mix::STEP, Ordering::Relaxed))
     }
 
     /// Returns a random index below `count`; zero if `count` is zero.

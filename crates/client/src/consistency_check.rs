@@ -149,7 +149,7 @@ fn compare_digests(answers: &[ReplicaAnswer]) -> ComparisonVerdict {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, KeyRange, PeerId, PeerRole, RaftTerm, Region};
+    use kiva_base::{Epoch, PeerId, PeerRole, RaftTerm, fixtures};
 
     use super::*;
 
@@ -157,12 +157,7 @@ mod tests {
         let (id, on) = (PeerId::new(store + 100).unwrap(), StoreId::new(store).unwrap());
         let peer = Peer { id, store: on, role: PeerRole::Voter };
         let digest = digest.map_err(str::to_owned).map(|(index, hash)| ReplicaDigest {
-            region: Region {
-                id: RegionId::new(2).unwrap(),
-                range: KeyRange::ALL,
-                epoch: Epoch::FIRST,
-                peers: Vec::new(),
-            },
+            region: fixtures::region(2, "", "", Epoch::FIRST, Vec::new()),
             applied: (RaftTerm(5), index),
             families: vec![ColumnFamilyDigest {
                 family: "default".into(),

@@ -294,7 +294,7 @@ pub(crate) fn recovery_action(error: &RegionError) -> RecoveryAction<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, KeyRange, PeerId, PeerRole, RegionId};
+    use kiva_base::{Epoch, PeerId, PeerRole, fixtures};
 
     use super::*;
     use crate::rpc::StoreStatus;
@@ -303,12 +303,7 @@ mod tests {
         let store = StoreId::new(1).expect("not zero");
         let leader = Peer { id: PeerId::new(id).expect("not zero"), store, role: PeerRole::Voter };
         Arc::new(Route {
-            region: Region {
-                id: RegionId::new(id).expect("not zero"),
-                range: KeyRange::new(start, end).expect("test ranges run forward"),
-                epoch: Epoch { conf_ver: 1, version },
-                peers: vec![leader],
-            },
+            region: fixtures::region(id, start, end, Epoch { conf_ver: 1, version }, vec![leader]),
             leader,
             store: Arc::new(StoreInfo {
                 id: store,

@@ -254,11 +254,7 @@ impl SchedulerClient {
         keys: &[Key],
         mode: KeyMode,
     ) -> Result<Vec<RegionId>, SchedulerError> {
-        let codec = match mode {
-            KeyMode::Raw => &self.core.raw,
-            KeyMode::Txn => &self.core.txn,
-        };
-        let keys: Vec<_> = keys.iter().map(|key| codec.boundary(&codec.wire(key))).collect();
+        let keys: Vec<_> = keys.iter().map(|key| self.boundary_at(key, mode)).collect();
         let mut region_ids = Vec::new();
         for _ in 0..SPLIT_ATTEMPTS_MAX {
             region_ids = self.call(|scheduler| scheduler.split(keys.clone())).await?;
@@ -275,11 +271,7 @@ impl SchedulerClient {
         key: &Key,
         mode: KeyMode,
     ) -> Result<Option<RegionInfo>, SchedulerError> {
-        let codec = match mode {
-            KeyMode::Raw => &self.core.raw,
-            KeyMode::Txn => &self.core.txn,
-        };
-        let boundary = codec.boundary(&codec.wire(key));
+        let boundary = self.boundary_at(key, mode);
         self.call(|scheduler| scheduler.region_by_key(boundary.clone())).await
     }
 

@@ -4,7 +4,7 @@
 //! [`Engine`] is the only interface between Kiva and its local storage. It is object-safe and
 //! small, so that no type above has an engine parameter. [`memory`] is a map of versions with a
 //! visible and a durable state, for tests and the simulator; [`tree`] is the durable LSM tree. Both
-//! pass the same suite, `tests/contract`.
+//! pass the same suite, `tests/engines/contract`.
 //!
 //! Invariants:
 //!

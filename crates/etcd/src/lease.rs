@@ -102,7 +102,7 @@ impl EtcdMember {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Executes a command on this member, which takes itself for the leader.
+    /// Executes a command on this member, which assumes that it is the leader.
     pub(crate) fn execute_here(&self, command: Command) -> impl Future<Output = EtcdResult<Reply>> {
         let Command { caller: Some(_), op: Some(Op::LeaseKeepAlive(lease)) } = command else {
             return Either::Left(self.local.push(command));

@@ -26,13 +26,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{PutPair, RawBatchPut, RawGet};
-use kiva_base::{
-    Clock, Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId,
-    StoreId,
-};
+use kiva_base::{Clock, Epoch, Key, ManualClock, Moment, RegionId, StoreId, fixtures};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
-use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Executor};
+use kiva_kv::InlinePool;
+use kiva_kv::{ApiVersion, CommandContext, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -49,14 +47,6 @@ const FIRST_ID: u64 = 2;
 
 fn key(number: u64) -> Key {
     Key(format!("key-{number:012}").into())
-}
-
-struct InlinePool;
-
-impl BlockingPool for InlinePool {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
 }
 
 struct BenchStore {
@@ -83,16 +73,10 @@ impl BenchStore {
             index => key(index * KEYS / regions).0,
         };
         for index in 0..regions {
-            let region = Region {
-                id: RegionId::new(FIRST_ID + index).expect("not zero"),
-                range: KeyRange::new(boundary(index), boundary(index + 1)).expect("in order"),
-                epoch: Epoch::FIRST,
-                peers: vec![Peer {
-                    id: PeerId::new(FIRST_ID + regions + index).expect("not zero"),
-                    store,
-                    role: PeerRole::Voter,
-                }],
-            };
+            let id = FIRST_ID + index;
+            let peers = vec![fixtures::voter(id + regions, store.get())];
+            let region =
+                fixtures::region(id, boundary(index), boundary(index + 1), Epoch::FIRST, peers);
             meta::save_initial_region(region, &mut initial);
         }
         engine.write(&initial).expect("memory");

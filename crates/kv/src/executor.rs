@@ -72,6 +72,15 @@ pub trait BlockingPool: Send + Sync {
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 }
 
+/// Pool that runs each job at once, on the caller's thread.
+pub struct InlinePool;
+
+impl BlockingPool for InlinePool {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+}
+
 /// Executes commands on the replicas of one store. Clones share the state.
 #[derive(Clone)]
 pub struct Executor {

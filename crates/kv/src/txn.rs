@@ -79,10 +79,10 @@ macro_rules! command {
 // All of these end a transaction or check its status, except pessimistic locks, which the executor
 // runs separately.
 macro_rules! write_command {
-    ($command:ty, $decide:path, |$this:ident| $frees_space:expr) => {
-        write_command!($command, |view, this| $decide(view.snapshot, this)?, |$this| $frees_space);
+    ($command:ty, $decide:path) => {
+        write_command!($command, |view, this| $decide(view.snapshot, this)?);
     };
-    ($command:ty, |$view:ident, $decided:ident| $decide:expr, |$this:ident| $frees_space:expr) => {
+    ($command:ty, |$view:ident, $decided:ident| $decide:expr) => {
         impl WriteCommand for $command {
             fn latches(&self, _api: ApiVersion) -> Vec<EncodedKey> {
                 self.keys()
@@ -93,8 +93,7 @@ macro_rules! write_command {
             }
 
             fn frees_space(&self) -> bool {
-                let $this = self;
-                $frees_space
+                true
             }
 
             fn decide(&self, $view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {
@@ -140,35 +139,27 @@ command!(Cleanup => KeyResult<Option<Timestamp>>, start_ts, |this, check| {
     check(KeyAccess::Key(&this.key))
 });
 
-write_command!(PessimisticRollback, kiva_txn::pessimistic_rollback, |_this| true);
-write_command!(Rollback, kiva_txn::rollback, |_this| true);
-write_command!(Resolve, kiva_txn::resolve, |_this| true);
-write_command!(CheckStatus, kiva_txn::check_status, |_this| true);
-write_command!(CheckSecondaries, kiva_txn::check_secondaries, |_this| true);
-write_command!(Heartbeat, kiva_txn::heartbeat, |_this| true);
-write_command!(Cleanup, kiva_txn::cleanup, |_this| true);
+write_command!(PessimisticRollback, kiva_txn::pessimistic_rollback);
+write_command!(Rollback, kiva_txn::rollback);
+write_command!(Resolve, kiva_txn::resolve);
+write_command!(CheckStatus, kiva_txn::check_status);
+write_command!(CheckSecondaries, kiva_txn::check_secondaries);
+write_command!(Heartbeat, kiva_txn::heartbeat);
+write_command!(Cleanup, kiva_txn::cleanup);
 
 // Accepted on a full disk, because a delete may need the lock first.
-write_command!(
-    PessimisticLock,
-    |view, this| match check_start_ts(this.start_ts, view) {
-        Ok(()) => kiva_txn::pessimistic_lock(view.snapshot, this, view.response_size_max)?,
-        Err(error) => Outcome::refused(error),
-    },
-    |_this| true
-);
-write_command!(
-    Commit,
-    |view, this| {
-        let outcome = kiva_txn::commit(view.snapshot, this)?;
-        match (&outcome.reply, check_start_ts(this.start_ts, view)) {
-            // The transaction may be committed, and its records removed by garbage collection.
-            (Err(KeyError::TxnLockNotFound { .. }), Err(error)) => Outcome::refused(error),
-            _ => outcome,
-        }
-    },
-    |_this| true
-);
+write_command!(PessimisticLock, |view, this| match check_start_ts(this.start_ts, view) {
+    Ok(()) => kiva_txn::pessimistic_lock(view.snapshot, this, view.response_size_max)?,
+    Err(error) => Outcome::refused(error),
+});
+write_command!(Commit, |view, this| {
+    let outcome = kiva_txn::commit(view.snapshot, this)?;
+    match (&outcome.reply, check_start_ts(this.start_ts, view)) {
+        // The transaction may be committed, and its records removed by garbage collection.
+        (Err(KeyError::TxnLockNotFound { .. }), Err(error)) => Outcome::refused(error),
+        _ => outcome,
+    }
+});
 
 /// Rejects a transaction that started so early that conflicting records may be missing. This
 /// includes the GC watermark itself, where its rollback record would be.

@@ -102,11 +102,6 @@ impl HistogramSnapshot {
     pub fn total(&self) -> Duration {
         Duration::from_micros(self.sum)
     }
-
-    /// Estimates the duration below which a `fraction` of them lies, such as 0.99.
-    pub fn percentile(&self, fraction: f64) -> Duration {
-        Duration::from_micros(self.quantile(fraction))
-    }
 }
 
 impl<const FIRST: u64> AddAssign for HistogramSnapshot<FIRST> {

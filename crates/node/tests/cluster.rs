@@ -1,35 +1,12 @@
 //! Clusters without sockets, on real directories.
 
 use std::path::Path;
-use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::thread::{self};
 
-use kiva_client::{ApiVersion, KeyRange, Options, ReadFrom};
+use futures_executor::block_on;
+use kiva_client::{ApiVersion, FeedEvent, KeyRange, Options, ReadFrom};
 use kiva_node::{Cluster, ClusterOpenError, ClusterOptions};
-
-/// Wakes a thread that waits in [`block_on`].
-struct ThreadWaker(Thread);
-
-impl Wake for ThreadWaker {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-/// Runs a future on this thread, without any async runtime.
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
-}
 
 fn open(path: &Path, options: &ClusterOptions) -> Cluster {
     Cluster::open_with(path, options).expect("the cluster opens")
@@ -123,6 +100,22 @@ fn clients_use_the_api_version_of_the_cluster() {
     let other = ClusterOptions { api_version: Some(ApiVersion::V1), ..Default::default() };
     let refused = Cluster::open_with(dir.path(), &other).err().expect("it has another version");
     assert!(matches!(refused, ClusterOpenError::Scheduler(_)), "{refused}");
+}
+
+#[test]
+fn change_feeds_and_raw_snapshots_are_served() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = Cluster::open(dir.path()).expect("a new cluster");
+    let client = cluster.client();
+    block_on(async {
+        let mut txn = client.begin().await.expect("a transaction");
+        let feed = client.watch(KeyRange::ALL).after(txn.start_ts());
+        txn.put("k", "v");
+        txn.commit().await.expect("a commit");
+        let event = feed.start().await.expect("a feed").next().await.expect("an event");
+        assert!(matches!(event, Some(FeedEvent::Commit(_))), "{event:?}");
+        client.raw_snapshot().await.expect("a snapshot").release().await;
+    });
 }
 
 /// Directory for [`writes_until_it_is_killed`].

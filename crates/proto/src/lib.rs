@@ -102,128 +102,58 @@ pub fn is_client_streaming(path: &str) -> Option<bool> {
     MethodInfo::of(path).map(|method| method.is_client_streaming)
 }
 
-/// Pushed-down reads.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod coprocessor {
-    tonic::include_proto!("coprocessor");
+/// Defines the module of each package from its generated code.
+macro_rules! packages {
+    ($(#[$doc:meta] $package:ident,)*) => {$(
+        #[$doc]
+        #[allow(missing_docs, reason = "messages are documented, most fields by their names")]
+        pub mod $package {
+            include!(concat!(env!("OUT_DIR"), "/", stringify!($package), ".rs"));
+        }
+    )*};
 }
 
-/// Deadlock detection.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod deadlock {
-    tonic::include_proto!("deadlock");
-}
-
-/// Echo service for latency measurements.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod echopb {
-    tonic::include_proto!("echopb");
-}
-
-/// Region errors.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod errorpb {
-    tonic::include_proto!("errorpb");
-}
-
-/// Services of etcd's API.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod etcdserverpb {
-    tonic::include_proto!("etcdserverpb");
-}
-
-/// Bulk import.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod import_sstpb {
-    tonic::include_proto!("import_sstpb");
-}
-
-/// Keyspaces.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod keyspacepb {
-    tonic::include_proto!("keyspacepb");
-}
-
-/// Messages between Kiva's own processes. Not part of the public protocol.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod kivapb {
-    tonic::include_proto!("kivapb");
-}
-
-/// Requests and responses of all commands to a store, and key errors.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod kvrpcpb {
-    tonic::include_proto!("kvrpcpb");
-}
-
-/// Key-value pairs shared by clients.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod meta_storagepb {
-    tonic::include_proto!("meta_storagepb");
-}
-
-/// Stores, regions, peers.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod metapb {
-    tonic::include_proto!("metapb");
-}
-
-/// Key-value pairs in etcd's format.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod mvccpb {
-    tonic::include_proto!("mvccpb");
-}
-
-/// Service of the scheduler (PD).
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod pdpb {
-    tonic::include_proto!("pdpb");
-}
-
-/// Resource groups and their quotas.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod resource_manager {
-    tonic::include_proto!("resource_manager");
-}
-
-/// Service of a store, and batches of commands.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod tikvpb {
-    tonic::include_proto!("tikvpb");
-}
-
-/// Service of a store in the protocol of TinyKV.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod tinykvpb {
-    tonic::include_proto!("tinykvpb");
-}
-
-/// Service of the scheduler in the protocol of TinyKV.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod schedulerpb {
-    tonic::include_proto!("schedulerpb");
-}
-
-/// Users and roles of etcd's API.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod authpb {
-    tonic::include_proto!("authpb");
-}
-
-/// Records and messages of the members that serve etcd's API.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod kivaetcdpb {
-    tonic::include_proto!("kivaetcdpb");
-}
-
-/// Elections of etcd's API.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod v3electionpb {
-    tonic::include_proto!("v3electionpb");
-}
-
-/// Locks of etcd's API.
-#[allow(missing_docs, reason = "generated; messages are documented, most fields by their names")]
-pub mod v3lockpb {
-    tonic::include_proto!("v3lockpb");
+packages! {
+    /// Pushed-down reads.
+    coprocessor,
+    /// Deadlock detection.
+    deadlock,
+    /// Echo service for latency measurements.
+    echopb,
+    /// Region errors.
+    errorpb,
+    /// Services of etcd's API.
+    etcdserverpb,
+    /// Bulk import.
+    import_sstpb,
+    /// Keyspaces.
+    keyspacepb,
+    /// Messages between Kiva's own processes. Not part of the public protocol.
+    kivapb,
+    /// Requests and responses of all commands to a store, and key errors.
+    kvrpcpb,
+    /// Key-value pairs shared by clients.
+    meta_storagepb,
+    /// Stores, regions, peers.
+    metapb,
+    /// Key-value pairs in etcd's format.
+    mvccpb,
+    /// Service of the scheduler (PD).
+    pdpb,
+    /// Resource groups and their quotas.
+    resource_manager,
+    /// Service of a store, and batches of commands.
+    tikvpb,
+    /// Service of a store in the protocol of TinyKV.
+    tinykvpb,
+    /// Service of the scheduler in the protocol of TinyKV.
+    schedulerpb,
+    /// Users and roles of etcd's API.
+    authpb,
+    /// Records and messages of the members that serve etcd's API.
+    kivaetcdpb,
+    /// Elections of etcd's API.
+    v3electionpb,
+    /// Locks of etcd's API.
+    v3lockpb,
 }

@@ -77,12 +77,10 @@ fn in_role(role: RoleName) -> Group {
             group.stabilise();
         }
         RoleName::Candidate => {
-            group.peer(1).node().campaign().expect("a voter campaigns");
-            group.stabilise();
+            group.campaign(1);
         }
         RoleName::Leader => {
-            group.peer(1).node().campaign().expect("a voter campaigns");
-            group.stabilise();
+            group.campaign(1);
             group.forge(2, 1, 1, Body::VoteReply { granted: true });
             group.stabilise();
         }
@@ -220,8 +218,7 @@ fn section_5_2_a_majority_of_votes_elects() {
     ];
     for (count, replies, role) in cases {
         let mut group = alone(count, &[], HardState::default());
-        group.peer(1).node().campaign().expect("a voter campaigns");
-        group.stabilise();
+        group.campaign(1);
         for &(voter, granted) in replies {
             group.forge(voter, 1, 1, Body::VoteReply { granted });
             group.stabilise();
@@ -229,10 +226,8 @@ fn section_5_2_a_majority_of_votes_elects() {
         assert_eq!((group.role(1), group.term(1)), (role, 1), "{count} nodes, {replies:?}");
     }
     let mut group = alone(3, &[], HardState::default());
-    group.peer(1).node().campaign().expect("a voter campaigns");
-    group.stabilise();
-    group.peer(1).node().campaign().expect("a voter campaigns again");
-    group.stabilise();
+    group.campaign(1);
+    group.campaign(1);
     group.forge(2, 1, 1, Body::VoteReply { granted: true });
     assert_eq!((group.role(1), group.term(1)), (Candidate, 2), "a vote of the last term");
 }
@@ -247,8 +242,7 @@ fn section_5_2_leaders_need_a_majority_of_all_voters() {
         {
             let mut group = Group::of(count, |config| config.pre_vote = pre_vote);
             (count - down + 1..=count).for_each(|node| group.isolate(node));
-            group.peer(1).node().campaign().expect("a voter campaigns");
-            group.stabilise();
+            group.campaign(1);
             let (role, term) = match (wins, pre_vote) {
                 (true, _) => (RoleName::Leader, 1),
                 (false, false) => (RoleName::Candidate, 1),
@@ -451,8 +445,7 @@ fn section_5_3_an_entry_commits_when_a_majority_has_it() {
 fn section_5_3_committing_an_entry_commits_all_before_it() {
     for terms in [&[][..], &[2], &[1, 2], &[1]] {
         let mut group = alone(3, terms, hard(2, None, 0));
-        group.peer(1).node().campaign().expect("a voter campaigns");
-        group.stabilise();
+        group.campaign(1);
         group.forge(2, 1, 3, Body::VoteReply { granted: true });
         group.propose(1, "x").expect("node 1 leads");
         group.stabilise();
@@ -573,8 +566,7 @@ fn figure_7_every_follower_ends_with_the_leaders_log() {
 fn section_5_4_1_voters_refuse_older_logs() {
     for terms in [&[1][..], &[1, 2]] {
         let mut group = alone(3, terms, hard(2, None, 0));
-        group.peer(1).node().campaign().expect("a voter campaigns");
-        group.stabilise();
+        group.campaign(1);
         let last = at(*terms.last().expect("an entry"), terms.len() as u64);
         let requests = group.sent.iter().filter(|message| message.body == vote(last)).count();
         assert_eq!(requests, 2);
@@ -611,8 +603,7 @@ fn section_5_4_1_voters_refuse_older_logs() {
 fn section_5_4_2_only_entries_of_the_current_term_are_committed_by_counting() {
     for (matched, commit) in [(at(1, 1), 0), (at(2, 2), 0), (at(3, 3), 3)] {
         let mut group = alone(3, &[1, 2], hard(2, None, 0));
-        group.peer(1).node().campaign().expect("a voter campaigns");
-        group.stabilise();
+        group.campaign(1);
         group.forge(2, 1, 3, Body::VoteReply { granted: true });
         group.stabilise();
         group.forge(2, 1, 3, Body::AppendAccepted { matched, round: Round::ZERO });
@@ -633,8 +624,7 @@ fn section_5_4_2_entries_of_an_older_term_commit_with_the_next_leaders_first() {
     assert_eq!(group.commit(1), 1);
     group.heal();
     group.network.clear();
-    group.peer(2).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(2);
     group.tick(2, 2);
     group.stabilise();
     for node in 1..=5 {
@@ -660,8 +650,7 @@ fn figure_8_an_entry_of_a_later_term_is_overwritten_when_it_was_not_committed() 
         plain(&mut config);
         group.add(config, store);
     }
-    group.peer(1).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(1);
     assert_eq!((group.role(1), group.term(1)), (RoleName::Follower, 2));
     group.elect(1);
     for node in 1..=5 {
@@ -676,8 +665,7 @@ fn figure_8_an_entry_of_a_later_term_is_overwritten_when_it_was_not_committed() 
 fn section_5_2_candidates_return_to_the_leader_of_their_term() {
     let mut group = Group::of(3, plain);
     group.isolate(1);
-    group.peer(1).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(1);
     group.elect(3);
     group.heal();
     group.propose(3, "x").expect("node 3 leads");
@@ -692,8 +680,7 @@ fn section_5_2_candidates_return_to_the_leader_of_their_term() {
     group.elect(1);
     group.isolate(1);
     group.peer(2).node().campaign().expect("a voter campaigns");
-    group.peer(3).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(3);
     assert_eq!((group.role(2), group.role(3)), (RoleName::Candidate, RoleName::Candidate));
     group.elect(3);
     assert_eq!((group.term(2), group.term(3)), (3, 3));
@@ -701,20 +688,17 @@ fn section_5_2_candidates_return_to_the_leader_of_their_term() {
     let mut group = Group::of(3, plain);
     group.broken_links.extend([(id(1), id(3)), (id(3), id(1))]);
     group.elect(1);
-    group.peer(3).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(3);
     assert_eq!(group.role(3), RoleName::Candidate);
     group.heal();
-    group.peer(3).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(3);
     assert!((1..=3).all(|node| group.role(node) == RoleName::Follower && group.term(node) == 2));
     assert_eq!((group.terms(1), group.terms(2), group.terms(3)), (vec![1], vec![1], vec![]));
 
     let mut group = Group::of(3, plain);
     group.elect(1);
     group.isolate(3);
-    group.peer(3).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(3);
     group.heal();
     group.tick(1, 2);
     group.stabilise();
@@ -765,8 +749,7 @@ fn section_5_3_a_proposal_needs_a_leader() {
     let refused = Err(ProposeError::NotLeader { leader: None });
     assert_eq!(group.propose(1, "x"), refused);
     (2..=3).for_each(|node| group.isolate(node));
-    group.peer(1).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(1);
     assert_eq!(group.role(1), RoleName::Candidate);
     assert_eq!(group.propose(1, "x"), refused);
     assert_eq!((group.terms(1), group.term(1)), (vec![], 1));

@@ -118,7 +118,7 @@ pub fn compute_digest(
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, Region, StoreId};
+    use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, StoreId, fixtures};
     use kiva_engine::memory::MemoryEngine;
     use kiva_engine::{Engine, WriteBatch};
 
@@ -126,12 +126,7 @@ mod tests {
 
     fn region() -> Region {
         let (id, store) = (PeerId::new(3).unwrap(), StoreId::new(4).unwrap());
-        Region {
-            id: RegionId::new(2).unwrap(),
-            range: KeyRange::new("b", "d").unwrap(),
-            epoch: Epoch::FIRST,
-            peers: vec![Peer { id, store, role: PeerRole::Voter }],
-        }
+        fixtures::region(2, "b", "d", Epoch::FIRST, vec![Peer { id, store, role: PeerRole::Voter }])
     }
 
     /// Creates a replica with these pairs.

@@ -105,7 +105,7 @@ fn roles_changed(before: &Region, after: &[Peer]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, KeyRange, PeerId, RegionId, StoreId};
+    use kiva_base::{Epoch, PeerId, StoreId, fixtures};
     use kiva_raft::MembershipChange;
 
     use super::*;
@@ -119,12 +119,7 @@ mod tests {
     }
 
     fn record(peers: Vec<Peer>) -> RegionRecord {
-        RegionRecord::new(Region {
-            id: RegionId::new(9).unwrap(),
-            range: KeyRange::ALL,
-            epoch: Epoch { conf_ver: 5, version: 2 },
-            peers,
-        })
+        RegionRecord::new(fixtures::region(9, "", "", Epoch { conf_ver: 5, version: 2 }, peers))
     }
 
     fn entry(conf_ver: u64, changes: Vec<PeerChange>) -> MembershipChange {

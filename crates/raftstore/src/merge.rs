@@ -225,17 +225,13 @@ pub(crate) fn decode_step(reader: &mut FieldReader<'_>) -> Result<MergeStep, Dec
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{KeyRange, Peer, PeerId, PeerRole, StoreId};
+    use kiva_base::{KeyRange, PeerRole, StoreId, fixtures};
 
     use super::*;
     use crate::meta::{decode_region, encode_region};
 
     fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Region {
-        let peer = |store: u64| Peer {
-            id: PeerId::new(id * 10 + store).unwrap(),
-            store: StoreId::new(store).unwrap(),
-            role: PeerRole::Voter,
-        };
+        let peer = |store: u64| fixtures::voter(id * 10 + store, store);
         Region {
             id: RegionId::new(id).unwrap(),
             range: KeyRange::new(start, end).unwrap(),

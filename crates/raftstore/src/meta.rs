@@ -577,6 +577,7 @@ impl<'a> FieldReader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use kiva_base::fixtures;
     use kiva_engine::memory::MemoryEngine;
     use kiva_engine::{Engine, Op};
     use proptest::prelude::*;
@@ -584,11 +585,7 @@ mod tests {
     use super::*;
 
     fn record() -> RegionRecord {
-        let peer = |id, store, role| Peer {
-            id: PeerId::new(id).unwrap(),
-            store: StoreId::new(store).unwrap(),
-            role,
-        };
+        let peer = |id, store, role| Peer { role, ..fixtures::voter(id, store) };
         RegionRecord::new(Region {
             id: RegionId::new(9).unwrap(),
             range: KeyRange::new("a", "").unwrap(),

@@ -152,3 +152,17 @@ pub trait Placement: Send {
     /// [`Router::on_timestamp`](crate::router::Router::on_timestamp).
     fn request_timestamp(&mut self, requested_at: Moment);
 }
+
+/// Port of a store without a scheduler: drops all reports and requests.
+#[derive(Clone)]
+pub struct NoScheduler;
+
+impl Placement for NoScheduler {
+    fn report_region(&mut self, _: RegionReport) {}
+
+    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
+
+    fn request_split_ids(&mut self, _: SplitIdRequest) {}
+
+    fn request_timestamp(&mut self, _: Moment) {}
+}

@@ -18,14 +18,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, Region,
-    RegionId, StoreId,
+    ClusterId, Epoch, KeyRange, ManualClock, Moment, RaftTerm, Region, RegionId, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
-use kiva_scheduler::{
-    Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreState, StoreStats,
-};
+use kiva_scheduler::{Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreStats};
 
 const REGIONS: u64 = 1_000_000;
 const STORES: u64 = 20;
@@ -33,14 +30,8 @@ const ROUNDS: u64 = 3_000_000;
 
 fn store(id: u64) -> Store {
     Store {
-        id: StoreId::new(id).unwrap(),
-        address: format!("127.0.0.1:{}", 20_000 + id),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
-        labels: Vec::new(),
         version: "8.5.0".to_owned(),
-        start_timestamp: 0,
+        ..Store::new(StoreId::new(id).unwrap(), format!("127.0.0.1:{}", 20_000 + id))
     }
 }
 
@@ -53,11 +44,7 @@ fn bound(number: u64) -> Vec<u8> {
 }
 
 fn report(number: u64, conf_ver: u64) -> RegionHeartbeat {
-    let peer = |place: u64| Peer {
-        id: PeerId::new(4 * number + place + 2).unwrap(),
-        store: StoreId::new((number + place) % STORES + 1).unwrap(),
-        role: PeerRole::Voter,
-    };
+    let peer = |place: u64| fixtures::voter(4 * number + place + 2, (number + place) % STORES + 1);
     let region = Region {
         id: RegionId::new(4 * number + 1).unwrap(),
         range: KeyRange::new(bound(number), bound(number + 1)).unwrap(),

@@ -394,20 +394,17 @@ mod tests {
 
     use super::*;
     use bytes::Bytes;
-    use kiva_base::{PeerId, PeerRole};
+    use kiva_base::fixtures;
 
     fn report(id: u64, start: &'static str, end: &'static str, version: u64) -> RegionHeartbeat {
-        let peer = Peer {
-            id: PeerId::new(id + 100).unwrap(),
-            store: StoreId::new(1).unwrap(),
-            role: PeerRole::Voter,
-        };
-        RegionHeartbeat::new(Region {
-            id: RegionId::new(id).unwrap(),
-            range: KeyRange::new(start, end).unwrap(),
-            epoch: Epoch { conf_ver: 1, version },
-            peers: vec![peer],
-        })
+        let peer = fixtures::voter(id + 100, 1);
+        RegionHeartbeat::new(fixtures::region(
+            id,
+            start,
+            end,
+            Epoch { conf_ver: 1, version },
+            vec![peer],
+        ))
     }
 
     fn regions(reports: impl IntoIterator<Item = RegionHeartbeat>) -> RegionMap {
@@ -547,11 +544,7 @@ mod tests {
     fn an_inconsistent_heartbeat_is_accepted_and_reported() {
         let with = |conf_ver, stores: &[u64]| {
             let mut report = report(1, "", "m", 5);
-            let peer = |&store: &u64| Peer {
-                id: PeerId::new(100 + store).unwrap(),
-                store: StoreId::new(store).unwrap(),
-                role: PeerRole::Voter,
-            };
+            let peer = |&store: &u64| fixtures::voter(100 + store, store);
             report.region.peers = stores.iter().map(peer).collect();
             report.region.epoch.conf_ver = conf_ver;
             report

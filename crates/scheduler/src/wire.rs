@@ -11,11 +11,12 @@ mod rule_groups;
 
 use bytes::Bytes;
 use kiva_api::placement::{StoreInfo, StoreStatus};
+pub use kiva_api::wire::decode_wait as wait_from_wire;
 use kiva_api::wire::{SLOW_SCORE, SLOW_SCORE_MAX, UNKNOWN, decode_labels, encode_labels, invalid};
 use kiva_base::error::WaitFor;
 use kiva_base::{
-    ClusterId, Epoch, Key, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId,
-    RegionLoad, StoreId, Timestamp,
+    ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, RegionLoad,
+    StoreId,
 };
 use kiva_proto::deadlock::WaitForEntry;
 use kiva_proto::{kivapb, metapb, pdpb};
@@ -68,16 +69,6 @@ pub fn wait_to_wire(wait: WaitFor) -> WaitForEntry {
         key: wait.key.0,
         resource_group_tag: wait.tag,
         ..Default::default()
-    }
-}
-
-/// Decodes a lock wait.
-pub fn wait_from_wire(wait: WaitForEntry) -> WaitFor {
-    WaitFor {
-        txn: Timestamp(wait.txn),
-        holder: Timestamp(wait.wait_for_txn),
-        key: Key(wait.key),
-        tag: wait.resource_group_tag,
     }
 }
 

@@ -20,6 +20,7 @@ use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_raftstore::open;
 use kiva_raftstore::options::{NEVER_TICKS, Options};
+use kiva_raftstore::placement::NoScheduler;
 use kiva_scheduler::SchedulerOpenError;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::state::{load_cluster_meta, load_version};
@@ -33,9 +34,7 @@ use kiva_server_rpc::runtime::{
 use kiva_server_rpc::start_error::{StartIoError, io_error};
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{
-    ENGINE_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
-};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -264,7 +263,7 @@ impl EtcdPlace {
             clock,
             addresses: self.addresses.clone(),
             transport: TransportOptions { group: Some("etcd"), ..self.transport.clone() },
-            placement: NoPlacement,
+            placement: NoScheduler,
         };
         Ok((member, RunningReplicas::start(opened, &self.path, ports)?))
     }

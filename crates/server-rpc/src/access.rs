@@ -1,4 +1,4 @@
-//! Rights by call: decides for each request whether its sender may make it.
+//! Authorization: decides for each request whether its sender may make it.
 //!
 //! Clients and nodes share ports, so the right depends on the [class of the call](classes) and on
 //! the [`Identity`] in the sender's certificate. An admitted request has that identity in its

@@ -7,13 +7,12 @@ use std::future::ready;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kiva_base::{Clock, Moment, Peer};
+use kiva_base::Clock;
 use kiva_engine::{Engine, Health};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
-use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::open::OpenedStore;
-use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
+use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
@@ -120,18 +119,4 @@ impl RunningReplicas {
         drop(self.threads);
         drop(self.network);
     }
-}
-
-/// Placement port without a scheduler: the regions of its members have none.
-#[derive(Clone)]
-pub struct NoPlacement;
-
-impl Placement for NoPlacement {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
-
-    fn request_split_ids(&mut self, _: SplitIdRequest) {}
-
-    fn request_timestamp(&mut self, _: Moment) {}
 }

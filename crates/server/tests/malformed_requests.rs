@@ -186,12 +186,7 @@ async fn ten_thousand_mutated_frames_cause_no_panic_and_close_no_connection() {
         async move {
             let mut calls = 0;
             while !done.load(Ordering::SeqCst) || calls < 100 {
-                let put = RawPutRequest {
-                    context: Some(context.clone()),
-                    key: "bystander".into(),
-                    value: "v".into(),
-                    ..Default::default()
-                };
+                let put = cluster::put(&context, "bystander", "v");
                 let response = store.raw_put(put).await.expect("the connection holds");
                 assert_eq!(response.into_inner(), RawPutResponse::default());
                 calls += 1;

@@ -18,7 +18,7 @@ use kiva_engine::{Cf, Engine, EngineSnapshot, Order};
 use kiva_txn::lock::Lock;
 use kiva_txn::write::Write;
 use kiva_txn::writer::MvccWriter;
-use kiva_txn::{ReadRules, Scan, ValueFamily, scan};
+use kiva_txn::{ReadRules, Scan, scan};
 
 const KEYS: usize = 100_000;
 const TURNS: usize = 9;
@@ -81,19 +81,8 @@ fn fill(engine: &TreeEngine, case: &Case) {
                 let key = key(number);
                 let is_short = value.len() <= kiva_txn::limits::SHORT_VALUE_SIZE_MAX;
                 let lock = Lock {
-                    kind: LockKind::Put,
-                    primary: key.clone(),
-                    start_ts,
-                    ttl_ms: 3_000,
-                    txn_size: 0,
                     short_value: is_short.then(|| Bytes::from(value.clone())),
-                    value_family: ValueFamily::default(),
-                    min_commit_ts: Timestamp::ZERO,
-                    for_update_ts: Timestamp::ZERO,
-                    async_commit: None,
-                    rollbacks: Vec::new(),
-                    generation: None,
-                    shared_with: None,
+                    ..Lock::new(LockKind::Put, key.clone(), start_ts, 3_000)
                 };
                 let write = Write::from_lock(&lock).expect("a put leaves a record");
                 writer.put_write(&key.encode(), commit_ts, &write);

@@ -44,14 +44,7 @@ pub fn write_versions(request: &WriteVersions) -> WriteBatch {
             }
             Some(value) => (WriteKind::Put, None, writer.put_value(&key, start_ts, value)),
         };
-        let write = Write {
-            kind,
-            start_ts,
-            short_value,
-            value_family,
-            has_overlapped_rollback: false,
-            is_protected: false,
-        };
+        let write = Write { value_family, ..Write::new(kind, start_ts, short_value) };
         writer.put_write(&key, commit_ts, &write);
     }
     writer.into_batch()

@@ -99,6 +99,25 @@ pub struct Lock {
 }
 
 impl Lock {
+    /// Returns an exclusive lock without a value or any optional field.
+    pub fn new(kind: LockKind, primary: Key, start_ts: Timestamp, ttl_ms: u64) -> Self {
+        Self {
+            kind,
+            primary,
+            start_ts,
+            ttl_ms,
+            txn_size: 0,
+            short_value: None,
+            value_family: ValueFamily::default(),
+            min_commit_ts: Timestamp::ZERO,
+            for_update_ts: Timestamp::ZERO,
+            async_commit: None,
+            rollbacks: Vec::new(),
+            generation: None,
+            shared_with: None,
+        }
+    }
+
     /// Encodes the record.
     pub fn encode(&self) -> Vec<u8> {
         match &self.shared_with {

@@ -32,7 +32,6 @@ use crate::lock::Lock;
 use crate::outcome::{KeyResult, Outcome, TxnError};
 use crate::read_rules::ResponseSize;
 use crate::reader::{MvccReader, OwnRecord};
-use crate::record::ValueFamily;
 use crate::requirements::{Requirements, StoredTs};
 use crate::writer::MvccWriter;
 
@@ -214,19 +213,15 @@ fn put_pessimistic_lock(
     let (ttl_ms, min_commit_ts) =
         own.map_or((0, Timestamp::ZERO), |own| (own.ttl_ms, own.min_commit_ts));
     let lock = Lock {
-        kind: LockKind::Pessimistic,
-        primary: request.primary.clone(),
-        start_ts: request.start_ts,
-        ttl_ms: ttl_ms.max(request.ttl_ms),
-        txn_size: 0,
-        short_value: None,
-        value_family: ValueFamily::default(),
         min_commit_ts: min_commit_ts.max(request.min_commit_ts),
         for_update_ts,
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
         shared_with,
+        ..Lock::new(
+            LockKind::Pessimistic,
+            request.primary.clone(),
+            request.start_ts,
+            ttl_ms.max(request.ttl_ms),
+        )
     };
     writer.put_lock(key, &lock);
 }

@@ -71,6 +71,18 @@ pub enum WriteKind {
 }
 
 impl Write {
+    /// Returns a record without flags.
+    pub fn new(kind: WriteKind, start_ts: Timestamp, short_value: Option<Bytes>) -> Self {
+        Self {
+            kind,
+            start_ts,
+            short_value,
+            value_family: ValueFamily::default(),
+            has_overlapped_rollback: false,
+            is_protected: false,
+        }
+    }
+
     /// Creates the commit record for `lock`. Returns `None` for a pessimistic lock, which has no
     /// value to commit.
     pub fn from_lock(lock: &Lock) -> Option<Self> {
@@ -81,25 +93,14 @@ impl Write {
             LockKind::Pessimistic => return None,
         };
         Some(Self {
-            kind,
-            start_ts: lock.start_ts,
-            short_value: lock.short_value.clone(),
             value_family: lock.value_family,
-            has_overlapped_rollback: false,
-            is_protected: false,
+            ..Self::new(kind, lock.start_ts, lock.short_value.clone())
         })
     }
 
     /// Creates the rollback record for the transaction of `start_ts`.
     pub fn rollback(start_ts: Timestamp, is_protected: bool) -> Self {
-        Self {
-            kind: WriteKind::Rollback,
-            start_ts,
-            short_value: None,
-            value_family: ValueFamily::default(),
-            has_overlapped_rollback: false,
-            is_protected,
-        }
+        Self { is_protected, ..Self::new(WriteKind::Rollback, start_ts, None) }
     }
 
     /// Returns true if the record changes the value that a read returns.

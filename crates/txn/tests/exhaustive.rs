@@ -361,11 +361,6 @@ impl Model {
                     lock_ttl_ms: 1_000,
                     txn_size: 2,
                     min_commit_ts: start_ts.next(),
-                    assertion_level: Default::default(),
-                    skip_constraint_check: false,
-                    for_update_ts: Timestamp::ZERO,
-                    pessimistic_actions: Vec::new(),
-                    expected_for_update: Default::default(),
                     mode: match self.modes[number] {
                         Mode::TwoPhases => CommitMode::TwoPhases,
                         Mode::Async => CommitMode::Async { secondaries: vec![key(1 - primary)] },
@@ -374,7 +369,7 @@ impl Model {
                             generation: NonZeroU64::new(generation.into()).expect("from 1 on"),
                         },
                     },
-                    max_commit_ts: Timestamp::ZERO,
+                    ..Prewrite::default()
                 };
                 let max_ts = state.max_ts[self.store_of(all[0])];
                 let reply = state.apply_outcome(kiva_txn::prewrite(&*view, &request, max_ts));

@@ -403,7 +403,8 @@ pub fn encode_wait(wait: WaitFor) -> WaitForEntry {
     }
 }
 
-fn decode_wait(wait: WaitForEntry) -> WaitFor {
+/// Decodes a lock wait.
+pub fn decode_wait(wait: WaitForEntry) -> WaitFor {
     WaitFor {
         txn: Timestamp(wait.txn),
         holder: Timestamp(wait.wait_for_txn),

@@ -19,11 +19,7 @@ pub(crate) struct Samples(u64);
 
 impl Samples {
     fn bits(&mut self) -> u64 {
-        // SplitMix64.
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        kiva_base::split_mix::next(&mut self.0)
     }
 
     /// Number below `limit`.

@@ -37,6 +37,16 @@ use crate::rpc::{
 use crate::runtime::within;
 use crate::wire;
 
+/// Unwraps a response and takes its header out. Returns from the caller if the call has failed, or
+/// if the header has an error.
+macro_rules! accepted {
+    ($result:expr) => {{
+        let mut answer = $result.map_err(call_failed)?.into_inner();
+        wire::header(answer.header.take())?;
+        answer
+    }};
+}
+
 /// Scheduler port over gRPC. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct GrpcScheduler {
@@ -93,9 +103,7 @@ impl GrpcScheduler {
     fn send_operator(&self, request: AddOperatorRequest) -> SchedulerFuture<OperatorInfo> {
         self.call(move |leader| async move {
             let request = AddOperatorRequest { header: header(leader.cluster), ..request };
-            let answer = leader.cluster_client().add_operator(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().add_operator(request).await);
             let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
             Ok(OperatorInfo::decode(operator)?)
         })
@@ -188,28 +196,19 @@ impl SchedulerPort for GrpcScheduler {
 
     fn region_by_key(&self, key: Bytes) -> SchedulerFuture<Option<RegionInfo>> {
         self.call(|mut leader| async move {
-            let request = GetRegionRequest {
-                header: header(leader.cluster),
-                region_key: key,
-                ..Default::default()
-            };
-            let answer = leader.client.get_region(request).await.map_err(call_failed)?;
-            let answer = answer.into_inner();
-            wire::header(answer.header)?;
+            let header = header(leader.cluster);
+            let request = GetRegionRequest { header, region_key: key, ..Default::default() };
+            let answer = accepted!(leader.client.get_region(request).await);
             Ok(RegionInfo::decode(answer.region, answer.leader)?)
         })
     }
 
     fn region_by_id(&self, id: RegionId) -> SchedulerFuture<Option<RegionInfo>> {
         self.call(move |mut leader| async move {
-            let request = GetRegionByIdRequest {
-                header: header(leader.cluster),
-                region_id: id.get(),
-                ..Default::default()
-            };
-            let answer = leader.client.get_region_by_id(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let header = header(leader.cluster);
+            let request =
+                GetRegionByIdRequest { header, region_id: id.get(), ..Default::default() };
+            let answer = accepted!(leader.client.get_region_by_id(request).await);
             Ok(RegionInfo::decode(answer.region, answer.leader)?)
         })
     }
@@ -228,9 +227,7 @@ impl SchedulerPort for GrpcScheduler {
                 end_key: end,
                 with_raw_regions: true,
             };
-            let answer = leader.client.scan_regions(request).await.map_err(call_failed)?;
-            let mut answer = answer.into_inner();
-            wire::header(answer.header.take())?;
+            let answer = accepted!(leader.client.scan_regions(request).await);
             Ok(decode_regions(answer)?)
         })
     }
@@ -253,13 +250,9 @@ impl SchedulerPort for GrpcScheduler {
 
     fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
         self.call(|mut leader| async move {
-            let request = GetAllStoresRequest {
-                header: header(leader.cluster),
-                exclude_tombstone_stores: true,
-            };
-            let answer = leader.client.get_all_stores(request).await.map_err(call_failed)?;
-            let answer = answer.into_inner();
-            wire::header(answer.header)?;
+            let header = header(leader.cluster);
+            let request = GetAllStoresRequest { header, exclude_tombstone_stores: true };
+            let answer = accepted!(leader.client.get_all_stores(request).await);
             let mut stores = Vec::with_capacity(answer.stores.len());
             for store in answer.stores {
                 stores.push(StoreInfo::decode(store)?);
@@ -279,9 +272,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(|leader| async move {
             let request = LoadKeyspaceRequest { header: header(leader.cluster), name };
             let mut client = KeyspaceClient::new(leader.channel);
-            let answer = client.load_keyspace(request).await.map_err(call_failed)?;
-            let answer = answer.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(client.load_keyspace(request).await);
             match answer.keyspace {
                 Some(keyspace) if keyspace.id < 1 << 24 => Ok(keyspace.id),
                 _ => Err(DecodeError::Malformed("a keyspace").into()),
@@ -292,9 +283,7 @@ impl SchedulerPort for GrpcScheduler {
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {
         self.call(|mut leader| async move {
             let request = GetGcSafePointRequest { header: header(leader.cluster) };
-            let answer = leader.client.get_gc_safe_point(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.client.get_gc_safe_point(request).await);
             Ok(Timestamp(answer.safe_point))
         })
     }
@@ -303,9 +292,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |mut leader| async move {
             let request =
                 UpdateGcSafePointRequest { header: header(leader.cluster), safe_point: to.0 };
-            let answer = leader.client.update_gc_safe_point(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.client.update_gc_safe_point(request).await);
             Ok(Timestamp(answer.new_safe_point))
         })
     }
@@ -323,9 +310,7 @@ impl SchedulerPort for GrpcScheduler {
                 ttl: ttl_s,
                 safe_point: ts.0,
             };
-            let answer = leader.client.update_service_gc_safe_point(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.client.update_service_gc_safe_point(request).await);
             Ok(Timestamp(answer.min_safe_point))
         })
     }
@@ -342,9 +327,7 @@ impl SchedulerPort for GrpcScheduler {
     fn api_version(&self) -> SchedulerFuture<ApiVersion> {
         self.call(|leader| async move {
             let request = kivapb::GetSettingsRequest { header: header(leader.cluster) };
-            let answer = leader.cluster_client().get_settings(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().get_settings(request).await);
             match answer.settings.map(|settings| settings.api_version.try_into()) {
                 Some(Ok(kivapb::ApiVersion::V1)) => Ok(ApiVersion::V1),
                 Some(Ok(kivapb::ApiVersion::V1ttl)) => Ok(ApiVersion::V1Ttl),
@@ -394,9 +377,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = DescribeRegionRequest { header, region_id: id.get() };
-            let answer = leader.cluster_client().describe_region(request).await;
-            let mut answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
+            let answer = accepted!(leader.cluster_client().describe_region(request).await);
             Ok(RegionDetail::decode(answer)?)
         })
     }
@@ -418,9 +399,7 @@ impl SchedulerPort for GrpcScheduler {
                 store_id: store.map_or(0, StoreId::get),
                 limit,
             };
-            let answer = leader.cluster_client().list_regions(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().list_regions(request).await);
             let regions = answer.regions.into_iter().map(RegionDetail::decode);
             Ok(regions.filter_map(Result::transpose).collect::<Result<_, _>>()?)
         })
@@ -433,9 +412,7 @@ impl SchedulerPort for GrpcScheduler {
                 regions_id: regions.iter().map(|region| region.get()).collect(),
                 ..ScatterRegionRequest::default()
             };
-            let answer = leader.client.scatter_region(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.client.scatter_region(request).await);
             Ok(answer.finished_percentage)
         })
     }
@@ -458,9 +435,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let (header, store_id) = (header(leader.cluster), id.get());
             let request = RemoveStoreRequest { header, store_id, is_cancelled };
-            let answer = leader.cluster_client().remove_store(request).await;
-            let mut answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
+            let answer = accepted!(leader.cluster_client().remove_store(request).await);
             Ok(StoreDetail::decode(answer)?)
         })
     }
@@ -468,9 +443,7 @@ impl SchedulerPort for GrpcScheduler {
     fn list_members(&self) -> SchedulerFuture<Vec<MemberDetail>> {
         self.call(move |leader| async move {
             let request = ListMembersRequest { header: header(leader.cluster) };
-            let answer = leader.cluster_client().list_members(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().list_members(request).await);
             Ok(answer.members.into_iter().map(MemberDetail::decode).collect())
         })
     }
@@ -479,9 +452,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = EnrolRequest { header, name, peer_address, ..Default::default() };
-            let answer =
-                leader.cluster_client().enrol(request).await.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().enrol(request).await);
             Ok(answer.member_id)
         })
     }
@@ -554,9 +525,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |mut leader| async move {
             let header = header(leader.cluster);
             let request = SplitRegionsRequest { header, split_keys: keys, retry_limit: 0 };
-            let answer = leader.client.split_regions(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.client.split_regions(request).await);
             Ok(answer.regions_id.into_iter().filter_map(RegionId::new).collect())
         })
     }
@@ -565,9 +534,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = ListOperatorsRequest { header, with_finished: with_ended };
-            let answer = leader.cluster_client().list_operators(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().list_operators(request).await);
             let operators = answer.operators.into_iter().map(OperatorInfo::decode);
             Ok(operators.collect::<Result<_, _>>()?)
         })
@@ -577,9 +544,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = CancelOperatorRequest { header, region_id: region.get() };
-            let answer = leader.cluster_client().cancel_operator(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().cancel_operator(request).await);
             let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
             Ok(OperatorInfo::decode(operator)?)
         })
@@ -588,9 +553,7 @@ impl SchedulerPort for GrpcScheduler {
     fn outcomes(&self, limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
         self.call(move |leader| async move {
             let request = ListOutcomesRequest { header: header(leader.cluster), limit };
-            let answer = leader.cluster_client().list_outcomes(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().list_outcomes(request).await);
             Ok(answer
                 .outcomes
                 .into_iter()
@@ -603,9 +566,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let header = header(leader.cluster);
             let request = DescribeRegionRequest { header, region_id: region.get() };
-            let answer = leader.cluster_client().explain_region(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().explain_region(request).await);
             Ok(answer.lines)
         })
     }
@@ -615,9 +576,7 @@ impl SchedulerPort for GrpcScheduler {
             let (header, change) = (header(leader.cluster), change.map(ConfigChange::encode));
             // Without a change the answer is the current configuration.
             let request = ChangeWaysRequest { header, change };
-            let answer = leader.cluster_client().change_ways(request).await;
-            let mut answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
+            let answer = accepted!(leader.cluster_client().change_ways(request).await);
             Ok(DynamicConfig::decode(answer)?)
         })
     }
@@ -626,9 +585,8 @@ impl SchedulerPort for GrpcScheduler {
         self.call(|leader| async move {
             let header = header(leader.cluster);
             let request = GetAllKeyspacesRequest { header, ..Default::default() };
-            let answer = KeyspaceClient::new(leader.channel).get_all_keyspaces(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer =
+                accepted!(KeyspaceClient::new(leader.channel).get_all_keyspaces(request).await);
             Ok(answer.keyspaces.into_iter().map(KeyspaceInfo::decode).collect())
         })
     }
@@ -636,9 +594,7 @@ impl SchedulerPort for GrpcScheduler {
     fn add_keyspace(&self, name: String) -> SchedulerFuture<KeyspaceInfo> {
         self.call(|leader| async move {
             let request = LoadKeyspaceRequest { header: header(leader.cluster), name };
-            let answer = leader.cluster_client().add_keyspace(request).await;
-            let answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header)?;
+            let answer = accepted!(leader.cluster_client().add_keyspace(request).await);
             let made = answer.keyspace.ok_or(DecodeError::Malformed("no keyspace"))?;
             Ok(KeyspaceInfo::decode(made))
         })
@@ -648,9 +604,7 @@ impl SchedulerPort for GrpcScheduler {
         self.call(move |leader| async move {
             let (header, ways) = (header(leader.cluster), Some(ways.encode()));
             let request = ChangeStoreRequest { header, store_id: id.get(), ways };
-            let answer = leader.cluster_client().change_store(request).await;
-            let mut answer = answer.map_err(call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
+            let answer = accepted!(leader.cluster_client().change_store(request).await);
             Ok(StoreDetail::decode(answer)?)
         })
     }

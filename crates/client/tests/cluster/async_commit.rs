@@ -3,36 +3,25 @@
 use std::time::Duration;
 
 use kiva_api::store::KvReply;
-use kiva_base::{Key, KeyError, KeyRange, RegionError};
+use kiva_base::{Key, KeyError, RegionError};
 use kiva_client::{Client, CommitError, CommitModes};
 
+use crate::lost_answers::lose_commit_answer;
 use crate::resolver::crash_in_commit;
-use crate::world::{Fault, State, World};
+use crate::world::{Fault, World, commit_puts};
 
 async fn commit(
     client: &Client,
     keys: &[&'static str],
 ) -> Result<kiva_base::Timestamp, CommitError> {
-    let mut txn = client.begin().await.unwrap();
-    for &key in keys {
-        txn.put(key, "new");
-    }
-    txn.commit().await.map(|commit_ts| commit_ts.expect("something was written"))
+    commit_puts(client, keys, "new")
+        .await
+        .map(|commit_ts| commit_ts.expect("something was written"))
 }
 
 /// Number of pairs visible to a later client.
 fn count_pairs(world: &World) -> usize {
-    let client = world.client();
-    world.run(async {
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        snapshot.scan(KeyRange::ALL, 1_000).await.unwrap().len()
-    })
-}
-
-fn requests(world: &World) -> Vec<String> {
-    let mut trace = world.trace();
-    trace.retain(|line| line != "region?");
-    trace
+    world.pairs(1_000).len()
 }
 
 #[test]
@@ -40,7 +29,7 @@ fn a_transaction_of_one_request_commits_in_one_phase() {
     let world = World::txn(&[]);
     let client = world.fast_client();
     let commit_ts = world.run(commit(&client, &["a", "b"])).unwrap();
-    assert_eq!(requests(&world), ["tso 1", "tso 1", "s1 KvPrewrite r1 a b primary=a one phase"]);
+    assert_eq!(world.requests(), ["tso 1", "tso 1", "s1 KvPrewrite r1 a b primary=a one phase"]);
     assert!(world.locks().is_empty());
     assert_eq!(count_pairs(&world), 2);
     let before = client.snapshot(commit_ts.prev());
@@ -57,7 +46,7 @@ fn async_commit_prewrites_in_parallel_and_commits_in_the_background() {
     let world = World::txn(&["g", "p"]);
     let client = world.fast_client();
     world.run(commit(&client, &["a", "h", "z"])).unwrap();
-    let mut trace = requests(&world);
+    let mut trace = world.requests();
     trace[2..].sort();
     assert_eq!(
         trace,
@@ -102,9 +91,7 @@ fn a_lost_answer_is_retried() {
 fn a_split_after_a_lost_answer_keeps_the_commit_timestamp() {
     let world = World::txn(&[]);
     let client = world.fast_client();
-    world.fault("KvPrewrite", Fault::LoseAfter);
-    let split = |state: &mut State| state.split(1, 2, Key::from("m").encode().0);
-    world.fault("KvPrewrite", Fault::First(Box::new(split)));
+    lose_commit_answer(&world);
     let commit_ts = world.run(commit(&client, &["a", "z"])).unwrap();
     world.run_ready_tasks();
     assert!(world.trace().iter().any(|line| line.contains("KvCommit")), "two phases");
@@ -120,9 +107,7 @@ fn a_split_after_a_lost_answer_keeps_the_commit_timestamp() {
 fn an_old_commit_that_cannot_be_found_is_undetermined() {
     let world = World::txn(&[]);
     let client = world.fast_client();
-    world.fault("KvPrewrite", Fault::LoseAfter);
-    let split = |state: &mut State| state.split(1, 2, Key::from("m").encode().0);
-    world.fault("KvPrewrite", Fault::First(Box::new(split)));
+    lose_commit_answer(&world);
     let too_old = KeyError::TooOld { as_of: kiva_base::Timestamp(1) };
     world.fault("KvCommit", Fault::Answer(KvReply::Commit(Err(too_old))));
     let error = world.run(commit(&client, &["a", "z"])).unwrap_err();

@@ -20,11 +20,7 @@ async fn begin(client: &Client) -> LargeTransaction {
 
 /// Data visible to a later client.
 fn read_all(world: &World) -> String {
-    let client = world.client();
-    let found = world.run(async {
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        snapshot.scan(KeyRange::ALL, 1_000).await.unwrap()
-    });
+    let found = world.pairs(1_000);
     text(&found)
 }
 

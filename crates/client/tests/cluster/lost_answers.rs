@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kiva_api::store::KvReply;
 use kiva_base::error::ConflictReason;
-use kiva_base::{Clock, Key, KeyError, KeyRange, RegionError, RegionId, Timestamp};
+use kiva_base::{Clock, Key, KeyError, RegionError, RegionId, Timestamp};
 use kiva_client::{Client, CommitError, Transaction};
 
 use crate::transaction::write;
@@ -12,11 +12,7 @@ use crate::world::{Fault, State, World};
 
 /// Data visible to a later client.
 fn read_all(world: &World) -> Vec<(Key, String)> {
-    let client = world.client();
-    let pairs = world.run(async {
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        snapshot.scan(KeyRange::ALL, 100).await.unwrap()
-    });
+    let pairs = world.pairs(100);
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
     pairs.into_iter().map(|pair| (pair.key, text(&pair.value))).collect()
 }
@@ -28,7 +24,7 @@ fn begin(world: &World, client: &Client, keys: &[&'static str]) -> Transaction {
 }
 
 /// The next prewrite commits `a` and `z` by 1PC, its answer is lost, and the region splits.
-fn lose_commit_answer(world: &World) {
+pub(crate) fn lose_commit_answer(world: &World) {
     world.fault("KvPrewrite", Fault::LoseAfter);
     let split = |state: &mut State| state.split(1, 2, Key::from("m").encode().0);
     world.fault("KvPrewrite", Fault::First(Box::new(split)));

@@ -1,11 +1,12 @@
 //! Tests of the client against a cluster in memory: single-threaded, without a runtime, with
-//! simulated time that advances when all tasks are idle.
+//! simulated time that advances when all tasks are idle. Only `sockets` uses a real network.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod async_commit;
 mod crash;
 mod data;
+mod former_ports;
 mod gc_barrier;
 mod large;
 mod locks;
@@ -14,6 +15,7 @@ mod raw;
 mod replicas;
 mod resolver;
 mod routing;
+mod sockets;
 mod tracing_spans;
 mod transaction;
 mod world;

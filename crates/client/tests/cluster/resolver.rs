@@ -6,7 +6,7 @@ use kiva_base::{Key, KeyRange};
 use kiva_client::{Client, CommitError, RetryCause, TxnReadError};
 
 use crate::transaction::write;
-use crate::world::World;
+use crate::world::{World, commit_puts};
 
 /// Commits `keys` with a client that crashes after some calls to stores.
 pub(crate) fn crash_after(world: &World, calls: u64, keys: &[&'static str]) {
@@ -15,14 +15,7 @@ pub(crate) fn crash_after(world: &World, calls: u64, keys: &[&'static str]) {
 
 /// Commits `keys` with a client that crashes.
 pub(crate) fn crash_in_commit(world: &World, client: &Client, keys: &[&'static str]) {
-    let commit = async {
-        let mut txn = client.begin().await.unwrap();
-        for &key in keys {
-            txn.put(key, "dead");
-        }
-        txn.commit().await
-    };
-    crash_in(world, commit);
+    crash_in(world, commit_puts(client, keys, "dead"));
 }
 
 /// Runs the work of a client that crashes.

@@ -7,7 +7,7 @@ use kiva_base::{RegionError, RegionId};
 use tracing::Dispatch;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::world::{Fault, World};
+use crate::world::{Fault, World, commit_puts};
 
 /// Second subscriber, which lives as long as the process. `tracing` caches if a span has a
 /// subscriber. With a single one the result depends on the thread that asks first, which may belong
@@ -81,11 +81,7 @@ fn a_commit_span_carries_the_start_timestamp() {
     let world = World::txn(&[]);
     let client = world.client();
     let log = Log::spans_of(|| {
-        world.run(async {
-            let mut txn = client.begin().await.unwrap();
-            txn.put("secret", "hidden");
-            txn.commit().await.unwrap();
-        });
+        world.run(commit_puts(&client, &["secret"], "hidden")).unwrap();
     });
     let names: Vec<_> = log.iter().map(|line| line.split("attempt=").next().unwrap()).collect();
     assert!(names[0].starts_with("commit{start_ts="), "{log:?}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kiva_base::{Key, KeyRange, RegionError};
 use kiva_client::{Client, CommitError, KvPair};
 
-use crate::world::{Fault, World};
+use crate::world::{Fault, World, commit_puts};
 
 fn keys(pairs: &[KvPair]) -> String {
     pairs.iter().map(|pair| pair.key.escaped()).collect::<Vec<_>>().join(" ")
@@ -27,12 +27,6 @@ pub(crate) fn write(world: &World, client: &Client, keys: &[&'static str]) {
     commit(world, client, keys);
     world.run_ready_tasks();
     world.trace();
-}
-
-fn without_lookups(world: &World) -> Vec<String> {
-    let mut trace = world.trace();
-    trace.retain(|line| line != "region?");
-    trace
 }
 
 /// Values that exceed one request are prewritten by several.
@@ -89,7 +83,7 @@ fn the_primary_is_prewritten_first_and_committed_before_the_client_answers() {
         txn.commit_primary().await.unwrap().expect("something was written")
     });
     assert_eq!(
-        without_lookups(&world),
+        world.requests(),
         [
             "tso 1",
             "s1 KvPrewrite r1 a b primary=a",
@@ -101,7 +95,7 @@ fn the_primary_is_prewritten_first_and_committed_before_the_client_answers() {
     );
     assert_eq!(world.locks(), ["h", "z"]);
     world.run(committed.secondaries.expect("two regions are left"));
-    assert_eq!(without_lookups(&world), ["s2 KvCommit r2 h", "s3 KvCommit r3 z"]);
+    assert_eq!(world.requests(), ["s2 KvCommit r2 h", "s3 KvCommit r3 z"]);
     assert!(world.locks().is_empty());
 }
 
@@ -113,7 +107,7 @@ fn a_slow_prewrite_does_not_delay_other_regions() {
     world.fault("KvPrewrite", Fault::LoseBefore);
     commit(&world, &client, &["a", "z"]);
     assert_eq!(
-        without_lookups(&world)[..3],
+        world.requests()[..3],
         ["tso 1", "s1 KvPrewrite r1 a primary=a: lost", "s2 KvPrewrite r2 z primary=a"]
     );
 }
@@ -122,12 +116,7 @@ fn a_slow_prewrite_does_not_delay_other_regions() {
 fn secondaries_are_committed_in_the_background() {
     let world = World::txn(&["g"]);
     let client = world.client();
-    world.run(async {
-        let mut txn = client.begin().await.unwrap();
-        txn.put("a", "1");
-        txn.put("z", "1");
-        txn.commit().await.unwrap()
-    });
+    world.run(commit_puts(&client, &["a", "z"], "1")).unwrap();
     assert_eq!(world.locks(), ["z"]);
     world.run_ready_tasks();
     assert!(world.locks().is_empty());
@@ -146,7 +135,7 @@ fn a_transaction_of_one_region_needs_two_requests() {
         assert!(txn.commit().await.unwrap().is_some());
         assert!(client.begin().await.unwrap().commit().await.unwrap().is_none());
     });
-    let trace = without_lookups(&world);
+    let trace = world.requests();
     assert_eq!(
         trace,
         ["tso 1", "s1 KvPrewrite r1 a b primary=a", "tso 1", "s1 KvCommit r1 a b", "tso 1"]
@@ -255,7 +244,7 @@ fn a_check_only_key_is_never_the_primary() {
         txn.put("b", "1");
         txn.commit().await.unwrap()
     });
-    let trace = without_lookups(&world);
+    let trace = world.requests();
     assert_eq!(trace, ["tso 1", "s1 KvPrewrite r1 b a primary=b", "tso 1", "s1 KvCommit r1 b"]);
 }
 
@@ -281,15 +270,10 @@ fn a_split_between_prewrite_and_commit_is_handled() {
     let client = world.client();
     let split = Fault::First(Box::new(|state| state.split(1, 9, Key::from("m").encode().0)));
     world.fault("KvCommit", split);
-    world.run(async {
-        let mut txn = client.begin().await.unwrap();
-        txn.put("a", "1");
-        txn.put("z", "1");
-        txn.commit().await.unwrap()
-    });
+    world.run(commit_puts(&client, &["a", "z"], "1")).unwrap();
     world.run_ready_tasks();
     assert_eq!(
-        without_lookups(&world)[2..],
+        world.requests()[2..],
         ["tso 1", "s1 KvCommit r1 a z: epoch", "s1 KvCommit r1 a", "s1 KvCommit r9 z"]
             .map(String::from)[..]
     );
@@ -304,7 +288,7 @@ fn a_prewrite_is_regrouped_after_a_region_split() {
     world.state().split(1, 9, Key::from("m").encode().0);
     commit(&world, &client, &["a", "z"]);
     assert_eq!(
-        without_lookups(&world)[1..],
+        world.requests()[1..],
         [
             "s1 KvPrewrite r1 a z primary=a: epoch",
             "s1 KvPrewrite r1 a primary=a",
@@ -348,11 +332,7 @@ fn a_commit_without_any_answer_is_undetermined_and_keeps_its_locks() {
         for _ in 0..200 {
             world.fault("KvCommit", Fault::Refuse(RegionError::StaleCommand));
         }
-        let error = world.run(async {
-            let mut txn = client.begin().await.unwrap();
-            txn.put("a", "1");
-            txn.commit().await.unwrap_err()
-        });
+        let error = world.run(commit_puts(&client, &["a"], "1")).unwrap_err();
         assert!(matches!(error, CommitError::Undetermined { .. }), "{error}");
         assert!(error.is_unknown() && !error.is_retryable());
         world.run_ready_tasks();
@@ -377,11 +357,7 @@ fn an_unsent_commit_is_not_undetermined() {
     for _ in 0..200 {
         world.fault("KvCommit", Fault::Refuse(RegionError::StaleCommand));
     }
-    let error = world.run(async {
-        let mut txn = client.begin().await.unwrap();
-        txn.put("a", "1");
-        txn.commit().await.unwrap_err()
-    });
+    let error = world.run(commit_puts(&client, &["a"], "1")).unwrap_err();
     assert!(matches!(error, CommitError::GaveUp(_)), "{error}");
     assert!(!error.is_unknown());
     world.run_ready_tasks();
@@ -419,12 +395,7 @@ fn a_slow_commit_renews_its_primary_lock() {
         let busy = RegionError::ServerIsBusy { reason: "slow".into() };
         world.fault("KvPrewrite", Fault::Refuse(busy));
     }
-    world.run(async {
-        let mut txn = client.begin().await.unwrap();
-        txn.put("a", "1");
-        txn.put("z", "1");
-        txn.commit().await.unwrap()
-    });
+    world.run(commit_puts(&client, &["a", "z"], "1")).unwrap();
     assert!(world.elapsed() > Duration::from_secs(3));
     let beats = world.trace().iter().filter(|line| line.contains("HeartBeat r1 a")).count();
     assert!(beats >= 2, "{beats}");

@@ -20,14 +20,14 @@ use kiva_api::store::{
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
-    Clock, ClusterId, Epoch, Key, KeyRange, Moment, Order, Peer, PeerId, PeerRole, Region,
-    RegionError, RegionId, StoreId, Timestamp,
+    Clock, ClusterId, Epoch, Key, KeyRange, Moment, Order, Peer, RegionError, RegionId, StoreId,
+    Timestamp, fixtures,
 };
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
     Spawn, StoreInfo, StorePort, StoreStatus,
 };
-use kiva_client::{Checksum, Client, CommitModes, Options, Ports, ReadFrom};
+use kiva_client::{Checksum, Client, CommitError, CommitModes, KvPair, Options, Ports, ReadFrom};
 
 use crate::data::Data;
 
@@ -109,12 +109,7 @@ impl World {
             let peers: Vec<Peer> = (1..=count).map(|store| peer(id * 100 + store, store)).collect();
             let leader = peers[i];
             state.regions.push(RegionInfo {
-                region: Region {
-                    id: RegionId::new(id).unwrap(),
-                    range: KeyRange::new(pair[0].clone(), pair[1].clone()).unwrap(),
-                    epoch: Epoch::FIRST,
-                    peers,
-                },
+                region: fixtures::region(id, pair[0].clone(), pair[1].clone(), Epoch::FIRST, peers),
                 leader: Some(leader),
             });
         }
@@ -265,6 +260,20 @@ impl World {
         std::mem::take(&mut self.state().trace)
     }
 
+    /// Returns and clears the trace, without the lookups of regions.
+    pub(crate) fn requests(&self) -> Vec<String> {
+        self.trace().into_iter().filter(|line| line != "region?").collect()
+    }
+
+    /// Returns at most `limit` of the pairs that a later client sees.
+    pub(crate) fn pairs(&self, limit: usize) -> Vec<KvPair> {
+        let client = self.client();
+        self.run(async {
+            let snapshot = client.snapshot(client.timestamp().await.unwrap());
+            snapshot.scan(KeyRange::ALL, limit).await.unwrap()
+        })
+    }
+
     /// Returns the keys of all locks.
     pub(crate) fn locks(&self) -> Vec<String> {
         let locks = self.state().data.locks();
@@ -285,11 +294,7 @@ impl World {
 }
 
 pub(crate) fn peer(id: u64, store: u64) -> Peer {
-    Peer {
-        id: PeerId::new(id).unwrap(),
-        store: StoreId::new(store).unwrap(),
-        role: PeerRole::Voter,
-    }
+    fixtures::voter(id, store)
 }
 
 impl State {
@@ -769,4 +774,15 @@ impl Drop for Sleep {
     fn drop(&mut self) {
         self.world.state().timers.remove(&self.key);
     }
+}
+
+/// Commits a transaction that sets these keys to one value.
+pub(crate) async fn commit_puts(
+    client: &Client,
+    keys: &[&'static str],
+    value: &'static str,
+) -> Result<Option<Timestamp>, CommitError> {
+    let mut txn = client.begin().await.unwrap();
+    keys.iter().for_each(|&key| txn.put(key, value));
+    txn.commit().await
 }

@@ -10,8 +10,8 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
-use kiva_raftstore::meta::{RegionRecord, save_initial_region};
-use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
+use kiva_raftstore::meta::save_initial_region;
+use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
 
@@ -62,7 +62,7 @@ impl TestMember {
             apply: core.apply,
             mailbox: core.mailbox,
             transport: Box::new(NoOthers),
-            placement: Box::new(NoOthers),
+            placement: Box::new(NoScheduler),
         });
         let threads = StoreThreads::start(loops.collect(), engine, opened.log, clock.clone(), ());
         while !member.router.regions()[0].is_serving {
@@ -220,16 +220,6 @@ impl Transport for NoOthers {
     fn flush(&mut self) {}
 
     fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
-}
-
-impl Placement for NoOthers {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
-
-    fn request_split_ids(&mut self, _: SplitIdRequest) {}
-
-    fn request_timestamp(&mut self, _: Moment) {}
 }
 
 struct Unpark(Thread, AtomicBool);

@@ -2,26 +2,14 @@
 
 use kiva_base::error::LockKind;
 use kiva_base::{Key, Timestamp};
-use kiva_txn::ValueFamily;
 use kiva_txn::lock::Lock;
 
 use super::*;
 
 fn record(kind: LockKind, ttl_ms: u64) -> Vec<u8> {
     let lock = Lock {
-        kind,
-        primary: Key("k".into()),
-        start_ts: Timestamp(7),
-        ttl_ms,
-        txn_size: 0,
-        short_value: None,
-        value_family: ValueFamily::default(),
-        min_commit_ts: Timestamp::ZERO,
         for_update_ts: Timestamp(8),
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
-        shared_with: None,
+        ..Lock::new(kind, Key("k".into()), Timestamp(7), ttl_ms)
     };
     lock.encode()
 }

@@ -2,7 +2,6 @@
 
 use kiva_base::{Key, Timestamp};
 use kiva_engine::WriteBatch;
-use kiva_txn::ValueFamily;
 
 use super::*;
 
@@ -60,21 +59,7 @@ impl Region {
 }
 
 fn lock(start: u64, kind: LockKind) -> Lock {
-    Lock {
-        kind,
-        primary: Key::from("k"),
-        start_ts: Timestamp(start),
-        ttl_ms: 3_000,
-        txn_size: 1,
-        short_value: None,
-        value_family: ValueFamily::default(),
-        min_commit_ts: Timestamp::ZERO,
-        for_update_ts: Timestamp::ZERO,
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
-        shared_with: None,
-    }
+    Lock { txn_size: 1, ..Lock::new(kind, Key::from("k"), Timestamp(start), 3_000) }
 }
 
 /// Returns a deterministic random number generator.

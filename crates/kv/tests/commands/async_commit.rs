@@ -21,7 +21,7 @@ use crate::support::{Store, block_on, prewrite};
 const REGION: RegionId = RegionId::new(2).expect("not zero");
 
 /// Returns a store that leads its region but has no timestamp of its term yet.
-fn leader_store() -> Store {
+pub(crate) fn leader_store() -> Store {
     let store = Store::new();
     store.clock.advance(Duration::from_secs(1));
     block_on(store.executor.router().inspect(REGION));
@@ -46,7 +46,7 @@ fn write(store: &Store, key: &'static str, start_ts: u64, mode: CommitMode) -> P
 
 fn read(store: &Store, key: &'static str, version: u64) -> Option<Bytes> {
     let get = Get { key: key.into(), version: Timestamp(version) };
-    let reply = block_on(store.executor.read(&store.ctx, get)).expect("the store works");
+    let reply = store.read(get).expect("the store works");
     reply.expect("no lock")
 }
 
@@ -67,7 +67,7 @@ fn a_timestamp_from_the_future_is_rejected_without_raising_max_ts() {
     store.executor.set_timestamp_source(Arc::new(FixedTimestamp(Some(at(100_000)))));
     let read = |version| {
         let get = Get { key: "k".into(), version };
-        block_on(store.executor.read(&store.ctx, get)).map(|_| ())
+        store.read(get).map(|_| ())
     };
     let refused = |reply| matches!(reply, Err(Error::Refused(Refusal::FutureTimestamp { .. })));
     read(at(100_000)).expect("at the newest timestamp");
@@ -76,7 +76,7 @@ fn a_timestamp_from_the_future_is_rejected_without_raising_max_ts() {
     assert!(refused(read(at(100_001 + TIMESTAMP_AHEAD_MS))));
     assert!(refused(read(Timestamp::MAX.prev())));
     let insert = prewrite(&[("k", MutationOp::Insert("v".into()))], u64::MAX - 2);
-    let reply = block_on(store.executor.write(&store.ctx, insert)).map(|_| ());
+    let reply = store.write(insert).map(|_| ());
     assert!(refused(reply), "an insert reads the key");
     assert_eq!(
         store.executor.concurrency_manager().max_ts().get(),
@@ -97,7 +97,7 @@ fn reads_continue_while_the_scheduler_is_unavailable() {
     assert_eq!(read(&store, "k", at(9_060_000)), None);
 
     let get = Get { key: "k".into(), version: Timestamp(1 << 60) };
-    let reply = block_on(store.executor.read(&store.ctx, get));
+    let reply = store.read(get);
     assert!(matches!(reply, Err(Error::Region(RegionError::ServerIsBusy { .. }))), "{reply:?}");
 }
 
@@ -177,7 +177,7 @@ fn repeated_reads_at_a_timestamp_return_the_same_value() {
                     let mut committed = 0;
                     while committed < 200 {
                         let request = request("k", next(), CommitMode::OnePhase);
-                        let reply = block_on(store.executor.write(&store.ctx, request));
+                        let reply = store.write(request);
                         committed += u32::from(reply.expect("the store works").is_ok());
                     }
                 })

@@ -25,7 +25,7 @@ fn lock(store: &Store, key: &str, txn: u64, timeout: Duration) -> KeyResult<Vec<
 
 fn roll_back(store: &Store, key: &str, txn: u64) {
     let command = Rollback { keys: vec![Key(key.to_owned().into())], start_ts: Timestamp(txn) };
-    let reply = block_on(store.executor.write(&store.ctx, command)).expect("the store works");
+    let reply = store.write(command).expect("the store works");
     reply.expect("it is not committed");
 }
 
@@ -147,14 +147,14 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
                     pessimistic_actions: vec![kiva_txn::PessimisticAction::PessimisticCheck],
                     ..support::prewrite(&[("n", put)], txn)
                 };
-                let result = block_on(store.executor.write(&store.ctx, prewrite));
+                let result = store.write(prewrite);
                 result.expect("the store works").expect("it has the lock");
                 let commit = Commit {
                     keys: vec!["n".into()],
                     start_ts: Timestamp(txn),
                     commit_ts: Timestamp(now.fetch_add(1, Ordering::SeqCst) + 1),
                 };
-                let result = block_on(store.executor.write(&store.ctx, commit));
+                let result = store.write(commit);
                 result.expect("the store works").expect("it has the lock");
             });
         }
@@ -177,13 +177,13 @@ fn an_uncontested_lock_is_not_written_to_the_log() {
         start_ts: Timestamp(txn),
         for_update_ts: Timestamp(1_000),
     };
-    let released = block_on(store.executor.write(&store.ctx, release(1)));
+    let released = store.write(release(1));
     released.expect("the store works").expect("releasing a lock succeeds");
     lock(&store, "k", 2, Duration::ZERO).expect("the key is unlocked again");
     assert_eq!((written(), store.executor.stats().proposed), (before, 0));
 
     let listed = ScanLock { max_version: Timestamp(9), limit: 9, ..Default::default() };
-    let listed = block_on(store.executor.read(&store.ctx, listed)).expect("the store works");
+    let listed = store.read(listed).expect("the store works");
     assert_eq!(listed.len(), 1, "a lock scan returns locks in memory");
     roll_back(&store, "k", 2);
     assert!(written() > before);

@@ -31,19 +31,19 @@ fn lock_secondary(store: &Store, key: &'static str) {
         txn_size: 2,
         ..prewrite(&[(key, MutationOp::Put("new".into()))], START.0)
     };
-    let reply = block_on(store.executor.write(&store.ctx, prewrite));
+    let reply = store.write(prewrite);
     reply.expect("the store works").expect("no conflict");
 }
 
 fn roll_back(store: &Store, key: &'static str, start_ts: Timestamp) {
     let command = Rollback { keys: vec![key.into()], start_ts };
-    let reply = block_on(store.executor.write(&store.ctx, command));
+    let reply = store.write(command);
     reply.expect("the store works").expect("it is not committed");
 }
 
 fn read(store: &Store, key: &'static str, version: Timestamp) -> KeyResult<Option<Bytes>> {
     let get = Get { key: key.into(), version };
-    block_on(store.executor.read(&store.ctx, get)).expect("the store works")
+    store.read(get).expect("the store works")
 }
 
 /// Returns the keys of the orphans at this time.
@@ -143,7 +143,7 @@ fn a_status_check_waits_for_a_missing_primary() {
     thread::scope(|threads| {
         let status_check = threads.spawn(|| check(&store));
         let prewrite = prewrite(&[("primary", MutationOp::Put("new".into()))], START.0);
-        let reply = block_on(store.executor.write(&store.ctx, prewrite));
+        let reply = store.write(prewrite);
         reply.expect("the store works").expect("no conflict");
         while !status_check.is_finished() {
             store.clock.advance(PRIMARY_WAIT_MAX / 100);

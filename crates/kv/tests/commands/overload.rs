@@ -153,7 +153,7 @@ fn a_transactional_response_is_complete_or_refused() {
     let put = |key: &String| (key.clone(), MutationOp::Put(value.clone().into()));
     let puts: Vec<_> = keys.iter().map(put).collect();
     let puts: Vec<_> = puts.iter().map(|(key, op)| (key.as_str(), op.clone())).collect();
-    let written = block_on(store.executor.write(&store.ctx, prewrite(&puts, 10)));
+    let written = store.write(prewrite(&puts, 10));
     written.expect("a write").expect("no conflict");
     let keys: Vec<Key> = keys.into_iter().map(Key::from).collect();
     let executor = executor_with_small_responses(&store);
@@ -166,7 +166,7 @@ fn a_transactional_response_is_complete_or_refused() {
     assert_eq!(own(10).ok(), Some(10));
     assert!(is_too_large(own(11)));
     let commit = Commit { keys: keys.clone(), start_ts: Timestamp(10), commit_ts: Timestamp(11) };
-    block_on(store.executor.write(&store.ctx, commit)).expect("a write").expect("its locks");
+    store.write(commit).expect("a write").expect("its locks");
 
     let lock = |count| {
         let keys = vec![(keys[0].clone(), Assertion::None); count];
@@ -217,7 +217,7 @@ fn locks_count_in_a_response() {
     let (keys, _) = pairs();
     let keys: Vec<_> = keys.iter().map(|key| key.repeat(100)).collect();
     let deletes: Vec<_> = keys.iter().map(|key| (key.as_str(), MutationOp::Delete)).collect();
-    let written = block_on(store.executor.write(&store.ctx, prewrite(&deletes, 10)));
+    let written = store.write(prewrite(&deletes, 10));
     written.expect("a write").expect("no conflict");
     let (executor, version) = (executor_with_small_responses(&store), Timestamp(20));
     let get = |count| {
@@ -237,10 +237,10 @@ fn mvcc_info_ends_before_it_is_too_large() {
     let store = Store::new();
     for start in (10..).step_by(10).take(12) {
         let put = prewrite(&[("k", MutationOp::Put("v".repeat(1_000).into()))], start);
-        block_on(store.executor.write(&store.ctx, put)).expect("a write").expect("no lock");
+        store.write(put).expect("a write").expect("no lock");
         let (start_ts, commit_ts) = (Timestamp(start), Timestamp(start + 1));
         let commit = Commit { keys: vec!["k".into()], start_ts, commit_ts };
-        block_on(store.executor.write(&store.ctx, commit)).expect("a write").expect("its lock");
+        store.write(commit).expect("a write").expect("its lock");
     }
     let info_request = || MvccByKey { key: "k".into() };
     let records = |executor: &Executor| {

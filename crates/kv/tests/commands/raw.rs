@@ -20,7 +20,7 @@ use crate::support::{self, ObservedEngine, Store, block_on, scan, stored};
 
 fn delete(store: &Store, key: &'static str) {
     let command = RawBatchDelete { cf: String::new(), for_cas: false, keys: vec![key.into()] };
-    block_on(store.executor.write(&store.ctx, command)).expect("a delete");
+    store.write(command).expect("a delete");
 }
 
 fn swap(
@@ -36,7 +36,7 @@ fn swap(
         value: Some(value.into()),
         ttl_s: 0,
     };
-    block_on(store.executor.write(&store.ctx, command)).expect("a swap")
+    store.write(command).expect("a swap")
 }
 
 /// Covers 1-raw-get, 1-raw-get-missing.
@@ -161,7 +161,7 @@ fn scans_see_whole_batches_while_others_write() {
         let value: Bytes = number.to_string().into();
         let pairs = keys.map(|key| PutPair { key: key.into(), value: value.clone(), ttl_s: 0 });
         let command = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs.into() };
-        block_on(store.executor.write(&store.ctx, command)).unwrap();
+        store.write(command).unwrap();
     };
     put(&store, 0);
     std::thread::scope(|threads| {
@@ -191,7 +191,7 @@ fn a_batch_get_skips_missing_keys_and_keeps_the_order() {
         cf: String::new(),
         keys: vec!["c".into(), "b".into(), "a".into(), "c".into()],
     };
-    let pairs = block_on(store.executor.read(&store.ctx, command)).unwrap();
+    let pairs = store.read(command).unwrap();
     let pairs: Vec<_> = pairs.into_iter().map(|(key, value)| (key.escaped(), value)).collect();
     assert_eq!(
         pairs,
@@ -206,7 +206,7 @@ fn a_batch_scan_takes_omitted_ends_from_the_next_range() {
     let batch_scan = |ranges: &[(&'static str, &'static str)], order| {
         let ranges = ranges.iter().map(|&(start, end)| (start.into(), end.into())).collect();
         let command = RawBatchScan { cf: String::new(), ranges, limit: 2, key_only: true, order };
-        let pairs = block_on(store.executor.read(&store.ctx, command))?;
+        let pairs = store.read(command)?;
         Ok::<_, Error>(pairs.iter().map(|(key, _)| key.escaped()).collect::<String>())
     };
     let forward = Order::Forward;
@@ -253,7 +253,7 @@ fn swaps_and_puts_of_one_key_have_one_order() {
                         value: Some(next.into()),
                         ttl_s: 0,
                     };
-                    let reply = block_on(store.executor.write(&store.ctx, command)).unwrap();
+                    let reply = store.write(command).unwrap();
                     done += u64::from(reply.succeeded);
                 }
             });
@@ -269,7 +269,7 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
         store.put_in(Cf::Default, key, "v", 10).unwrap();
         let ttl = || {
             let command = RawGetTtl { cf: String::new(), key: key.into() };
-            block_on(store.executor.read(&store.ctx, command)).unwrap()
+            store.read(command).unwrap()
         };
         assert_eq!(ttl(), Some(10));
         store.clock.advance(Duration::from_secs(9));
@@ -283,7 +283,7 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
         );
         let ranges = vec![(key.into(), Key::from(&b"s"[..]))];
         let checksum = RawChecksum { algorithm: 0, ranges };
-        let reply = block_on(store.executor.read(&store.ctx, checksum)).unwrap();
+        let reply = store.read(checksum).unwrap();
         assert_eq!(reply.pairs, 0);
         assert_eq!(swap(&store, key, None, "w"), SwapReply { succeeded: true, previous: None });
         assert_eq!(ttl(), Some(0), "a value that never expires has no time left to tell");
@@ -325,7 +325,7 @@ fn api_version_1_refuses_ttls() {
         "a cluster of API version 1 does not support TTL; API versions 1ttl and 2 do"
     );
     let command = RawGetTtl { cf: String::new(), key: "k".into() };
-    assert!(block_on(store.executor.read(&store.ctx, command)).is_err());
+    assert!(store.read(command).is_err());
     assert_eq!(store.get("k"), None);
 }
 
@@ -348,7 +348,7 @@ fn values_above_a_limit_are_refused_with_the_limit() {
     let pairs =
         ["a", "b", "c"].map(|key| PutPair { key: key.into(), value: value.clone(), ttl_s: 0 });
     let command = RawBatchPut { cf: String::new(), for_cas: false, pairs: pairs.into() };
-    let error = block_on(store.executor.write(&store.ctx, command)).expect_err("too much");
+    let error = store.write(command).expect_err("too much");
     assert!(matches!(error, Error::Region(RegionError::EntryTooLarge { .. })), "{error}");
     assert_eq!(store.get("a"), None);
 }
@@ -365,7 +365,7 @@ fn scans_stop_at_the_region_and_points_outside_are_refused() {
     assert_eq!(store.scan(scan("", "", 10)), "b=v c=v");
     assert_eq!(store.scan(RawScan { order: Order::Reverse, ..scan("z", "", 10) }), "c=v b=v");
     let command = RawGet { cf: String::new(), key: "d".into() };
-    let error = block_on(store.executor.read(&store.ctx, command)).expect_err("outside");
+    let error = store.read(command).expect_err("outside");
     assert!(matches!(error, Error::Region(RegionError::KeyNotInRegion { .. })), "{error}");
     let everything = RawDeleteRange { cf: String::new(), start: "".into(), end: "".into() };
     block_on(store.executor.delete_range(&store.ctx, everything)).unwrap();
@@ -454,7 +454,7 @@ fn a_checksum_is_independent_of_the_storage_format() {
         let end = format!("{prefix}3");
         let ranges = vec![(prefix.to_owned().into(), end.into())];
         let command = RawChecksum { algorithm: 0, ranges };
-        block_on(store.executor.read(&store.ctx, command)).unwrap()
+        store.read(command).unwrap()
     };
     let plain = checksum(ApiVersion::V1, "r");
     assert_eq!(plain, checksum(ApiVersion::V2, "r"));
@@ -463,10 +463,10 @@ fn a_checksum_is_independent_of_the_storage_format() {
     let store = Store::new();
     store.put("1234", "56789");
     let command = RawChecksum { algorithm: 0, ranges: vec![("".into(), "".into())] };
-    let reply = block_on(store.executor.read(&store.ctx, command)).unwrap();
+    let reply = store.read(command).unwrap();
     assert_eq!(reply.crc64_xor, 0x995d_c9bb_df19_39fa);
     let command = RawChecksum { algorithm: 1, ranges: vec![] };
-    assert!(block_on(store.executor.read(&store.ctx, command)).is_err());
+    assert!(store.read(command).is_err());
 }
 
 #[test]

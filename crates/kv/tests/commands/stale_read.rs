@@ -1,12 +1,11 @@
 //! Stale reads and safe timestamps on one store.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kiva_base::{Clock, Moment, RaftTerm, RegionError, RegionId, Timestamp};
 use kiva_kv::{CommandContext, Error};
 use kiva_txn::{Commit, Get, MutationOp};
 
+use crate::async_commit::leader_store;
 use crate::support::{Store, block_on, prewrite};
 
 const REGION: RegionId = RegionId::new(2).expect("not zero");
@@ -14,14 +13,14 @@ const REGION: RegionId = RegionId::new(2).expect("not zero");
 /// Locks a key for the transaction of `start_ts`.
 fn lock(store: &Store, key: &'static str, start_ts: u64) {
     let prewrite = prewrite(&[(key, MutationOp::Put(format!("of {start_ts}").into()))], start_ts);
-    let reply = block_on(store.executor.write(&store.ctx, prewrite));
+    let reply = store.write(prewrite);
     reply.expect("the store works").expect("no conflict");
 }
 
 fn commit(store: &Store, key: &'static str, start_ts: u64, commit_ts: u64) {
     let (start_ts, commit_ts) = (Timestamp(start_ts), Timestamp(commit_ts));
     let commit = Commit { keys: vec![key.into()], start_ts, commit_ts };
-    let reply = block_on(store.executor.write(&store.ctx, commit));
+    let reply = store.write(commit);
     reply.expect("the store works").expect("it was locked");
 }
 
@@ -49,14 +48,6 @@ fn deliver_timestamp(store: &Store, requested_at: Moment, ts: u64) {
     router.on_timestamp(requested_at, Timestamp(ts));
     // The result of a scan arrives as a separate message.
     (0..3).for_each(|_| drop(block_on(router.inspect(REGION))));
-}
-
-/// Returns a store that leads its region, after some ticks.
-fn leader_store() -> Store {
-    let store = Store::new();
-    store.clock.advance(Duration::from_secs(1));
-    block_on(store.executor.router().inspect(REGION));
-    store
 }
 
 fn stale_read(store: &Store, key: &'static str, version: u64) -> Result<Option<Bytes>, Error> {
@@ -115,7 +106,7 @@ fn a_stale_read_ignores_locks_and_does_not_raise_max_ts() {
     assert_eq!(stale_read(&store, "k", 40).unwrap().as_deref(), Some(&b"of 10"[..]));
     assert_eq!(store.executor.concurrency_manager().max_ts().get(), max_ts);
     let get = Get { key: "k".into(), version: Timestamp(40) };
-    let reply = block_on(store.executor.read(&store.ctx, get)).expect("the store works");
+    let reply = store.read(get).expect("the store works");
     assert!(reply.is_err(), "a leader read is blocked by the lock");
 }
 

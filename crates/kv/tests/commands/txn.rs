@@ -32,7 +32,7 @@ fn prewrite(pairs: &[(&str, &str)], start_ts: u64) -> Prewrite {
 }
 
 fn write<C: WriteCommand>(store: &Store, command: C) -> C::Reply {
-    block_on(store.executor.write(&store.ctx, command)).expect("the store works")
+    store.write(command).expect("the store works")
 }
 
 fn commit(keys: &[&str], start_ts: u64, commit_ts: u64) -> Commit {
@@ -43,14 +43,28 @@ fn commit(keys: &[&str], start_ts: u64, commit_ts: u64) -> Commit {
     }
 }
 
+/// Status check that rolls back, whatever the TTL of the lock.
+fn status(primary: &'static str, lock_ts: u64) -> CheckStatus {
+    CheckStatus {
+        primary: primary.into(),
+        lock_ts: Timestamp(lock_ts),
+        caller_start_ts: Timestamp(0),
+        current_ts: Timestamp::new(u64::MAX >> 18, 0),
+        rollback_if_not_exist: true,
+        force_sync_commit: false,
+        resolving_pessimistic_lock: false,
+        verify_is_primary: true,
+    }
+}
+
 fn get(store: &Store, key: &'static str, version: u64) -> Result<Option<Bytes>, KeyError> {
     let command = Get { key: key.into(), version: Timestamp(version) };
-    block_on(store.executor.read(&store.ctx, command)).expect("the store works")
+    store.read(command).expect("the store works")
 }
 
 fn scan(store: &Store, order: Order, limit: usize, version: u64) -> String {
     let command = Scan { order, limit, version: Timestamp(version), ..Scan::default() };
-    let pairs = block_on(store.executor.read(&store.ctx, command)).expect("the store works");
+    let pairs = store.read(command).expect("the store works");
     let text = |pair: &Pair| match pair {
         Pair::Value { key, value, .. } => format!("{}={}", key.escaped(), value.escape_ascii()),
         Pair::Locked(lock) => format!("{} locked @{}", lock.key.escaped(), lock.start_ts),
@@ -100,17 +114,8 @@ fn a_status_check_and_a_commit_return_the_same_result() {
         let start = round * 10;
         let value = round.to_string();
         write(&store, prewrite(&[("p", &value)], start)).expect("the key is free");
-        let check = CheckStatus {
-            primary: "p".into(),
-            lock_ts: Timestamp(start),
-            caller_start_ts: Timestamp(0),
-            // Long after the TTL of the lock.
-            current_ts: Timestamp::new(10_000_000, 0),
-            rollback_if_not_exist: true,
-            force_sync_commit: false,
-            resolving_pessimistic_lock: false,
-            verify_is_primary: true,
-        };
+        // Long after the TTL of the lock.
+        let check = CheckStatus { current_ts: Timestamp::new(10_000_000, 0), ..status("p", start) };
         let commit = commit(&["p"], start, start + 5);
         // Both run concurrently, and take turns in requesting their latches first.
         let (committed, status) = block_on(async {
@@ -160,7 +165,7 @@ fn the_pages_of_a_scan_are_one_snapshot() {
         key_only: true,
         ..Scan::default()
     };
-    let pairs = block_on(store.executor.read(&store.ctx, second)).unwrap().unwrap();
+    let pairs = store.read(second).unwrap().unwrap();
     assert_eq!(pairs.len(), 2, "c and d as they were: {pairs:?}");
     assert_eq!(scan(&store, Order::Reverse, 2, 20), "d=1 c=1");
     assert_eq!(scan(&store, Order::Forward, 9, 22), "a=2 b=1 c=2 cc=2 d=1");
@@ -211,18 +216,6 @@ fn every_write_is_covered_by_a_latch() {
         // Bypasses the executor, which keeps some locks in memory.
         kiva_engine::Engine::write(&store.engine, &outcome.batch).expect("memory");
     }
-    fn status(primary: &'static str, lock_ts: u64) -> CheckStatus {
-        CheckStatus {
-            primary: primary.into(),
-            lock_ts: Timestamp(lock_ts),
-            caller_start_ts: Timestamp(0),
-            current_ts: Timestamp::new(u64::MAX >> 18, 0),
-            rollback_if_not_exist: true,
-            force_sync_commit: false,
-            resolving_pessimistic_lock: false,
-            verify_is_primary: true,
-        }
-    }
 
     let long = "v".repeat(1_000);
     let store = Store::new();
@@ -251,13 +244,7 @@ fn every_write_is_covered_by_a_latch() {
         start_ts: Timestamp(60),
         ttl_ms: 3_000,
         for_update_ts: Timestamp(60),
-        min_commit_ts: Timestamp::ZERO,
-        returns_values: false,
-        checks_existence: false,
-        locks_only_existing: false,
-        is_forced: false,
-        is_shared: false,
-        tag: Default::default(),
+        ..PessimisticLock::default()
     };
     check(&store, lock);
     let rollback = PessimisticRollback {
@@ -290,7 +277,7 @@ fn a_value_above_the_limit_is_refused_before_anything_is_locked() {
     let store = Store::new();
     let value = "v".repeat(kiva_kv::limits::VALUE_SIZE_MAX + 1);
     let command = prewrite(&[("a", "v"), ("b", &value)], 10);
-    let error = block_on(store.executor.write(&store.ctx, command)).expect_err("too long");
+    let error = store.write(command).expect_err("too long");
     assert!(error.to_string().contains("limit of 6291456 bytes"), "{error}");
     assert_eq!(scan(&store, Order::Forward, 10, 20), "");
 }

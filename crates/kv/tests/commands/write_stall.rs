@@ -239,15 +239,15 @@ fn a_nearly_full_store_accepts_only_commands_that_free_space() {
         other => panic!("{other:?}"),
     };
     refused(put("new"));
-    let write = |op| block_on(store.executor.write(&store.ctx, prewrite(&[("t", op)], 10)));
+    let write = |op| store.write(prewrite(&[("t", op)], 10));
     refused(write(MutationOp::Put("value".into())).map(drop));
     assert_eq!(store.get("kept").as_deref(), Some("value"));
     let delete = RawBatchDelete { cf: String::new(), for_cas: false, keys: vec!["gone".into()] };
-    block_on(store.executor.write(&store.ctx, delete)).expect("a delete");
+    store.write(delete).expect("a delete");
     write(MutationOp::Delete).expect("a region").expect("no conflict");
     let commit =
         Commit { keys: vec!["t".into()], start_ts: Timestamp(10), commit_ts: Timestamp(11) };
-    block_on(store.executor.write(&store.ctx, commit)).expect("a region").expect("it is locked");
+    store.write(commit).expect("a region").expect("it is locked");
     assert_eq!(store.get("gone"), None);
 
     store.disk.set_capacity(1024 * 1024 * 1024);

@@ -121,8 +121,7 @@ fn section_8_reads_wait_for_a_heartbeat_round() {
     // The leader of a new term does not know the commit index until its first entry is committed
     // (§8).
     let mut group = alone(3, &[1, 1], hard(1, None, 0));
-    group.peer(1).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(1);
     group.forge(2, 1, 2, Body::VoteReply { granted: true });
     group.peer(1).node().read_index(Bytes::from_static(b"early")).expect("it leads");
     group.stabilise();
@@ -296,8 +295,7 @@ fn section_6_a_joint_configuration_needs_both_majorities() {
     }
     // Elections need both as well.
     [2, 3].into_iter().for_each(|node| group.isolate(node));
-    group.peer(4).node().campaign().expect("a voter campaigns");
-    group.stabilise();
+    group.campaign(4);
     assert_eq!(group.role(4), RoleName::Candidate, "1 and 5 are a majority of one half only");
     group.heal();
     group.elect(5);

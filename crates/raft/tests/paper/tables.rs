@@ -11,8 +11,7 @@ fn section_5_3_a_proposal_needs_a_majority_of_all_voters() {
     {
         let mut group = Group::of(count, plain);
         (count - down + 1..=count).for_each(|node| group.isolate(node));
-        group.peer(1).node().campaign().expect("a voter campaigns");
-        group.stabilise();
+        group.campaign(1);
         let wins = 2 * (count - down) > count;
         assert_eq!(group.propose(1, "x").is_ok(), wins, "{count} - {down}");
         group.stabilise();

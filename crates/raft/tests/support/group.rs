@@ -244,10 +244,15 @@ impl Group {
         }
     }
 
-    /// Makes a node the leader, with votes of all others.
-    pub(crate) fn elect(&mut self, number: u64) {
+    /// Starts an election, and runs the nodes until no work is left.
+    pub(crate) fn campaign(&mut self, number: u64) {
         self.peer(number).node().campaign().expect("the node may campaign");
         self.stabilise();
+    }
+
+    /// Makes a node the leader, with votes of all others.
+    pub(crate) fn elect(&mut self, number: u64) {
+        self.campaign(number);
         assert_eq!(self.role(number), RoleName::Leader, "node {number} is elected");
     }
 

@@ -1,6 +1,6 @@
 //! Hibernation: idle regions cause no load, and fail over as fast as busy ones.
 
-use kiva_base::{Epoch, KeyRange, Region, Timestamp};
+use kiva_base::{Epoch, Timestamp, fixtures};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::CONCURRENT_ELECTIONS_MAX;
 use kiva_raftstore::message::AdminCommand;
@@ -8,7 +8,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
 
 use crate::cluster::machine::Machine;
-use crate::cluster::{self, TestCluster, full_region, peer, region_id};
+use crate::cluster::{self, TestCluster, full_region, peer};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -106,11 +106,8 @@ fn hibernating_regions_of_a_dead_store_elect_new_leaders_in_time() {
 /// with that one, and stays in hibernation.
 #[test]
 fn a_dead_store_wakes_only_regions_with_a_peer_there() {
-    let region = |id, start: &'static str, end: &'static str, stores: [u64; 3]| Region {
-        id: region_id(id),
-        range: KeyRange::new(start, end).unwrap(),
-        epoch: Epoch::FIRST,
-        peers: stores.map(peer).to_vec(),
+    let region = |id, start: &'static str, end: &'static str, stores: [u64; 3]| {
+        fixtures::region(id, start, end, Epoch::FIRST, stores.map(peer).to_vec())
     };
     let regions = [region(2, "", "m", [1, 2, 3]), region(3, "m", "", [3, 4, 5])];
     let options = Options { hibernate_ticks: 20, ..Options::new(7) };

@@ -5,7 +5,7 @@ mod recovery;
 
 use std::collections::BTreeMap;
 
-use kiva_base::{Epoch, KeyRange, Peer, Region, RegionError};
+use kiva_base::{Epoch, Peer, RegionError, fixtures};
 use kiva_raft::Body;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::limits::SNAPSHOT_RETENTION;
@@ -260,12 +260,7 @@ fn five_hundred_regions_on_five_stores_serve_twenty_clients() {
         let stores = (0..3).map(|place| (number + place) % 5 + 1);
         let peers =
             stores.map(|store| Peer { id: peer_id(10 * (number + 1) + store), ..peer(store) });
-        Region {
-            id: region_id(number + 1),
-            range: KeyRange::new(start, end).expect("they ascend"),
-            epoch: Epoch::FIRST,
-            peers: peers.collect(),
-        }
+        fixtures::region(number + 1, start, end, Epoch::FIRST, peers.collect())
     });
     let regions: Vec<_> = regions.collect();
     let mut cluster = TestCluster::with_regions(Options::new(7), 5, &regions);

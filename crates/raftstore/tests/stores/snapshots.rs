@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region};
+use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region, fixtures};
 use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raft::{Body, Index};
 use kiva_raftstore::command::PeerChange;
@@ -25,12 +25,7 @@ fn options() -> Options {
 /// Returns a region with a peer on each of three stores.
 fn region(id: u64, start: &'static str, end: &'static str) -> Region {
     let on = |number| Peer { id: peer_id(id * 100 + number), ..peer(number) };
-    Region {
-        id: region_id(id),
-        range: KeyRange::new(start, end).expect("runs forward"),
-        epoch: Epoch::FIRST,
-        peers: (1..=3).map(on).collect(),
-    }
+    fixtures::region(id, start, end, Epoch::FIRST, (1..=3).map(on).collect())
 }
 
 /// Creates three stores with the same regions.

@@ -2,13 +2,13 @@
 
 use std::future::Future;
 use std::panic::resume_unwind;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, Weak};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::thread::{self};
 use std::time::Duration;
 
+use futures_executor::block_on;
 use kiva_base::{Clock, Epoch, ManualClock, Peer, RegionError, StoreId};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Op, Size};
@@ -51,25 +51,6 @@ impl Transport for Alone {
     fn flush(&mut self) {}
 
     fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
 }
 
 /// Returns an engine with a new region of all keys.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::{Epoch, KeyRange, Peer, PeerRole, RaftTerm, Region};
+use kiva_base::{Epoch, KeyRange, RaftTerm, Region, fixtures};
 
 use super::*;
 use crate::limits::{ARRIVING_MAX, MERGE_AFTER};
@@ -31,11 +31,7 @@ impl World {
         let mut regions = RegionMap::default();
         for number in 1..=count {
             let key = |number: u64| number.to_be_bytes().to_vec();
-            let peer = |store| Peer {
-                id: PeerId::new(10_000 * store + number).unwrap(),
-                store: StoreId::new(store).unwrap(),
-                role: PeerRole::Voter,
-            };
+            let peer = |store| fixtures::voter(10_000 * store + number, store);
             let region = Region {
                 id: RegionId::new(number).unwrap(),
                 range: KeyRange::new(key(number), key(number + 1)).unwrap(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, StoreId};
+use kiva_base::{Epoch, Peer, PeerId, PeerRole, RaftTerm, StoreId, fixtures};
 
 use super::*;
 use crate::limits::{CHANGE_TIMEOUT, TRANSFER_TIMEOUT};
@@ -24,12 +24,13 @@ fn region(conf_ver: u64, peers: &[Peer]) -> RegionHeartbeat {
     RegionHeartbeat {
         leader: peers.first().copied(),
         term: RaftTerm(6),
-        ..RegionHeartbeat::new(Region {
-            id: RegionId::new(1).unwrap(),
-            range: KeyRange::ALL,
-            epoch: Epoch { conf_ver, version: 1 },
-            peers: peers.to_vec(),
-        })
+        ..RegionHeartbeat::new(fixtures::region(
+            1,
+            "",
+            "",
+            Epoch { conf_ver, version: 1 },
+            peers.to_vec(),
+        ))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region};
+use kiva_base::{Epoch, Region, fixtures};
 use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
 
@@ -24,14 +24,11 @@ fn meta() -> ClusterMeta {
 
 fn store(id: u64) -> Store {
     Store {
-        id: StoreId::new(id).unwrap(),
-        address: format!("store-{id}:1"),
-        peer_address: String::new(),
         status_address: "s:2".to_owned(),
-        state: Default::default(),
         labels: vec![("zone".to_owned(), "north".to_owned())],
         version: "8.5.0".to_owned(),
         start_timestamp: 9,
+        ..Store::new(StoreId::new(id).unwrap(), format!("store-{id}:1"))
     }
 }
 
@@ -47,11 +44,7 @@ fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Regi
         id: RegionId::new(id).unwrap(),
         range: KeyRange::new(start, end).unwrap(),
         epoch: Epoch { conf_ver: 1, version },
-        peers: vec![Peer {
-            id: PeerId::new(id + 1).unwrap(),
-            store: StoreId::new(1).unwrap(),
-            role: PeerRole::Voter,
-        }],
+        peers: vec![fixtures::voter(id + 1, 1)],
     })
 }
 

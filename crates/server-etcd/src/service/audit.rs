@@ -17,7 +17,7 @@ pub(crate) fn etcd_change(name: &str, change: &str, error: Option<&EtcdError>) {
     }
 }
 
-/// Records a failed login to etcd's API, once in an interval for each user. A name that is no user
+/// Records a failed login to etcd's API, once in an interval for each user. An unknown user name
 /// is left out, because it may be a password in the wrong field.
 pub(crate) fn failed_login(user: Option<&str>) {
     if is_due(format!("login {user:?}"), REFUSAL_LOG_INTERVAL) {

@@ -1,13 +1,11 @@
 //! `etcdserverpb.Cluster`. The scheduler keeps the list of members, and the group follows it.
 
 use kiva_etcd::EtcdError;
-use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use kiva_etcd::pb::*;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::{kivapb, pdpb};
 use kiva_scheduler::state::load_members;
 use kiva_scheduler::wire::member_to_wire;
-use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Uri};
 use tonic::{Request, Status};
 

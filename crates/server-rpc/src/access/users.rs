@@ -1,4 +1,4 @@
-//! Enforcement of users and roles, after the rights by call. It only ever takes rights away.
+//! Enforcement of users and roles, after per-call authorization. It only ever takes rights away.
 //!
 //! This module checks the call. The keys in a request to a store are checked by its service, with
 //! the [`Caller`] from the request's extensions, so that each command of a long stream meets the

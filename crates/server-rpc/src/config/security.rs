@@ -43,7 +43,7 @@ pub enum TlsSetting {
     Off,
     /// Both kinds of connections, while a cluster changes over.
     Accept,
-    /// TLS only, with rights by call.
+    /// TLS only, with per-call authorization.
     Required,
 }
 

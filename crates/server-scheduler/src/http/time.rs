@@ -52,33 +52,10 @@ pub(super) fn duration_to_text(duration: Duration) -> String {
     }
 }
 
-/// Formats a time in UTC, such as `2026-08-21T00:57:58Z`.
+/// Formats a time in UTC, such as `2026-08-21T00:57:58Z`, at most in the year 9999.
 pub(super) fn date_to_text(unix_seconds: u64) -> String {
-    let mut days = unix_seconds / 86_400;
-    let time = unix_seconds % 86_400;
-    let is_leap = |year: u64| {
-        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-    };
-    // Every 400 years have the same number of days.
-    let mut year = 1970 + days / 146_097 * 400;
-    days %= 146_097;
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let february = 28 + u64::from(is_leap(year));
-    let mut month = 1;
-    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    let hour = time / 3_600;
-    let minute = time / 60 % 60;
-    let second = time % 60;
-    format!("{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", days + 1)
+    let time = unix_seconds.try_into().ok().and_then(|it| jiff::Timestamp::from_second(it).ok());
+    format!("{:.0}", time.unwrap_or(jiff::Timestamp::MAX))
 }
 
 #[cfg(test)]

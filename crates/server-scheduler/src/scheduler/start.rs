@@ -22,6 +22,7 @@ use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_regions};
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
+use kiva_raftstore::placement::NoScheduler;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::replica::is_member_region;
@@ -39,7 +40,7 @@ use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{
-    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, NoPlacement, ReplicaPorts, RunningReplicas,
+    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas,
 };
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -243,7 +244,7 @@ impl<'a> MemberStart<'a> {
                 supervisor: self.stop.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
-            placement: NoPlacement,
+            placement: NoScheduler,
         };
         let addresses = ports.addresses.clone();
         let transport = ports.transport.clone();

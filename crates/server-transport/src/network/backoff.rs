@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kiva_base::split_mix;
+
 use crate::limits::{LINK_BACKOFF_MAX, LINK_BACKOFF_MIN};
 
 /// Exponential backoff with jitter, so that stores which lost the same peer do not reconnect at the
@@ -29,16 +31,8 @@ impl LinkBackoff {
         self.pause = (pause * 2).min(LINK_BACKOFF_MAX);
         let quarter = pause / 4;
         // Upper half of 64 random bits, as a fraction of a quarter.
-        let part = u32::try_from(self.draw() >> 32).unwrap_or(u32::MAX);
+        let part = u32::try_from(split_mix::next(&mut self.state) >> 32).unwrap_or(u32::MAX);
         pause - quarter.mul_f64(f64::from(part) / f64::from(u32::MAX))
-    }
-
-    fn draw(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 

@@ -18,10 +18,11 @@ use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedI
 use kiva_net::Dialer;
 use kiva_raftstore::meta::load_regions;
 use kiva_server::clock::SystemClock;
-use kiva_server::config::SchedulerConfig;
 use kiva_server::runtime::{self, ShutdownTrigger};
 use kiva_server::scheduler::{self, RunningScheduler};
 use kiva_server::scheduler_client;
+
+use crate::scheduler::{config, peers};
 
 /// Engine that simulates a crash of its process at one of its operations.
 struct CrashingEngine {
@@ -68,11 +69,6 @@ impl Engine for CrashingEngine {
     }
 }
 
-/// Listener for other members, which this test does not have.
-fn peers() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").unwrap()
-}
-
 /// Scheduler without a cluster.
 struct TestScheduler {
     running: RunningScheduler,
@@ -81,12 +77,7 @@ struct TestScheduler {
 
 impl TestScheduler {
     fn start(dir: &Path) -> Self {
-        let config = SchedulerConfig {
-            name: "one".to_owned(),
-            data_dir: dir.to_owned(),
-            addr: "127.0.0.1:0".to_owned(),
-            ..SchedulerConfig::default()
-        };
+        let config = config(dir);
         let listener = TcpListener::bind(&config.addr).unwrap();
         let (trigger, shutdown) = runtime::shutdown();
         Self { running: scheduler::run(&config, listener, peers(), shutdown).unwrap(), trigger }

@@ -9,18 +9,12 @@ use kiva_proto::metapb::Region;
 use kiva_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, ScanRegionsRequest};
 
 use crate::cluster::Cluster;
+use crate::requests;
 
 /// Prewrite of a single put.
 fn prewrite(context: &Context, key: &str, value: &str, start_version: u64) -> PrewriteRequest {
-    let (key, value) = (key.to_owned(), value.to_owned().into());
-    PrewriteRequest {
-        context: Some(context.clone()),
-        mutations: vec![Mutation { key: key.clone().into(), value, ..Default::default() }],
-        primary_lock: key.into(),
-        start_version,
-        lock_ttl: 60_000,
-        ..Default::default()
-    }
+    let mutations = vec![requests::put(key.to_owned(), value.to_owned())];
+    requests::prewrite(context, mutations, start_version, 60_000)
 }
 
 /// Covers 4B-region-error: for each method the refusal is in its own field, all other fields are
@@ -32,7 +26,7 @@ async fn a_wrong_epoch_is_refused_in_the_same_place_everywhere() {
     let right = cluster.context().await;
     let mut wrong = right.clone();
     wrong.region_epoch.as_mut().expect("every region has one").version += 1;
-    let mutation = || Mutation { key: "k".into(), value: "v".into(), ..Default::default() };
+    let mutation = || requests::put("k", "v");
     let lock = || Mutation { op: Op::PessimisticLock.into(), ..mutation() };
     let pair = || KvPair { key: "k".into(), value: "v".into(), ..Default::default() };
     let keys = || vec!["k".into()];
@@ -90,14 +84,7 @@ async fn a_wrong_epoch_is_refused_in_the_same_place_everywhere() {
         mvcc_get_by_key MvccGetByKeyRequest { key: "k".into() };
         mvcc_get_by_start_ts MvccGetByStartTsRequest { start_ts: 5 };
     }
-    let request = PrewriteRequest {
-        context: Some(right),
-        mutations: vec![mutation()],
-        primary_lock: "k".into(),
-        start_version: 5,
-        lock_ttl: 1,
-        ..Default::default()
-    };
+    let request = requests::prewrite(&right, vec![mutation()], 5, 1);
     let answer = store.kv_prewrite(request).await.expect("an answer").into_inner();
     assert_eq!(answer, PrewriteResponse::default());
 }
@@ -113,13 +100,7 @@ async fn a_read_treats_locks_as_its_context_says() {
         let answer = store.kv_prewrite(request).await.expect("an answer").into_inner();
         assert_eq!(answer.errors, []);
         if start_version == 5 {
-            let request = CommitRequest {
-                context: Some(context.clone()),
-                start_version,
-                keys: vec!["k".into()],
-                commit_version: 10,
-                ..Default::default()
-            };
+            let request = requests::commit(&context, &["k"], start_version, 10);
             let answer = store.kv_commit(request).await.expect("an answer").into_inner();
             assert_eq!(answer.error, None);
         }
@@ -160,13 +141,7 @@ async fn a_read_treats_locks_as_its_context_says() {
     }
 
     // Covers 4B-commit-other-lock: clients retry an error with `retryable`.
-    let request = CommitRequest {
-        context: Some(context),
-        start_version: 17,
-        keys: vec!["k".into()],
-        commit_version: 18,
-        ..Default::default()
-    };
+    let request = requests::commit(&context, &["k"], 17, 18);
     let answer = store.kv_commit(request).await.expect("an answer").into_inner();
     let error = answer.error.expect("the lock belongs to another transaction");
     assert!(!error.retryable.is_empty() && error.txn_lock_not_found.is_some(), "{error:?}");
@@ -213,19 +188,8 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
     let answer = store.clone().kv_prewrite(checked).await.expect("an answer").into_inner();
     assert!(answer.errors[0].conflict.is_some(), "{answer:?}");
 
-    let lock = PessimisticLockRequest {
-        context: Some(context.clone()),
-        mutations: vec![Mutation {
-            op: Op::PessimisticLock.into(),
-            key: "own".into(),
-            ..Default::default()
-        }],
-        primary_lock: "own".into(),
-        start_version: 30,
-        for_update_ts: 30,
-        lock_ttl: 60_000,
-        ..Default::default()
-    };
+    let lock =
+        requests::lock(&context, vec![requests::mutation(Op::PessimisticLock, "own")], 30, 60_000);
     let answer = store.clone().kv_pessimistic_lock(lock).await.expect("an answer").into_inner();
     assert_eq!(answer, PessimisticLockResponse::default());
     let another = |request: &mut PrewriteRequest| {
@@ -250,17 +214,10 @@ async fn a_key_is_locked_as_the_request_says() {
     let committed = committed.one_pc_commit_ts;
     assert!(committed > 5);
     let mut lock = async |key: &str, start: u64, change: fn(&mut PessimisticLockRequest)| {
-        let op = Op::PessimisticLock.into();
-        let mutation = Mutation { op, key: key.to_owned().into(), ..Default::default() };
+        let mutation = requests::mutation(Op::PessimisticLock, key.to_owned());
         let mut request = PessimisticLockRequest {
-            context: Some(context.clone()),
-            mutations: vec![mutation],
-            primary_lock: key.to_owned().into(),
-            start_version: start,
-            for_update_ts: start,
-            lock_ttl: 60_000,
             wait_timeout: -1,
-            ..Default::default()
+            ..requests::lock(&context, vec![mutation], start, 60_000)
         };
         change(&mut request);
         store.kv_pessimistic_lock(request).await.expect("an answer").into_inner()

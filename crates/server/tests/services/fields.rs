@@ -16,34 +16,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, get, put};
+use crate::requests;
 
 /// Prewrites a value to each key; the first key is the primary.
 async fn prewrite(store: &TikvClient<Channel>, context: &Context, keys: &[&str], start: u64) {
-    let mutation = |key: &&str| Mutation {
-        key: key.to_string().into(),
-        value: format!("{key}{start}").into(),
-        ..Default::default()
-    };
-    let request = PrewriteRequest {
-        context: Some(context.clone()),
-        mutations: keys.iter().map(mutation).collect(),
-        primary_lock: keys[0].to_owned().into(),
-        start_version: start,
-        lock_ttl: 3_000,
-        ..Default::default()
-    };
+    let mutation = |key: &&str| requests::put(key.to_string(), format!("{key}{start}"));
+    let request = requests::prewrite(context, keys.iter().map(mutation).collect(), start, 3_000);
     let response = store.clone().kv_prewrite(request).await.unwrap().into_inner();
     assert_eq!(response, PrewriteResponse::default());
 }
 
 async fn commit(store: &TikvClient<Channel>, context: &Context, keys: &[&str], start: u64) {
-    let request = CommitRequest {
-        context: Some(context.clone()),
-        start_version: start,
-        keys: keys.iter().map(|key| key.to_string().into()).collect(),
-        commit_version: start + 5,
-        ..Default::default()
-    };
+    let request = requests::commit(context, keys, start, start + 5);
     let response = store.clone().kv_commit(request).await.unwrap().into_inner();
     assert_eq!((response.error, response.commit_version), (None, start + 5));
 }
@@ -197,11 +181,7 @@ async fn a_range_of_a_region_is_deleted_with_its_versions_and_locks() {
     let done = DeleteRangeResponse::default();
     let request = delete(&context, "a", "z", true);
     assert_eq!(store.kv_delete_range(request).await.unwrap().into_inner(), done);
-    let request = ScanLockRequest {
-        context: Some(context.clone()),
-        max_version: u64::MAX,
-        ..Default::default()
-    };
+    let request = requests::scan_locks(&context, u64::MAX);
     let locks = store.kv_scan_lock(request.clone()).await.unwrap().into_inner().locks;
     assert_eq!(locks.len(), 1, "an announcement deletes nothing");
 

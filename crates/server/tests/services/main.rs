@@ -9,7 +9,7 @@ mod http;
 mod large;
 mod members;
 mod memory;
-mod placement;
+mod requests;
 mod runtime;
 mod scheduler;
 mod store;

@@ -3,12 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::thread;
 
-use axum::body::Body;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{ClusterId, StoreId};
 use kiva_engine::tree::{self, TreeEngine};
@@ -31,7 +29,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use tower::ServiceExt;
+
+use crate::scheduler::clients::endless;
 
 /// Attempts until an expected state must be reached; each waits for a leader.
 const ATTEMPTS_MAX: usize = 2_000;
@@ -53,24 +52,13 @@ struct TestCluster {
 }
 
 fn start(dir: &Path, name: &str, change: impl FnOnce(&mut SchedulerConfig)) -> Process {
-    let (clients, peers) = (listen(), listen());
-    start_on(dir, name, clients, peers, change)
-}
-
-fn start_on(
-    dir: &Path,
-    name: &str,
-    clients: TcpListener,
-    peers: TcpListener,
-    change: impl FnOnce(&mut SchedulerConfig),
-) -> Process {
-    try_start(dir, name, clients, peers, change).unwrap()
+    try_start(dir, name, listen(), change).unwrap()
 }
 
 fn try_start(
     dir: &Path,
     name: &str,
-    clients: TcpListener,
+
     peers: TcpListener,
     change: impl FnOnce(&mut SchedulerConfig),
 ) -> Result<Process, SchedulerStartError> {
@@ -82,7 +70,7 @@ fn try_start(
     };
     change(&mut config);
     let (trigger, shutdown) = shutdown();
-    Ok(Process { running: scheduler::run(&config, clients, peers, shutdown)?, trigger })
+    Ok(Process { running: scheduler::run(&config, listen(), peers, shutdown)?, trigger })
 }
 
 impl TestCluster {
@@ -100,7 +88,7 @@ impl TestCluster {
                 let together = |config: &mut SchedulerConfig| {
                     config.initial_cluster = Some(all.clone());
                 };
-                (*name, scope.spawn(move || start_on(dir, name, listen(), peers, together)))
+                (*name, scope.spawn(move || try_start(dir, name, peers, together).unwrap()))
             });
             let starting: Vec<_> = starting.collect();
             starting.into_iter().map(|(name, start)| (name, start.join().unwrap())).collect()
@@ -284,13 +272,7 @@ async fn a_follower_forwards_streams() {
     let answer = answers.into_inner().message().await.unwrap().unwrap();
     assert_eq!(answer.header.unwrap().error.unwrap().r#type(), ErrorType::NotBootstrapped);
 
-    let nothing = tokio_stream::pending::<Result<bytes::Bytes, Infallible>>();
-    let request = axum::http::Request::post("/tsopb.TSO/Tso")
-        .header("content-type", "application/grpc")
-        .body(tonic::body::Body::new(Body::from_stream(nothing)));
-    let answer = client.channel.oneshot(request.unwrap()).await.unwrap();
-    let status = Status::from_header_map(answer.headers()).expect("it is refused at once");
-    assert_eq!(status.code(), Code::Unimplemented);
+    assert_eq!(endless(client.channel, "/tsopb.TSO/Tso").await, Code::Unimplemented);
     cluster.stop_all().await;
 }
 
@@ -313,7 +295,7 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
     // it received the records of the cluster, it tries to join and is refused.
     let by = cluster.address("a").to_string();
     let again = |config: &mut SchedulerConfig| config.join = Some(by);
-    match try_start(cluster.dir.path(), "c", listen(), listen(), again) {
+    match try_start(cluster.dir.path(), "c", listen(), again) {
         Ok(process) => {
             process.running.failed().await;
             cluster.members.insert("c", process);
@@ -360,8 +342,7 @@ async fn a_member_with_an_id_neither_denies_its_cluster_nor_creates_another() {
     trigger.request();
     assert!(!starting.await.unwrap(), "the other member never answers");
 
-    let alone =
-        try_start(dir.path(), "alone", listen(), listen(), |_| ()).err().unwrap().to_string();
+    let alone = try_start(dir.path(), "alone", listen(), |_| ()).err().unwrap().to_string();
     assert!(alone.contains("belongs to member 2 of cluster 77"), "{alone}");
 }
 

@@ -1,7 +1,8 @@
 //! Scheduler over real sockets, called with generated stubs like clients and stores do.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
-mod clients;
+pub(crate) mod clients;
+mod placement;
 mod status;
 
 use std::collections::BTreeMap;
@@ -36,10 +37,13 @@ struct TestScheduler {
     trigger: ShutdownTrigger,
     channel: Channel,
     pd: PdClient<Channel>,
+    ours: ClusterClient<Channel>,
     cluster_id: u64,
+    /// Directory that is deleted with the scheduler.
+    _dir: Option<tempfile::TempDir>,
 }
 
-fn config(dir: &Path) -> SchedulerConfig {
+pub(crate) fn config(dir: &Path) -> SchedulerConfig {
     SchedulerConfig {
         name: "one".to_owned(),
         data_dir: dir.to_owned(),
@@ -49,11 +53,18 @@ fn config(dir: &Path) -> SchedulerConfig {
 }
 
 /// Listener for other members, which this test does not have.
-fn peers() -> TcpListener {
+pub(crate) fn peers() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
 impl TestScheduler {
+    /// Starts a scheduler in a temporary directory.
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let started = Self::start(dir.path()).await;
+        Self { _dir: Some(dir), ..started }
+    }
+
     async fn start(dir: &Path) -> Self {
         Self::start_with(&config(dir)).await
     }
@@ -67,7 +78,8 @@ impl TestScheduler {
         let mut pd = PdClient::new(channel.clone());
         let members = pd.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
         let cluster_id = members.header.unwrap().cluster_id;
-        Self { running, trigger, channel, pd, cluster_id }
+        let ours = ClusterClient::new(channel.clone());
+        Self { running, trigger, channel, pd, ours, cluster_id, _dir: None }
     }
 
     /// Stops the scheduler and waits for its end.
@@ -202,8 +214,7 @@ fn full_timestamp(response: &TsoResponse) -> i64 {
 
 #[tokio::test]
 async fn a_client_connects_as_clients_do() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     // The first call has no header, and its response contains all that the client needs next.
     let members = world.pd.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
     let leader = members.leader.unwrap();
@@ -240,8 +251,7 @@ macro_rules! headers {
 #[tokio::test]
 #[expect(clippy::needless_update, reason = "some requests are nothing but a header")]
 async fn every_answer_has_a_header() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     for is_bootstrapped in [false, true] {
         if is_bootstrapped {
             world.bootstrap().await;
@@ -277,8 +287,7 @@ async fn every_answer_has_a_header() {
 
 #[tokio::test]
 async fn another_cluster_is_refused_and_the_connection_stays() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     for cluster_id in [0, world.cluster_id ^ 1] {
         let header = Some(RequestHeader { cluster_id, ..RequestHeader::default() });
         let request = IsBootstrappedRequest { header };
@@ -295,8 +304,7 @@ async fn another_cluster_is_refused_and_the_connection_stays() {
 
 #[tokio::test]
 async fn a_stream_of_timestamps_answers_in_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (sender, receiver) = mpsc::channel(64);
     // Clients wait for the response headers before they send the first request.
     let answers = world.pd.tso(ReceiverStream::new(receiver)).await.unwrap();
@@ -325,8 +333,7 @@ async fn a_stream_of_timestamps_answers_in_order() {
 /// Covers 3C-cluster-id.
 #[tokio::test]
 async fn a_stream_for_another_cluster_fails() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let request = TsoRequest { count: 1, ..TsoRequest::default() };
     let answers = world.pd.tso(tokio_stream::once(request)).await.unwrap();
     let status = answers.into_inner().message().await.unwrap_err();
@@ -336,8 +343,7 @@ async fn a_stream_for_another_cluster_fails() {
 
 #[tokio::test]
 async fn a_cluster_is_bootstrapped_once_and_served_over_http() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (kind, _) = refusal(world.region_of("k").await.header);
     assert_eq!(kind, ErrorType::NotBootstrapped);
     assert_eq!(world.http("/pd/api/v1/regions").await.0, 503);
@@ -370,8 +376,7 @@ async fn a_cluster_is_bootstrapped_once_and_served_over_http() {
 /// Covers 3C-store-heartbeat.
 #[tokio::test]
 async fn an_unknown_store_is_refused_with_the_text_that_clients_know() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (first, _) = world.bootstrap().await;
     let header = world.header();
     let get = |store_id| GetStoreRequest { header: header.clone(), store_id };
@@ -397,8 +402,7 @@ async fn an_unknown_store_is_refused_with_the_text_that_clients_know() {
 /// Covers 3C-client, with `the_safe_point_moves_forward_and_is_held_back`.
 #[tokio::test]
 async fn region_heartbeats_update_the_boundaries() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let (id, peer) = (world.alloc().await, world.alloc().await);
     let left = region(whole.id, "", "m", 2, &[(whole.peers[0].id, store.id)]);
@@ -450,8 +454,7 @@ async fn region_heartbeats_update_the_boundaries() {
 /// client that asks in between must not get the old leader.
 #[tokio::test]
 async fn a_lookup_during_an_election_finds_the_next_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (first, whole) = world.bootstrap().await;
     let (peer, second) = (world.alloc().await, store(world.alloc().await));
     let header = world.header();
@@ -486,8 +489,7 @@ async fn a_lookup_during_an_election_finds_the_next_leader() {
 /// write if a lookup finds no region.
 #[tokio::test]
 async fn a_lookup_between_the_heartbeats_of_a_split_finds_the_new_region() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let (id, peer) = (world.alloc().await, world.alloc().await);
     let left = region(whole.id, "", "m", 2, &[(whole.peers[0].id, store.id)]);
@@ -519,8 +521,7 @@ async fn a_lookup_between_the_heartbeats_of_a_split_finds_the_new_region() {
 
 #[tokio::test]
 async fn ranges_that_share_a_region_return_it_once_and_a_gap_is_an_error() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let range = |start: &'static str, end: &'static str| KeyRange {
         start_key: start.into(),
@@ -552,8 +553,7 @@ async fn ranges_that_share_a_region_return_it_once_and_a_gap_is_an_error() {
 
 #[tokio::test]
 async fn the_safe_point_moves_forward_and_is_held_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     for (requested, expected) in [(8, 8), (3, 8), (9, 9)] {
         let request = UpdateGcSafePointRequest { header: world.header(), safe_point: requested };
         let response = world.pd.update_gc_safe_point(request).await.unwrap().into_inner();
@@ -583,8 +583,7 @@ async fn the_safe_point_moves_forward_and_is_held_back() {
 /// Newer clients set GC barriers. Several may exist, in any order.
 #[tokio::test]
 async fn barriers_hold_the_safe_point_back_until_they_are_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let header = world.header();
     let request = UpdateGcSafePointRequest { header: header.clone(), safe_point: 20 };
     world.pd.update_gc_safe_point(request).await.unwrap();
@@ -639,8 +638,7 @@ async fn barriers_hold_the_safe_point_back_until_they_are_deleted() {
 /// Covers 3C-report-split: the regions of a split follow each other from left to right.
 #[tokio::test]
 async fn calls_of_newer_clients_are_served() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let peer = [(whole.peers[0].id, store.id)];
     let pieces = [region(whole.id, "", "m", 2, &peer), region(99, "m", "", 2, &peer)];
@@ -679,8 +677,7 @@ async fn calls_of_newer_clients_are_served() {
 /// Requests of PD's tools, reading and writing.
 #[tokio::test]
 async fn tools_find_their_paths_and_fields() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (store, whole) = world.bootstrap().await;
     let mut report = world.report(whole.clone());
     (report.keys_read, report.keys_written, report.bytes_written) = (700, 20, 4_000);
@@ -777,8 +774,7 @@ async fn keyspaces_and_settings_are_found_by_name() {
 
 #[tokio::test]
 async fn a_shutdown_answers_what_has_arrived_and_ends_the_streams() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (sender, receiver) = mpsc::channel(64);
     let answers = world.pd.tso(ReceiverStream::new(receiver)).await.unwrap();
     let mut answers = answers.into_inner();

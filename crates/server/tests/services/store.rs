@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use crate::cluster::{Cluster, get, put};
+use crate::requests;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_are_in_the_fields_that_clients_check() {
@@ -97,14 +98,7 @@ async fn an_invalid_mutation_is_refused_with_a_text() {
     let mut store = cluster.store_client().await;
     let context = cluster.context().await;
     let prewrite = |change: fn(&mut PrewriteRequest)| {
-        let mut request = PrewriteRequest {
-            context: Some(context.clone()),
-            mutations: vec![Mutation { key: "k".into(), value: "v".into(), ..Default::default() }],
-            primary_lock: "k".into(),
-            start_version: 10,
-            lock_ttl: 3_000,
-            ..Default::default()
-        };
+        let mut request = requests::prewrite(&context, vec![requests::put("k", "v")], 10, 3_000);
         change(&mut request);
         request
     };
@@ -117,11 +111,7 @@ async fn an_invalid_mutation_is_refused_with_a_text() {
         assert!(response.errors.len() == 1 && !response.errors[0].abort.is_empty(), "{response:?}");
     }
     // The refused requests have left no locks.
-    let request = ScanLockRequest {
-        context: Some(context.clone()),
-        max_version: u64::MAX,
-        ..Default::default()
-    };
+    let request = requests::scan_locks(&context, u64::MAX);
     let response = store.kv_scan_lock(request).await.unwrap().into_inner();
     assert_eq!(response.locks, []);
 }
@@ -135,11 +125,7 @@ async fn pessimistic_lock_responses_match_the_request() {
     let context = cluster.context().await;
     let lock = |keys: &[&str], txn: u64, change: fn(&mut PessimisticLockRequest)| {
         let resource_group_tag = format!("statement of {txn}").into();
-        let mutation = |key: &&str| Mutation {
-            op: Op::PessimisticLock.into(),
-            key: key.to_string().into(),
-            ..Default::default()
-        };
+        let mutation = |key: &&str| requests::mutation(Op::PessimisticLock, key.to_string());
         let mut request = PessimisticLockRequest {
             context: Some(Context { resource_group_tag, ..context.clone() }),
             mutations: keys.iter().map(mutation).collect(),
@@ -175,12 +161,7 @@ async fn pessimistic_lock_responses_match_the_request() {
                 let waits = store.clone().get_lock_wait_info(request).await.unwrap().into_inner();
                 let waits = waits.entries.iter().map(|wait| (wait.txn, wait.wait_for_txn));
                 assert_eq!(waits.collect::<Vec<_>>(), [(11, 10)]);
-                let request = PessimisticRollbackRequest {
-                    context: Some(context.clone()),
-                    start_version: 10,
-                    for_update_ts: 10,
-                    ..Default::default()
-                };
+                let request = requests::unlock(&context, 10);
                 store.clone().kv_pessimistic_rollback(request).await.unwrap();
                 return deadlock;
             }
@@ -201,18 +182,13 @@ async fn pessimistic_lock_responses_match_the_request() {
 async fn several_transactions_share_the_lock_of_a_key() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
-    let context = Some(cluster.context().await);
-    let mutation = |op: Op| Mutation { op: op.into(), key: "row".into(), ..Default::default() };
+    let context = cluster.context().await;
+    let mutation = |op: Op| requests::mutation(op, "row");
     let mut lock = async |op, txn| {
         let request = PessimisticLockRequest {
-            context: context.clone(),
-            mutations: vec![mutation(op)],
             primary_lock: format!("own {txn}").into(),
-            start_version: txn,
-            for_update_ts: txn,
-            lock_ttl: 3_000,
             wait_timeout: -1,
-            ..Default::default()
+            ..requests::lock(&context, vec![mutation(op)], txn, 3_000)
         };
         store.kv_pessimistic_lock(request).await.unwrap().into_inner().errors
     };
@@ -221,19 +197,14 @@ async fn several_transactions_share_the_lock_of_a_key() {
     let refused = lock(Op::PessimisticLock, 12).await.remove(0).locked.expect("it is locked");
 
     let request = PrewriteRequest {
-        context: context.clone(),
-        mutations: vec![mutation(Op::SharedLock)],
         primary_lock: "own 10".into(),
-        start_version: 10,
         for_update_ts: 10,
-        lock_ttl: 3_000,
         pessimistic_actions: vec![1],
-        ..Default::default()
+        ..requests::prewrite(&context, vec![mutation(Op::SharedLock)], 10, 3_000)
     };
     let prewritten = store.kv_prewrite(request).await.unwrap().into_inner();
     assert_eq!(prewritten, PrewriteResponse::default());
-    let request =
-        ScanLockRequest { context: context.clone(), max_version: 20, ..Default::default() };
+    let request = requests::scan_locks(&context, 20);
     let found = store.kv_scan_lock(request).await.unwrap().into_inner().locks.remove(0);
     for (locks, first) in [(refused, Op::PessimisticLock), (found, Op::Lock)] {
         assert_eq!(locks.lock_type(), Op::SharedLock);
@@ -250,30 +221,17 @@ async fn several_transactions_share_the_lock_of_a_key() {
 async fn every_version_of_a_key_can_be_inspected() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
-    let context = Some(cluster.context().await);
+    let context = cluster.context().await;
     for (value, start_version) in [("1".repeat(300), 10), ("2".into(), 20), ("3".into(), 30)] {
-        let mutation = Mutation { key: "k".into(), value: value.into(), ..Default::default() };
-        let request = PrewriteRequest {
-            context: context.clone(),
-            mutations: vec![mutation],
-            primary_lock: "k".into(),
-            start_version,
-            lock_ttl: 3_000,
-            ..Default::default()
-        };
+        let mutation = requests::put("k", value);
+        let request = requests::prewrite(&context, vec![mutation], start_version, 3_000);
         assert_eq!(store.kv_prewrite(request).await.unwrap().into_inner().errors, []);
         if start_version < 30 {
-            let request = CommitRequest {
-                context: context.clone(),
-                start_version,
-                keys: vec!["k".into()],
-                commit_version: start_version + 5,
-                ..Default::default()
-            };
+            let request = requests::commit(&context, &["k"], start_version, start_version + 5);
             assert_eq!(store.kv_commit(request).await.unwrap().into_inner().error, None);
         }
     }
-    let request = MvccGetByKeyRequest { context: context.clone(), key: "k".into() };
+    let request = MvccGetByKeyRequest { context: Some(context.clone()), key: "k".into() };
     let info = store.mvcc_get_by_key(request).await.unwrap().into_inner().info.unwrap();
     assert_eq!(info.lock.map(|lock| (lock.start_ts, lock.short_value)), Some((30, "3".into())));
     let writes: Vec<_> =
@@ -283,7 +241,7 @@ async fn every_version_of_a_key_can_be_inspected() {
 
     // Finds a key that a transaction has written.
     let mut trace = async |start_ts| {
-        let request = MvccGetByStartTsRequest { context: context.clone(), start_ts };
+        let request = MvccGetByStartTsRequest { context: Some(context.clone()), start_ts };
         store.mvcc_get_by_start_ts(request).await.unwrap().into_inner()
     };
     let found = trace(20).await;
@@ -298,9 +256,9 @@ async fn every_version_of_a_key_can_be_inspected() {
 async fn a_large_transaction_is_flushed_while_it_runs() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
-    let context = Some(cluster.context().await);
+    let context = cluster.context().await;
     let flush = |generation, mutations: &[(&'static str, &'static str)]| FlushRequest {
-        context: context.clone(),
+        context: Some(context.clone()),
         mutations: (mutations.iter())
             .map(|(key, value)| Mutation {
                 op: if value.is_empty() { Op::Del } else { Op::Put }.into(),
@@ -325,20 +283,19 @@ async fn a_large_transaction_is_flushed_while_it_runs() {
     }
 
     let keys = ["c", "b", "missing"].map(Into::into).to_vec();
-    let request = BufferBatchGetRequest { context: context.clone(), keys, version: 10 };
+    let request = BufferBatchGetRequest { context: Some(context.clone()), keys, version: 10 };
     let own = store.kv_buffer_batch_get(request).await.unwrap().into_inner();
     let own: Vec<_> = own.pairs.iter().map(|pair| (&pair.key[..], &pair.value[..])).collect();
     assert_eq!(own, [(&b"c"[..], &b""[..]), (b"b", b"2")]);
 
     let reader = store.clone();
     let read = async |version| {
-        let request =
-            GetRequest { context: context.clone(), key: "b".into(), version, ..Default::default() };
+        let request = requests::get(&context, "b", version);
         reader.clone().kv_get(request).await.unwrap().into_inner()
     };
     assert!(read(15).await.error.is_some_and(|error| error.locked.is_some()));
     let heartbeat = TxnHeartBeatRequest {
-        context: context.clone(),
+        context: Some(context.clone()),
         primary_lock: "a".into(),
         start_version: 10,
         min_commit_ts: 20,
@@ -346,23 +303,18 @@ async fn a_large_transaction_is_flushed_while_it_runs() {
     };
     assert_eq!(store.kv_txn_heart_beat(heartbeat).await.unwrap().into_inner().error, None);
     let status = TxnStatus { start_ts: 10, min_commit_ts: 20, ..Default::default() };
-    let request = BroadcastTxnStatusRequest { context: context.clone(), txn_status: vec![status] };
+    let request =
+        BroadcastTxnStatusRequest { context: Some(context.clone()), txn_status: vec![status] };
     store.broadcast_txn_status(request).await.unwrap();
     assert!(read(19).await.not_found, "it appears later");
     assert!(read(20).await.error.is_some_and(|error| error.locked.is_some()));
 
-    let commit = |commit_version| CommitRequest {
-        context: context.clone(),
-        start_version: 10,
-        keys: vec!["a".into()],
-        commit_version,
-        ..Default::default()
-    };
+    let commit = |commit_version| requests::commit(&context, &["a"], 10, commit_version);
     let early = store.kv_commit(commit(19)).await.unwrap().into_inner().error.expect("promised");
     assert_eq!(early.commit_ts_expired.map(|expired| expired.min_commit_ts), Some(20));
     assert_eq!(store.kv_commit(commit(20)).await.unwrap().into_inner().error, None);
     let resolve = ResolveLockRequest {
-        context: context.clone(),
+        context: Some(context.clone()),
         start_version: 10,
         commit_version: 20,
         ..Default::default()
@@ -434,14 +386,8 @@ async fn gc_resolves_locks_of_a_dead_client_without_keyspace() {
     let client = Client::connect([scheduler], options).await.unwrap();
     let key = kiva_base::Key::from("table").encode();
     let context = Context { api_version: 0, ..cluster.context_of(key.as_bytes()).await };
-    let prewrite = PrewriteRequest {
-        context: Some(context.clone()),
-        mutations: vec![Mutation { key: "table".into(), value: "v".into(), ..Default::default() }],
-        primary_lock: "table".into(),
-        start_version: client.timestamp().await.unwrap().0,
-        lock_ttl: 1,
-        ..Default::default()
-    };
+    let start = client.timestamp().await.unwrap().0;
+    let prewrite = requests::prewrite(&context, vec![requests::put("table", "v")], start, 1);
     let response = cluster.store_client().await.kv_prewrite(prewrite).await.unwrap().into_inner();
     assert_eq!(response.errors, []);
     let table = context;
@@ -593,12 +539,7 @@ async fn a_command_that_fails_on_a_stream_fails_alone() {
 
     let mut batch = BatchClient::open(&cluster).await;
     let version = 10;
-    let read = |key: &'static str| GetRequest {
-        context: Some(context.clone()),
-        key: key.into(),
-        version,
-        ..Default::default()
-    };
+    let read = |key: &'static str| requests::get(&context, key, version);
     let mut stray = read("k");
     stray.context.as_mut().unwrap().cluster_id = 1;
     let commands = [read("k"), read("broken"), stray, read("l")];
@@ -620,16 +561,8 @@ async fn a_lock_wait_blocks_no_other_command() {
     let cluster = Cluster::start("1");
     let context = cluster.context().await;
     let lock = |txn| {
-        let op = Op::PessimisticLock.into();
-        Some(Command::PessimisticLock(PessimisticLockRequest {
-            context: Some(context.clone()),
-            mutations: vec![Mutation { op, key: "k".into(), ..Default::default() }],
-            primary_lock: "k".into(),
-            start_version: txn,
-            for_update_ts: txn,
-            lock_ttl: 60_000,
-            ..Default::default()
-        }))
+        let mutations = vec![requests::mutation(Op::PessimisticLock, "k")];
+        Some(Command::PessimisticLock(requests::lock(&context, mutations, txn, 60_000)))
     };
     let read = |key| Some(Command::RawGet(get(&context, key)));
     let mut batch = BatchClient::open(&cluster).await;
@@ -648,12 +581,7 @@ async fn a_lock_wait_blocks_no_other_command() {
         }
         batch.answers(3 - answers.len()).await;
     }
-    let request = PessimisticRollbackRequest {
-        context: Some(context.clone()),
-        start_version: 10,
-        for_update_ts: 10,
-        ..Default::default()
-    };
+    let request = requests::unlock(&context, 10);
     batch.send([(4, Some(Command::PessimisticRollback(request)))]).await;
     let answers = batch.answers(2).await;
     assert!(matches!(&answers[&1], Some(Reply::PessimisticLock(_))), "{answers:?}");
@@ -695,12 +623,7 @@ async fn a_destroyed_range_gives_its_space_back() {
         Bytes::from_iter(std::iter::repeat_with(next).take(64 * 1024))
     };
     for number in 0..128 {
-        let request = RawPutRequest {
-            context: Some(context.clone()),
-            key: format!("k{number}").into(),
-            value: value(),
-            ..Default::default()
-        };
+        let request = RawPutRequest { value: value(), ..put(&context, &format!("k{number}"), "") };
         store.raw_put(request).await.expect("enough disk space");
     }
     let mut destroy = async |start: &'static str, end: &'static str| {
@@ -750,33 +673,15 @@ async fn a_stale_read_is_served_up_to_the_resolved_timestamp() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
     let context = cluster.context().await;
-    let prewrite = PrewriteRequest {
-        context: Some(context.clone()),
-        mutations: vec![Mutation { key: "k".into(), value: "v".into(), ..Default::default() }],
-        primary_lock: "k".into(),
-        start_version: 10,
-        lock_ttl: 3_000,
-        ..Default::default()
-    };
+    let prewrite = requests::prewrite(&context, vec![requests::put("k", "v")], 10, 3_000);
     let response = store.kv_prewrite(prewrite).await.unwrap().into_inner();
     assert_eq!(response.errors, []);
-    let commit = CommitRequest {
-        context: Some(context.clone()),
-        keys: vec!["k".into()],
-        start_version: 10,
-        commit_version: 20,
-        ..Default::default()
-    };
+    let commit = requests::commit(&context, &["k"], 10, 20);
     let response = store.kv_commit(commit).await.unwrap().into_inner();
     assert_eq!(response.error, None);
 
     let stale = Context { stale_read: true, ..context.clone() };
-    let get = |version| GetRequest {
-        context: Some(stale.clone()),
-        key: "k".into(),
-        version,
-        ..Default::default()
-    };
+    let get = |version| requests::get(&stale, "k", version);
     // Far in the future.
     let response = store.kv_get(get(u64::MAX - 1)).await.unwrap().into_inner();
     let refused = response.region_error.and_then(|error| error.data_is_not_ready);

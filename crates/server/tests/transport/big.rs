@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Moment, Region, RegionId};
+use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Moment, RegionId, fixtures};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options as TreeOptions, TreeEngine};
 use kiva_engine::{
@@ -20,10 +20,10 @@ use kiva_raftlog::disk::{Disk, FileDisk, MemoryDisk};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::{AdminCommand, PeerStatus};
-use kiva_raftstore::meta::{self, RegionRecord};
+use kiva_raftstore::meta::{self};
 use kiva_raftstore::open::{self, OpenedStore};
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
+use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::router::{RequestContext, Router};
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
@@ -112,19 +112,6 @@ impl Clock for SlowClock {
     }
 }
 
-/// Placement port without a scheduler.
-struct NoScheduler;
-
-impl Placement for NoScheduler {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: kiva_base::Peer) {}
-
-    fn request_split_ids(&mut self, _: SplitIdRequest) {}
-
-    fn request_timestamp(&mut self, _: Moment) {}
-}
-
 /// Store with its threads.
 struct RunningStore {
     router: Router,
@@ -208,12 +195,7 @@ async fn a_large_region_is_sent_in_little_memory_without_an_election() {
     let mib = std::env::var("KIVA_SNAPSHOT_MIB").map_or(48, |mib| mib.parse().unwrap());
     let data = GeneratedView::new(mib * MIB / VALUE_SIZE, VALUE_SIZE as usize);
     let source = GeneratedEngine { memory: MemoryEngine::new(), data: data.clone() };
-    let region = Region {
-        id: RegionId::new(2).unwrap(),
-        range: KeyRange::ALL,
-        epoch: Epoch::FIRST,
-        peers: vec![peer(21, 1)],
-    };
+    let region = fixtures::region(2, "", "", Epoch::FIRST, vec![peer(21, 1)]);
     let mut born = WriteBatch::new();
     meta::save_initial_region(region.clone(), &mut born);
     source.write(&born).unwrap();

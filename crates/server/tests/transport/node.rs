@@ -41,14 +41,8 @@ pub(crate) fn peer(id: u64, at: u64) -> Peer {
 pub(crate) fn envelope(region: u64, to: u64, body: Body) -> Envelope {
     let (from, to) = (peer(region * 10 + 1, 1), peer(region * 10 + to, to));
     let node = |peer: Peer| NodeId::new(peer.id.get()).unwrap();
-    Envelope {
-        region: RegionId::new(region).unwrap(),
-        from,
-        to,
-        epoch: Epoch::FIRST,
-        range: None,
-        content: Content::Raft(Message { from: node(from), to: node(to), term: Term(2), body }),
-    }
+    let content = Content::Raft(Message { from: node(from), to: node(to), term: Term(2), body });
+    Envelope::new(RegionId::new(region).unwrap(), from, to, Epoch::FIRST, content)
 }
 
 pub(crate) fn heartbeat(region: u64, to: u64, round: u64) -> Envelope {

@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::map::SeededState;
+use kiva_base::split_mix;
 
 /// Random number generator: SplitMix64 (Steele, Lea, Flood: "Fast Splittable Pseudorandom Number
 /// Generators", OOPSLA 2014). Not for secrets.
@@ -51,8 +52,7 @@ impl SimRng {
 
     /// Draws any `u64`.
     pub fn next_u64(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        mix(self.state)
+        split_mix::next(&mut self.state)
     }
 
     /// Draws a number from `range`, uniformly.
@@ -103,10 +103,7 @@ impl SimRng {
 }
 
 fn mix(state: u64) -> u64 {
-    let mut mixed = state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
+    split_mix::next(&mut state.wrapping_sub(split_mix::STEP))
 }
 
 fn micros(duration: Duration) -> u64 {

@@ -8,17 +8,13 @@ use proptest::collection::btree_map;
 use proptest::prelude::*;
 
 use super::*;
-use crate::record::ValueFamily;
 
 fn write(kind: WriteKind, start_ts: u64, is_long: bool) -> Write {
-    Write {
+    Write::new(
         kind,
-        start_ts: Timestamp(start_ts),
-        short_value: (kind == WriteKind::Put && !is_long).then(|| Bytes::from("v")),
-        value_family: ValueFamily::default(),
-        has_overlapped_rollback: false,
-        is_protected: false,
-    }
+        Timestamp(start_ts),
+        (kind == WriteKind::Put && !is_long).then(|| Bytes::from("v")),
+    )
 }
 
 /// Returns the decisions on records given newest first.

@@ -9,21 +9,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn plain() -> Lock {
-    Lock {
-        kind: LockKind::Put,
-        primary: Key::from("pk"),
-        start_ts: Timestamp(0x0102_0304),
-        ttl_ms: 3_000,
-        txn_size: 2,
-        short_value: None,
-        value_family: ValueFamily::default(),
-        min_commit_ts: Timestamp::ZERO,
-        for_update_ts: Timestamp::ZERO,
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
-        shared_with: None,
-    }
+    Lock { txn_size: 2, ..Lock::new(LockKind::Put, Key::from("pk"), Timestamp(0x0102_0304), 3_000) }
 }
 
 /// The encoding is a storage format: a newer build must read the locks of an older one.
@@ -205,10 +191,6 @@ fn exclusive_locks() -> impl Strategy<Value = Lock> {
             let (rollbacks, generation, is_in_value_family) = last;
             let (kind, primary, start_ts, ttl_ms, txn_size) = head;
             Lock {
-                kind,
-                primary,
-                start_ts,
-                ttl_ms,
                 txn_size,
                 value_family: ValueFamily::from_flag(
                     kind == LockKind::Put && value.is_none(),
@@ -220,7 +202,7 @@ fn exclusive_locks() -> impl Strategy<Value = Lock> {
                 async_commit,
                 rollbacks,
                 generation,
-                shared_with: None,
+                ..Lock::new(kind, primary, start_ts, ttl_ms)
             }
         })
 }

@@ -7,14 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn put(short_value: Option<Bytes>) -> Write {
-    Write {
-        kind: WriteKind::Put,
-        start_ts: Timestamp(0x0102_0304),
-        short_value,
-        value_family: ValueFamily::default(),
-        has_overlapped_rollback: false,
-        is_protected: false,
-    }
+    Write::new(WriteKind::Put, Timestamp(0x0102_0304), short_value)
 }
 
 /// The encoding is a storage format: a newer build must read the records of an older one.

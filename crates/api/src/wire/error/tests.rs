@@ -169,31 +169,23 @@ fn each_refusal_of_a_region_has_a_field_of_its_own() {
     let leader = Peer { id: PeerId::new(3).unwrap(), store, role: PeerRole::Voter };
     let epoch = Epoch { conf_ver: 5, version: 6 };
     let here = Region { id: region, range: KeyRange::ALL, epoch, peers: vec![leader] };
-    let nothing = errorpb::Error::default;
+    macro_rules! only {
+        ($field:ident, $message:ident $fields:tt) => {
+            errorpb::Error { $field: Some(errorpb::$message $fields), ..Default::default() }
+        };
+    }
     let cases = [
         (
             RegionError::NotLeader { region, leader: Some(leader) },
-            errorpb::Error {
-                not_leader: Some(errorpb::NotLeader {
-                    region_id: 2,
-                    leader: Some(encode_peer(leader)),
-                }),
-                ..nothing()
-            },
+            only!(not_leader, NotLeader { region_id: 2, leader: Some(encode_peer(leader)) }),
         ),
         (
             RegionError::NotLeader { region, leader: None },
-            errorpb::Error {
-                not_leader: Some(errorpb::NotLeader { region_id: 2, leader: None }),
-                ..nothing()
-            },
+            only!(not_leader, NotLeader { region_id: 2, leader: None }),
         ),
         (
             RegionError::RegionNotFound { region: 7 },
-            errorpb::Error {
-                region_not_found: Some(errorpb::RegionNotFound { region_id: 7 }),
-                ..nothing()
-            },
+            only!(region_not_found, RegionNotFound { region_id: 7 }),
         ),
         (
             RegionError::KeyNotInRegion {
@@ -202,95 +194,60 @@ fn each_refusal_of_a_region_has_a_field_of_its_own() {
                 start: "a".into(),
                 end: "b".into(),
             },
-            errorpb::Error {
-                key_not_in_region: Some(errorpb::KeyNotInRegion {
+            only!(
+                key_not_in_region,
+                KeyNotInRegion {
                     key: "k".into(),
                     region_id: 2,
                     start_key: "a".into(),
                     end_key: "b".into(),
-                }),
-                ..nothing()
-            },
+                }
+            ),
         ),
         (
             RegionError::EpochNotMatch { current: vec![here.clone()] },
-            errorpb::Error {
-                epoch_not_match: Some(errorpb::EpochNotMatch {
-                    current_regions: vec![region_for(KeyMode::Raw, &here)],
-                }),
-                ..nothing()
-            },
+            only!(
+                epoch_not_match,
+                EpochNotMatch { current_regions: vec![region_for(KeyMode::Raw, &here)] }
+            ),
         ),
         (
             RegionError::ServerIsBusy { reason: "why".into() },
-            errorpb::Error {
-                server_is_busy: Some(errorpb::ServerIsBusy {
+            only!(
+                server_is_busy,
+                ServerIsBusy {
                     reason: "why".into(),
                     backoff_ms: BUSY_BACKOFF_MS,
                     ..Default::default()
-                }),
-                ..nothing()
-            },
+                }
+            ),
         ),
-        (
-            RegionError::StaleCommand,
-            errorpb::Error { stale_command: Some(errorpb::StaleCommand {}), ..nothing() },
-        ),
+        (RegionError::StaleCommand, only!(stale_command, StaleCommand {})),
         (
             RegionError::StoreNotMatch { requested: 9, actual: store },
-            errorpb::Error {
-                store_not_match: Some(errorpb::StoreNotMatch {
-                    request_store_id: 9,
-                    actual_store_id: 4,
-                }),
-                ..nothing()
-            },
+            only!(store_not_match, StoreNotMatch { request_store_id: 9, actual_store_id: 4 }),
         ),
         (
             RegionError::EntryTooLarge { region, size: 8, limit: 1 },
-            errorpb::Error {
-                raft_entry_too_large: Some(errorpb::RaftEntryTooLarge {
-                    region_id: 2,
-                    entry_size: 8,
-                }),
-                ..nothing()
-            },
+            only!(raft_entry_too_large, RaftEntryTooLarge { region_id: 2, entry_size: 8 }),
         ),
         (
             RegionError::ResponseTooLarge { limit: 8 },
-            errorpb::Error {
-                raft_entry_too_large: Some(errorpb::RaftEntryTooLarge {
-                    region_id: 0,
-                    entry_size: 8,
-                }),
-                ..nothing()
-            },
+            only!(raft_entry_too_large, RaftEntryTooLarge { region_id: 0, entry_size: 8 }),
         ),
         (
             RegionError::MismatchPeerId { requested: 9, actual: leader.id },
-            errorpb::Error {
-                mismatch_peer_id: Some(errorpb::MismatchPeerId {
-                    request_peer_id: 9,
-                    store_peer_id: 3,
-                }),
-                ..nothing()
-            },
+            only!(mismatch_peer_id, MismatchPeerId { request_peer_id: 9, store_peer_id: 3 }),
         ),
         (
             RegionError::Merging { region },
-            errorpb::Error {
-                proposal_in_merging_mode: Some(errorpb::ProposalInMergingMode { region_id: 2 }),
-                ..nothing()
-            },
+            only!(proposal_in_merging_mode, ProposalInMergingMode { region_id: 2 }),
         ),
         (
             RegionError::DiskFull { store, reason: "why".into() },
-            errorpb::Error {
-                disk_full: Some(errorpb::DiskFull { store_id: vec![4], reason: "why".into() }),
-                ..nothing()
-            },
+            only!(disk_full, DiskFull { store_id: vec![4], reason: "why".into() }),
         ),
-        (RegionError::Other("why".into()), nothing()),
+        (RegionError::Other("why".into()), errorpb::Error::default()),
     ];
     for (refusal, expected) in cases {
         let message = refusal.to_string();

@@ -1,33 +1,31 @@
 //! In-memory store with a manual clock.
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
-use std::future::Future;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::Duration;
 
+pub(crate) use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchPut, RawGet, RawScan};
 use kiva_base::error::Assertion;
 use kiva_base::{
-    Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
-    Timestamp,
+    Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerRole, Region, RegionId, StoreId,
+    Timestamp, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
-use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor};
+pub(crate) use kiva_kv::InlinePool;
+use kiva_kv::{ApiVersion, CommandContext, Error, Executor, ReadCommand, WriteCommand};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{self, RegionRecord};
+use kiva_raftstore::meta::{self};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
+use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
-use kiva_txn::{AssertionLevel, CommitMode, Mutation, MutationOp, PessimisticLock, Prewrite};
+use kiva_txn::{Mutation, MutationOp, PessimisticLock, Prewrite};
 
 /// Threshold of the slow query log.
 pub(crate) const SLOW_FROM: Duration = Duration::from_secs(1);
@@ -108,11 +106,7 @@ impl Store {
         roles: &[PeerRole],
     ) -> Self {
         let mut initial = WriteBatch::new();
-        let peer = |(&role, store)| Peer {
-            id: PeerId::new(2 + store).expect("not zero"),
-            store: StoreId::new(store).expect("not zero"),
-            role,
-        };
+        let peer = |(&role, store)| Peer { role, ..fixtures::voter(2 + store, store) };
         let region = Region {
             id: RegionId::new(2).expect("not zero"),
             range,
@@ -182,7 +176,7 @@ impl Store {
             apply: core.apply,
             mailbox: core.mailbox,
             transport: Box::new(SingleStore),
-            placement: Box::new(SingleStore),
+            placement: Box::new(NoScheduler),
         });
         let log = assembly.log;
         let threads =
@@ -209,13 +203,21 @@ impl Store {
         Self { engine, disk, log, executor, clock, threads, is_alive, ctx }
     }
 
+    pub(crate) fn read<C: ReadCommand>(&self, command: C) -> Result<C::Reply, Error> {
+        block_on(self.executor.read(&self.ctx, command))
+    }
+
+    pub(crate) fn write<C: WriteCommand>(&self, command: C) -> Result<C::Reply, Error> {
+        block_on(self.executor.write(&self.ctx, command))
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<String> {
         self.get_in(Cf::Default, key)
     }
 
     pub(crate) fn get_in(&self, cf: Cf, key: &str) -> Option<String> {
         let command = RawGet { cf: cf.name().into(), key: key.to_owned().into() };
-        let value = block_on(self.executor.read(&self.ctx, command)).expect("a read");
+        let value = self.read(command).expect("a read");
         value.map(|value| String::from_utf8(value.to_vec()).expect("text"))
     }
 
@@ -226,14 +228,11 @@ impl Store {
     pub(crate) fn put_in(&self, cf: Cf, key: &str, value: &str, ttl_s: u64) -> Result<(), Error> {
         let value = value.to_owned().into();
         let pairs = vec![PutPair { key: key.to_owned().into(), value, ttl_s }];
-        block_on(
-            self.executor
-                .write(&self.ctx, RawBatchPut { cf: cf.name().into(), for_cas: false, pairs }),
-        )
+        self.write(RawBatchPut { cf: cf.name().into(), for_cas: false, pairs })
     }
 
     pub(crate) fn scan(&self, scan: RawScan) -> String {
-        let pairs = block_on(self.executor.read(&self.ctx, scan)).expect("a scan");
+        let pairs = self.read(scan).expect("a scan");
         let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
         let pairs: Vec<_> =
             pairs.iter().map(|(k, v)| format!("{}={}", text(k.as_bytes()), text(v))).collect();
@@ -241,7 +240,7 @@ impl Store {
     }
 }
 
-/// Transport and placement of a store without others.
+/// Transport of a store without others.
 struct SingleStore;
 
 impl Transport for SingleStore {
@@ -250,16 +249,6 @@ impl Transport for SingleStore {
     fn flush(&mut self) {}
 
     fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
-}
-
-impl Placement for SingleStore {
-    fn report_region(&mut self, _: RegionReport) {}
-
-    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
-
-    fn request_split_ids(&mut self, _: SplitIdRequest) {}
-
-    fn request_timestamp(&mut self, _: Moment) {}
 }
 
 /// Creates a prewrite of these keys, the first of which is the primary.
@@ -276,14 +265,7 @@ pub(crate) fn prewrite(mutations: &[(&str, MutationOp)], start_ts: u64) -> Prewr
         start_ts: Timestamp(start_ts),
         lock_ttl_ms: 3_000,
         txn_size: mutations.len() as u64,
-        min_commit_ts: Timestamp::ZERO,
-        assertion_level: AssertionLevel::Off,
-        skip_constraint_check: false,
-        for_update_ts: Timestamp::ZERO,
-        pessimistic_actions: vec![],
-        expected_for_update: Default::default(),
-        mode: CommitMode::TwoPhases,
-        max_commit_ts: Timestamp::ZERO,
+        ..Prewrite::default()
     }
 }
 
@@ -296,13 +278,8 @@ pub(crate) fn lock_request(key: &str, txn: u64) -> PessimisticLock {
         start_ts: Timestamp(txn),
         ttl_ms: 3_000,
         for_update_ts: Timestamp(1_000),
-        min_commit_ts: Timestamp::ZERO,
         returns_values: true,
-        checks_existence: false,
-        locks_only_existing: false,
-        is_forced: false,
-        is_shared: false,
-        tag: Default::default(),
+        ..PessimisticLock::default()
     }
 }
 
@@ -327,34 +304,4 @@ pub(crate) fn stored(engine: &MemoryEngine, cf: Cf, key: &[u8]) -> Option<Vec<u8
 /// Returns the clock of a store that has just started.
 pub(crate) fn early_clock() -> Arc<ManualClock> {
     Arc::new(ManualClock::new(Moment::default(), 1_000_000))
-}
-
-/// Pool that runs jobs on the calling thread.
-pub(crate) struct InlinePool;
-
-impl BlockingPool for InlinePool {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-/// Polls a future to completion on this thread.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut context) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
 }

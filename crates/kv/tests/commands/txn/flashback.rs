@@ -70,7 +70,7 @@ fn a_flashback_restores_its_range_and_keeps_the_history() {
     let after = format!("a=3 changed=2 deleted={long} kept=2 y=3");
     assert_eq!(scan(&store, Order::Forward, usize::MAX, 60), after);
     assert_eq!(scan(&store, Order::Forward, usize::MAX, 59), before);
-    assert_eq!(block_on(store.executor.read(&store.ctx, all_locks())).unwrap(), []);
+    assert_eq!(store.read(all_locks()).unwrap(), []);
     assert!(write(&store, commit(&["kept"], 40, 70)).is_err());
     assert!(write(&store, prewrite(&[("changed", "5")], 55)).is_err(), "a conflict");
     assert!(finish(&mut store, &request()).unwrap_err().contains("not prepared"));

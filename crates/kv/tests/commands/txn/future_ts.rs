@@ -29,12 +29,12 @@ fn checking_store() -> Store {
 }
 
 fn execute<C: WriteCommand>(store: &Store, command: C) -> C::Reply {
-    block_on(store.executor.write(&store.ctx, command)).expect("an accepted command")
+    store.write(command).expect("an accepted command")
 }
 
 #[track_caller]
 fn assert_refused(store: &Store, command: impl WriteCommand, expected: Timestamp) {
-    match block_on(store.executor.write(&store.ctx, command)).err() {
+    match store.write(command).err() {
         Some(Error::Refused(Refusal::FutureTimestamp { ts, .. })) => assert_eq!(ts, expected),
         other => panic!("{expected} is not refused: {other:?}"),
     }

@@ -151,7 +151,7 @@ fn duplicates_are_keys_that_the_import_put_over_a_value() {
     let (mut found, mut pages, mut remaining) = (Vec::new(), 0, Some(KeyRange::ALL));
     while let Some(range) = remaining {
         let find = FindDuplicates { range, after: Timestamp(20), key_only: false };
-        let page = block_on(store.executor.read(&store.ctx, find)).unwrap();
+        let page = store.read(find).unwrap();
         found.extend(page.versions.iter().map(|it| {
             format!("{}={}@{}", it.key.escaped(), it.value.escape_ascii(), it.commit_ts.0)
         }));

@@ -16,16 +16,7 @@ const PLACES: [(&str, &str); 5] = [("a", "1"), ("a", "1"), ("b", "3"), ("b", "4"
 fn view(id: StoreId, (zone, host): (&str, &str)) -> StoreView {
     let labels = [("zone", zone), ("disk", "fast"), ("host", host)];
     let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let store = Store {
-        id,
-        address: String::new(),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: Default::default(),
-        labels,
-        version: String::new(),
-        start_timestamp: 0,
-    };
+    let store = Store { labels, ..Store::new(id, String::new()) };
     StoreView::new(store)
 }
 

@@ -1,9 +1,7 @@
 //! Adjacent regions, most of them small.
 
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{
-    Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, RegionLoad, StoreId,
-};
+use kiva_base::{Epoch, KeyRange, RaftTerm, RegionId, RegionLoad, StoreId, fixtures};
 
 use super::*;
 use crate::region_labels::{LabelPatch, LabelRule, RegionLabel};
@@ -27,19 +25,10 @@ fn row(stores: &[u64]) -> RegionMap {
 }
 
 fn report(number: u64, stores: &[u64]) -> RegionHeartbeat {
-    let peer = |store: &u64| Peer {
-        id: PeerId::new(1_000 * store + number).unwrap(),
-        store: StoreId::new(*store).unwrap(),
-        role: PeerRole::Voter,
-    };
+    let peer = |store: &u64| fixtures::voter(1_000 * store + number, *store);
     let peers: Vec<_> = stores.iter().map(peer).collect();
     let end = if number == COUNT { Vec::new() } else { key(number) };
-    let region = Region {
-        id: RegionId::new(number).unwrap(),
-        range: KeyRange::new(key(number - 1), end).unwrap(),
-        epoch: Epoch::FIRST,
-        peers: peers.clone(),
-    };
+    let region = fixtures::region(number, key(number - 1), end, Epoch::FIRST, peers.clone());
     let (leader, size_bytes) = (Some(peers[0]), 1);
     RegionHeartbeat { leader, term: RaftTerm(6), size_bytes, ..RegionHeartbeat::new(region) }
 }

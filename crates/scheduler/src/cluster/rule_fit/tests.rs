@@ -14,14 +14,8 @@ fn store(id: u64) -> StoreId {
 
 fn view(id: u64, zone: &str) -> (StoreId, StoreView) {
     let view = StoreView::new(Store {
-        id: store(id),
-        address: String::new(),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: Default::default(),
         labels: vec![("zone".to_owned(), zone.to_owned())],
-        version: String::new(),
-        start_timestamp: 0,
+        ..Store::new(store(id), String::new())
     });
     (store(id), view)
 }

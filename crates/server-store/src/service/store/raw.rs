@@ -12,7 +12,30 @@ use kiva_proto::kvrpcpb::*;
 
 use super::{MethodFuture, Methods};
 
+/// Defines methods that decode a command, pass it to a method of `self`, and encode the reply.
+macro_rules! methods {
+    ($($name:ident($request:ty) -> $response:ty = $($run:ident).+($command:ty);)*) => {$(
+        pub(super) async fn $name(self: Arc<Self>, request: $request) -> Result<$response, Error> {
+            let target = self.target(&request.context);
+            let reply = self.$($run).+(&target, <$command>::decode(request)).await;
+            reply.map(|reply| <$response>::from_reply(Ok(reply)))
+        }
+    )*};
+}
+
 impl Methods {
+    methods! {
+        raw_batch_get(RawBatchGetRequest) -> RawBatchGetResponse = executor.read(RawBatchGet);
+        raw_get_key_ttl(RawGetKeyTtlRequest) -> RawGetKeyTtlResponse = executor.read(RawGetTtl);
+        raw_batch_delete(RawBatchDeleteRequest) -> RawBatchDeleteResponse = write(RawBatchDelete);
+        raw_delete_range(RawDeleteRangeRequest) -> RawDeleteRangeResponse
+            = executor.delete_range(RawDeleteRange);
+        raw_scan(RawScanRequest) -> RawScanResponse = executor.read(RawScan);
+        raw_batch_scan(RawBatchScanRequest) -> RawBatchScanResponse = executor.read(RawBatchScan);
+        raw_compare_and_swap(RawCasRequest) -> RawCasResponse = write(RawCompareAndSwap);
+        raw_checksum(RawChecksumRequest) -> RawChecksumResponse = executor.read(RawChecksum);
+    }
+
     pub(super) fn raw_get(
         self: Arc<Self>,
         request: RawGetRequest,
@@ -25,24 +48,6 @@ impl Methods {
                 .await
                 .map(|reply| RawGetResponse::from_reply(Ok(reply)))
         }
-    }
-
-    pub(super) async fn raw_batch_get(
-        self: Arc<Self>,
-        request: RawBatchGetRequest,
-    ) -> Result<RawBatchGetResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.read(&target, RawBatchGet::decode(request)).await;
-        reply.map(|reply| RawBatchGetResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_get_key_ttl(
-        self: Arc<Self>,
-        request: RawGetKeyTtlRequest,
-    ) -> Result<RawGetKeyTtlResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.read(&target, RawGetTtl::decode(request)).await;
-        reply.map(|reply| RawGetKeyTtlResponse::from_reply(Ok(reply)))
     }
 
     pub(super) fn raw_put(
@@ -74,60 +79,6 @@ impl Methods {
         let target = self.target(&request.context);
         let reply = self.write(&target, RawBatchDelete::from(RawDelete::decode(request))).await;
         reply.map(|reply| RawDeleteResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_batch_delete(
-        self: Arc<Self>,
-        request: RawBatchDeleteRequest,
-    ) -> Result<RawBatchDeleteResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.write(&target, RawBatchDelete::decode(request)).await;
-        reply.map(|reply| RawBatchDeleteResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_delete_range(
-        self: Arc<Self>,
-        request: RawDeleteRangeRequest,
-    ) -> Result<RawDeleteRangeResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.delete_range(&target, RawDeleteRange::decode(request)).await;
-        reply.map(|reply| RawDeleteRangeResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_scan(
-        self: Arc<Self>,
-        request: RawScanRequest,
-    ) -> Result<RawScanResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.read(&target, RawScan::decode(request)).await;
-        reply.map(|reply| RawScanResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_batch_scan(
-        self: Arc<Self>,
-        request: RawBatchScanRequest,
-    ) -> Result<RawBatchScanResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.read(&target, RawBatchScan::decode(request)).await;
-        reply.map(|reply| RawBatchScanResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_compare_and_swap(
-        self: Arc<Self>,
-        request: RawCasRequest,
-    ) -> Result<RawCasResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.write(&target, RawCompareAndSwap::decode(request)).await;
-        reply.map(|reply| RawCasResponse::from_reply(Ok(reply)))
-    }
-
-    pub(super) async fn raw_checksum(
-        self: Arc<Self>,
-        request: RawChecksumRequest,
-    ) -> Result<RawChecksumResponse, Error> {
-        let target = self.target(&request.context);
-        let reply = self.executor.read(&target, RawChecksum::decode(request)).await;
-        reply.map(|reply| RawChecksumResponse::from_reply(Ok(reply)))
     }
 
     pub(super) async fn raw_coprocessor(

@@ -19,7 +19,30 @@ use kiva_proto::kvrpcpb::*;
 use super::{MethodFuture, Methods};
 use crate::limits::RESOURCE_TAG_SIZE_MAX;
 
+/// Defines methods that decode a command, dispatch it, and encode the reply.
+macro_rules! methods {
+    ($($name:ident($request:ty) -> $response:ty = $command:ty;)*) => {$(
+        pub(super) async fn $name(self: Arc<Self>, request: $request) -> Result<$response, Error> {
+            let target = self.target(&request.context);
+            let command = <$command>::decode(request);
+            Ok(<$response>::from_reply(self.dispatch(&target, command).await?))
+        }
+    )*};
+}
+
 impl Methods {
+    methods! {
+        kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse = Rollback;
+        kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse = CheckStatus;
+        kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = Heartbeat;
+        kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse = ResolveLocks;
+        kv_cleanup(CleanupRequest) -> CleanupResponse = Cleanup;
+        kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse
+            = PessimisticRollback;
+        kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse
+            = CheckSecondaries;
+    }
+
     pub(super) fn kv_get(self: Arc<Self>, request: GetRequest) -> impl MethodFuture<GetResponse> {
         if request.need_commit_ts {
             // Boxed, because few requests need it: inline it would enlarge the future of all
@@ -104,33 +127,6 @@ impl Methods {
         async move { Ok(CommitResponse::from_reply(self.dispatch(&target, command).await?)) }
     }
 
-    pub(super) async fn kv_batch_rollback(
-        self: Arc<Self>,
-        request: BatchRollbackRequest,
-    ) -> Result<BatchRollbackResponse, Error> {
-        let target = self.target(&request.context);
-        let command = Rollback::decode(request);
-        Ok(BatchRollbackResponse::from_reply(self.dispatch(&target, command).await?))
-    }
-
-    pub(super) async fn kv_check_txn_status(
-        self: Arc<Self>,
-        request: CheckTxnStatusRequest,
-    ) -> Result<CheckTxnStatusResponse, Error> {
-        let target = self.target(&request.context);
-        let command = CheckStatus::decode(request);
-        Ok(CheckTxnStatusResponse::from_reply(self.dispatch(&target, command).await?))
-    }
-
-    pub(super) async fn kv_txn_heart_beat(
-        self: Arc<Self>,
-        request: TxnHeartBeatRequest,
-    ) -> Result<TxnHeartBeatResponse, Error> {
-        let target = self.target(&request.context);
-        let command = Heartbeat::decode(request);
-        Ok(TxnHeartBeatResponse::from_reply(self.dispatch(&target, command).await?))
-    }
-
     pub(super) async fn kv_scan_lock(
         self: Arc<Self>,
         request: ScanLockRequest,
@@ -138,24 +134,6 @@ impl Methods {
         let target = self.target(&request.context);
         let command = ScanLock::decode(request);
         Ok(ScanLockResponse::from_reply(Ok(command.dispatch(&self.executor, &target).await?)))
-    }
-
-    pub(super) async fn kv_resolve_lock(
-        self: Arc<Self>,
-        request: ResolveLockRequest,
-    ) -> Result<ResolveLockResponse, Error> {
-        let target = self.target(&request.context);
-        let command = ResolveLocks::decode(request);
-        Ok(ResolveLockResponse::from_reply(self.dispatch(&target, command).await?))
-    }
-
-    pub(super) async fn kv_cleanup(
-        self: Arc<Self>,
-        request: CleanupRequest,
-    ) -> Result<CleanupResponse, Error> {
-        let target = self.target(&request.context);
-        let command = Cleanup::decode(request);
-        Ok(CleanupResponse::from_reply(self.dispatch(&target, command).await?))
     }
 
     pub(super) async fn kv_delete_range(
@@ -188,24 +166,6 @@ impl Methods {
         let form = LockReplyForm::of(&command);
         let locked = pin!(self.executor.lock(&target, command, lock_wait));
         Ok(encode_locked_keys(form, self.wakeups.wait_for(locked).await?))
-    }
-
-    pub(super) async fn kv_pessimistic_rollback(
-        self: Arc<Self>,
-        request: PessimisticRollbackRequest,
-    ) -> Result<PessimisticRollbackResponse, Error> {
-        let target = self.target(&request.context);
-        let command = PessimisticRollback::decode(request);
-        Ok(PessimisticRollbackResponse::from_reply(self.dispatch(&target, command).await?))
-    }
-
-    pub(super) async fn kv_check_secondary_locks(
-        self: Arc<Self>,
-        request: CheckSecondaryLocksRequest,
-    ) -> Result<CheckSecondaryLocksResponse, Error> {
-        let target = self.target(&request.context);
-        let command = CheckSecondaries::decode(request);
-        Ok(CheckSecondaryLocksResponse::from_reply(self.dispatch(&target, command).await?))
     }
 }
 

@@ -53,8 +53,7 @@ async fn halves(world: &mut TestScheduler) -> ([metapb::Region; 2], Reports) {
 
 #[tokio::test]
 async fn regions_are_looked_up_many_at_a_time() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let (requests, receiver) = mpsc::channel(8);
     let answers = world.pd.query_region(ReceiverStream::new(receiver)).await.unwrap();
     let mut answers = answers.into_inner();
@@ -251,8 +250,7 @@ async fn pairs_in_the_records_of_the_scheduler_become_keys_of_etcd_once() {
 /// Databases share settings by name, under a path.
 #[tokio::test]
 async fn settings_of_databases_are_stored_and_watched() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let change = |name: &str, payload: &'static str, kind: EventKind| GlobalConfigItem {
         name: name.to_owned(),
         payload: payload.into(),
@@ -297,8 +295,7 @@ async fn settings_of_databases_are_stored_and_watched() {
 /// Upper bound for reads from outside of the database that sets it.
 #[tokio::test]
 async fn an_external_timestamp_only_moves_forward() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let now = one_timestamp(&mut world).await as u64;
     for (timestamp, is_taken) in [(9, true), (9, false), (now * 2, false), (now, true)] {
         let request = SetExternalTimestampRequest { header: world.header(), timestamp };
@@ -312,8 +309,7 @@ async fn an_external_timestamp_only_moves_forward() {
 
 #[tokio::test]
 async fn resource_groups_are_stored_and_limit_the_granted_tokens() {
-    let dir = tempfile::tempdir().unwrap();
-    let world = TestScheduler::start(dir.path()).await;
+    let world = TestScheduler::new().await;
     let mut client = ResourceManagerClient::new(world.channel.clone());
     let keyspace = keyspace_id_value::Keyspace::Value(u32::MAX);
     let keyspace_id = Some(KeyspaceIdValue { keyspace: Some(keyspace) });
@@ -387,8 +383,7 @@ async fn resource_groups_are_stored_and_limit_the_granted_tokens() {
 /// TiDB may have its garbage collection switched off, and then never calls that interface.
 #[tokio::test]
 async fn a_database_drives_garbage_collection_from_its_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let world = TestScheduler::start(dir.path()).await;
+    let world = TestScheduler::new().await;
     let collector = async || {
         let request = ChangeWaysRequest { header: world.header(), change: None };
         let mut cluster = ClusterClient::new(world.channel.clone());
@@ -421,8 +416,7 @@ async fn a_database_drives_garbage_collection_from_its_start() {
 
 #[tokio::test]
 async fn the_oldest_transaction_of_tidb_holds_the_safe_points_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let header = world.header();
     let etcd = KvClient::new(world.channel.clone());
     let report = async |server: &str, start_ts: &'static str| {
@@ -467,8 +461,7 @@ async fn the_oldest_transaction_of_tidb_holds_the_safe_points_back() {
 /// First reads below a timestamp are forbidden, then old versions are deleted.
 #[tokio::test]
 async fn a_client_advances_both_safe_points() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let header = world.header();
     let scope = Some(KeyspaceScope { keyspace_id: u32::MAX });
     let barrier = |barrier_ts| SetGcBarrierRequest {
@@ -561,8 +554,7 @@ async fn a_client_advances_both_safe_points() {
 /// Size of the lookups that a query of a database makes.
 #[tokio::test]
 async fn two_thousand_ranges_with_long_keys_are_looked_up_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::new().await;
     let ([left, right], _reports) = halves(&mut world).await;
     let key = |number: usize| Bytes::from(format!("{number:01100}"));
     let ranges =
@@ -581,7 +573,7 @@ async fn two_thousand_ranges_with_long_keys_are_looked_up_at_once() {
 }
 
 /// Status of a call whose request never ends.
-async fn endless(channel: Channel, path: &str) -> Code {
+pub(crate) async fn endless(channel: Channel, path: &str) -> Code {
     let nothing = tokio_stream::pending::<Result<Bytes, Infallible>>();
     let request = axum::http::Request::post(path)
         .header("content-type", "application/grpc")
@@ -592,8 +584,7 @@ async fn endless(channel: Channel, path: &str) -> Code {
 
 #[tokio::test]
 async fn unknown_methods_are_refused_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let world = TestScheduler::start(dir.path()).await;
+    let world = TestScheduler::new().await;
     for path in ["/pdpb.PD/FromTheFuture", "/etcdserverpb.KV/RangeStream", "/tsopb.TSO/Tso"] {
         assert_eq!(endless(world.channel.clone(), path).await, Code::Unimplemented, "{path}");
     }

@@ -22,6 +22,7 @@ use kiva_base::{Clock, Moment, StoreId};
 use kiva_control::report_queue::ReportQueue;
 use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
+use kiva_kv::InlinePool;
 use kiva_kv::{BlockingPool, Executor};
 use kiva_raft::{Entry, Payload};
 use kiva_raftlog::{Log, LogBatch, OpenedLog, UnsyncedWrite};
@@ -136,15 +137,6 @@ pub(super) type ProcessError = String;
 pub(super) struct ProcessOutput {
     pub(super) frames: Vec<(StoreId, Bytes)>,
     pub(super) snapshot_packets: Vec<(StoreId, SnapshotPacket)>,
-}
-
-/// Thread pool that runs each job at once, on the caller's thread.
-pub(super) struct InlinePool;
-
-impl BlockingPool for InlinePool {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
 }
 
 /// Data and settings with which a process starts.

@@ -12,7 +12,7 @@ use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
 use kiva_engine::memory::MemoryEngine;
-use kiva_kv::ApiVersion;
+use kiva_kv::{ApiVersion, InlinePool};
 use kiva_raftlog::disk::Space;
 use kiva_raftlog::{Log, OpenedLog};
 use kiva_raftstore::lost_peers::LostPeers;
@@ -24,7 +24,7 @@ use kiva_scheduler::machine_monitor::MachineMonitor;
 use super::client_ports::SimPorts;
 use super::control_ports::SimConnection;
 use super::etcd_member::EtcdConnection;
-use super::process::{InlinePool, ProcessOptions, StoreProcess};
+use super::process::{ProcessOptions, StoreProcess};
 use super::{SimCluster, scheduler_member};
 use crate::sim::{Host, SimContext, SimRng};
 

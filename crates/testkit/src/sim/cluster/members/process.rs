@@ -17,6 +17,7 @@ use kiva_control::member::{
 };
 use kiva_engine::{Engine, WriteBatch};
 use kiva_etcd::EtcdMember;
+use kiva_kv::InlinePool;
 use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident};
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 use kiva_scheduler::machine_monitor::MachineMonitor;
@@ -26,7 +27,6 @@ use kiva_scheduler::{Error, JoinRequest, LeadershipLost, Scheduler};
 use super::{ETCD_GROUP, MemberCluster, SCHEDULER_GROUP};
 use crate::sim::cluster::REGION;
 use crate::sim::cluster::handle::ClusterHandle;
-use crate::sim::cluster::process::InlinePool;
 use crate::sim::cluster::scheduler_member::MemberScheduler;
 use crate::sim::cluster::startup::StartError;
 use crate::sim::{Fault, Host, LocalClock, SimContext, StopMode, SystemUnderTest};

@@ -91,13 +91,8 @@ impl World {
                     start_ts: Timestamp(txn),
                     ttl_ms: 3_000,
                     for_update_ts: now,
-                    min_commit_ts: Timestamp::ZERO,
-                    returns_values: false,
-                    checks_existence: false,
-                    locks_only_existing: false,
-                    is_forced: false,
                     is_shared,
-                    tag: Default::default(),
+                    ..PessimisticLock::default()
                 };
                 let locked = self.apply(pessimistic_lock(&*view, &request, 100));
                 self.check_locked(txn, is_shared, locked);
@@ -119,14 +114,9 @@ impl World {
                     start_ts: Timestamp(txn),
                     lock_ttl_ms: 3_000,
                     txn_size: 1,
-                    min_commit_ts: Timestamp::ZERO,
-                    assertion_level: AssertionLevel::Off,
-                    skip_constraint_check: false,
                     for_update_ts: now,
                     pessimistic_actions: vec![PessimisticAction::PessimisticCheck],
-                    expected_for_update: BTreeMap::new(),
-                    mode: CommitMode::TwoPhases,
-                    max_commit_ts: Timestamp::ZERO,
+                    ..Prewrite::default()
                 };
                 self.apply(prewrite(&*view, &request, now)).expect("the lock is held");
             }

@@ -3,7 +3,7 @@
 use kiva_base::KeyRange;
 use kiva_engine::{Cf, Order};
 
-use crate::harness::{Harness, Items, show};
+use crate::contract::harness::{Harness, Items, show};
 
 /// Writes the numbers `from..to`, each to all families in one batch.
 fn count<H: Harness>(h: &H, from: u32, to: u32) {

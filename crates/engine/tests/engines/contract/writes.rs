@@ -11,7 +11,7 @@ use kiva_engine::{
     WriteBatch,
 };
 
-use crate::harness::{Harness, Items, get, range};
+use crate::contract::harness::{Harness, Items, get, range};
 
 /// Covers 1-batch-atomic (visibility) and 1-engine-util.
 pub(crate) fn a_batch_is_visible_whole_in_all_families<H: Harness>() {

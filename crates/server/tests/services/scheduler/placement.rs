@@ -1,37 +1,12 @@
 //! Instructions of a scheduler to region leaders and stores, over real sockets.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "a test may start tasks, and what fails in it fails the test"
-)]
+#![expect(clippy::disallowed_methods, reason = "a test may start tasks")]
 
-use std::net::TcpListener;
-use std::path::Path;
-
-use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::{
     AddOperatorRequest, DescribeRegionRequest, DescribeStoreRequest, ListOperatorsRequest,
     ListRegionsRequest, OperatorKind, RegionOrder, ReportLogRequest, ReportLogResponse,
 };
-use kiva_proto::metapb;
-use kiva_proto::pdpb::pd_client::PdClient;
-use kiva_proto::pdpb::*;
-use kiva_server::config::SchedulerConfig;
-use kiva_server::runtime::{self, ShutdownTrigger};
-use kiva_server::scheduler::{self, RunningScheduler};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
-use tonic::transport::Channel;
 
-/// Scheduler of a cluster with stores 1 to 3, and region 4 of all keys with peer 5 on store 1.
-struct TestScheduler {
-    running: RunningScheduler,
-    trigger: ShutdownTrigger,
-    pd: PdClient<Channel>,
-    ours: ClusterClient<Channel>,
-    header: Option<RequestHeader>,
-}
+use super::*;
 
 /// Heartbeat stream of one store.
 struct HeartbeatStream {
@@ -61,40 +36,22 @@ impl HeartbeatStream {
             let instruction = self.next().await;
             if instruction.header.as_ref().unwrap().error.is_some() {
                 assert_eq!(instruction.region_id, 4);
-                return refused(instruction.header).1;
+                return refusal(instruction.header).1;
             }
         }
     }
 }
 
-/// Listener for other members, which this test does not have.
-fn peers() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").unwrap()
-}
-
 impl TestScheduler {
-    async fn start(dir: &Path) -> Self {
-        let config = SchedulerConfig {
-            name: "one".to_owned(),
-            data_dir: dir.to_owned(),
-            addr: "127.0.0.1:0".to_owned(),
-            ..SchedulerConfig::default()
-        };
-        let listener = TcpListener::bind(&config.addr).unwrap();
-        let (trigger, shutdown) = runtime::shutdown();
-        let running = scheduler::run(&config, listener, peers(), shutdown).unwrap();
-        let endpoint = Channel::from_shared(format!("http://{}", running.address())).unwrap();
-        let channel = endpoint.connect().await.unwrap();
-        let mut pd = PdClient::new(channel.clone());
-        let members = pd.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
-        let cluster_id = members.header.unwrap().cluster_id;
-        let header = Some(RequestHeader { cluster_id, ..RequestHeader::default() });
-        let mut world = Self { running, trigger, pd, ours: ClusterClient::new(channel), header };
-        let request = AllocIdRequest { header: world.header.clone(), count: 5 };
+    /// Starts a cluster with ids for stores 1 to 3, and region 4 of all keys with peer 5 on
+    /// store 1.
+    async fn with_region() -> Self {
+        let mut world = Self::new().await;
+        let request = AllocIdRequest { header: world.header(), count: 5 };
         let last = world.pd.alloc_id(request).await.unwrap().into_inner().id;
         assert_eq!(last, 5, "an empty directory");
         let request = BootstrapRequest {
-            header: world.header.clone(),
+            header: world.header(),
             store: Some(store(1)),
             region: Some(region(1, 1, &[(5, 1)])),
         };
@@ -102,14 +59,8 @@ impl TestScheduler {
         world
     }
 
-    async fn stop(self) {
-        let Self { running, trigger, .. } = self;
-        trigger.request();
-        tokio::task::spawn_blocking(|| running.join()).await.unwrap().unwrap();
-    }
-
     async fn join(&mut self, id: u64) {
-        let request = PutStoreRequest { header: self.header.clone(), store: Some(store(id)) };
+        let request = PutStoreRequest { header: self.header(), store: Some(store(id)) };
         accepted(self.pd.put_store(request).await.unwrap().into_inner().header);
     }
 
@@ -119,16 +70,6 @@ impl TestScheduler {
         HeartbeatStream { reports, instruction: instruction.into_inner() }
     }
 
-    fn report(&self, region: metapb::Region) -> RegionHeartbeatRequest {
-        RegionHeartbeatRequest {
-            header: self.header.clone(),
-            leader: region.peers.first().copied(),
-            region: Some(region),
-            term: 6,
-            ..RegionHeartbeatRequest::default()
-        }
-    }
-
     async fn report_log(
         &mut self,
         store_id: u64,
@@ -136,7 +77,7 @@ impl TestScheduler {
         is_start: bool,
     ) -> ReportLogResponse {
         let request = ReportLogRequest {
-            header: self.header.clone(),
+            header: self.header(),
             store_id,
             position,
             is_start,
@@ -148,7 +89,7 @@ impl TestScheduler {
 
     async fn epoch(&mut self) -> metapb::RegionEpoch {
         let request = GetRegionByIdRequest {
-            header: self.header.clone(),
+            header: self.header(),
             region_id: 4,
             ..GetRegionByIdRequest::default()
         };
@@ -157,34 +98,14 @@ impl TestScheduler {
     }
 }
 
-fn store(id: u64) -> metapb::Store {
-    metapb::Store {
-        id,
-        address: format!("127.0.0.1:{}", 20_000 + id),
-        version: "8.5.0".to_owned(),
-        ..metapb::Store::default()
-    }
-}
-
 fn region(conf_ver: u64, version: u64, peers: &[(u64, u64)]) -> metapb::Region {
-    let peer = |&(id, store_id): &(u64, u64)| metapb::Peer { id, store_id, ..Default::default() };
-    metapb::Region {
-        id: 4,
-        region_epoch: Some(metapb::RegionEpoch { conf_ver, version }),
-        peers: peers.iter().map(peer).collect(),
-        ..metapb::Region::default()
-    }
+    let region_epoch = Some(metapb::RegionEpoch { conf_ver, version });
+    metapb::Region { region_epoch, ..super::region(4, "", "", version, peers) }
 }
 
 #[track_caller]
 fn accepted(header: Option<ResponseHeader>) {
     assert_eq!(header.expect("every answer has a header").error, None);
-}
-
-#[track_caller]
-fn refused(header: Option<ResponseHeader>) -> (ErrorType, String) {
-    let error = header.unwrap().error.expect("it was refused");
-    (error.r#type(), error.message)
 }
 
 /// Single membership change of a response.
@@ -198,8 +119,7 @@ fn change(instruction: &RegionHeartbeatResponse) -> (ConfChangeType, metapb::Pee
 
 #[tokio::test]
 async fn a_leader_gets_instructions_unsolicited_and_in_responses() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::with_region().await;
     let mut stream = world.stream().await;
     stream.reports.send(world.report(region(1, 1, &[(5, 1)]))).await.unwrap();
     world.join(2).await;
@@ -235,8 +155,7 @@ async fn a_leader_gets_instructions_unsolicited_and_in_responses() {
 
 #[tokio::test]
 async fn a_manual_operator_reaches_the_stream_of_the_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::with_region().await;
     world.join(2).await;
     world.join(3).await;
     let three = region(3, 1, &[(5, 1), (6, 2), (7, 3)]);
@@ -253,7 +172,7 @@ async fn a_manual_operator_reaches_the_stream_of_the_leader() {
     stream.reports.send(stale).await.unwrap();
     stream.refused().await;
 
-    let header = world.header.clone();
+    let header = world.header();
     let wanted = |kind: OperatorKind, store_id| AddOperatorRequest {
         header: header.clone(),
         kind: kind as i32,
@@ -263,7 +182,7 @@ async fn a_manual_operator_reaches_the_stream_of_the_leader() {
     };
     let transfer = |store| wanted(OperatorKind::TransferLeader, store);
     let answer = world.ours.add_operator(transfer(3)).await.unwrap().into_inner();
-    assert!(refused(answer.header).1.contains("cannot lead now"), "it is behind");
+    assert!(refusal(answer.header).1.contains("cannot lead now"), "it is behind");
     let answer = world.ours.add_operator(transfer(2)).await.unwrap().into_inner();
     accepted(answer.header);
     assert_eq!(answer.operator.unwrap().status(), OperatorStatus::Running);
@@ -290,7 +209,7 @@ async fn a_manual_operator_reaches_the_stream_of_the_leader() {
     let mut begun = world.ours.add_operator(peer.clone()).await.unwrap().into_inner();
     while begun.operator.is_none() {
         // The transfer runs until the heartbeat has been processed.
-        assert!(refused(begun.header).1.contains("already has a running operator"));
+        assert!(refusal(begun.header).1.contains("already has a running operator"));
         begun = world.ours.add_operator(peer.clone()).await.unwrap().into_inner();
     }
     let (kind, gone) = change(&other.instruction(3).await);
@@ -326,22 +245,21 @@ async fn a_manual_operator_reaches_the_stream_of_the_leader() {
 
 #[tokio::test]
 async fn a_store_learns_which_peers_have_lost_their_log() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::with_region().await;
     let instruction = world.report_log(1, 900, false).await;
     accepted(instruction.header);
     assert_eq!((instruction.position, instruction.lost_below), (900, 0));
     assert_eq!(world.report_log(1, 900, true).await.lost_below, 0);
     let instruction = world.report_log(1, 899, true).await;
     assert!(instruction.lost_below > 5, "peer 5 is among them: {instruction:?}");
-    let next = AllocIdRequest { header: world.header.clone(), count: 1 };
+    let next = AllocIdRequest { header: world.header(), count: 1 };
     let next = world.pd.alloc_id(next).await.unwrap().into_inner().id;
     assert!(next > instruction.lost_below, "a newer peer is not affected");
     let unknown = world.report_log(3, 5, false).await;
-    assert_eq!(refused(unknown.header).1, "invalid store ID 3, not found");
+    assert_eq!(refusal(unknown.header).1, "invalid store ID 3, not found");
     assert_eq!(world.report_log(3, 5, true).await.lost_below, 0);
 
-    let request = DescribeStoreRequest { header: world.header.clone(), store_id: 1 };
+    let request = DescribeStoreRequest { header: world.header(), store_id: 1 };
     let found = world.ours.describe_store(request).await.unwrap().into_inner();
     assert_eq!((found.peers, found.leaders), (1, 1));
     assert_eq!(found.log.unwrap().lost_below, instruction.lost_below);
@@ -354,8 +272,7 @@ async fn a_store_learns_which_peers_have_lost_their_log() {
 async fn of_concurrent_heartbeats_the_newest_wins() {
     const STREAMS: u64 = 8;
     const REPORTS: u64 = 2_000;
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::with_region().await;
     let mut tasks = Vec::new();
     for number in 0..STREAMS {
         let stream = world.stream().await;
@@ -396,12 +313,11 @@ async fn of_concurrent_heartbeats_the_newest_wins() {
 /// After a partial result, the scheduler asks for the remaining splits only.
 #[tokio::test]
 async fn a_request_for_several_splits_waits_for_the_last_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut world = TestScheduler::start(dir.path()).await;
+    let mut world = TestScheduler::with_region().await;
     let mut stream = world.stream().await;
     stream.reports.send(world.report(region(1, 1, &[(5, 1)]))).await.unwrap();
     let wanted = SplitRegionsRequest {
-        header: world.header.clone(),
+        header: world.header(),
         split_keys: vec!["m".into(), "t".into()],
         ..SplitRegionsRequest::default()
     };

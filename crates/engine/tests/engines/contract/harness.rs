@@ -220,3 +220,9 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
         }
     }
 }
+
+/// Ingests items that are in order.
+pub(crate) fn ingest(engine: &dyn Engine, items: impl IntoIterator<Item = SortedItem>) {
+    let items = Vec::from_iter(items).into_iter();
+    engine.ingest(&mut Items { items, fails: false }).expect("ingests");
+}

@@ -1,6 +1,5 @@
 //! A store port that is written against the former requests and replies, on a real cluster.
 
-#![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(deprecated, reason = "the subject of the test")]
 
 use std::collections::BTreeSet;

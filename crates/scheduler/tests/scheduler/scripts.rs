@@ -1,10 +1,9 @@
 //! Behaviour of placement as readable scripts, in `tests/scripts` with one directory per topic. The
 //! commands are documented in the runner.
-#![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
-
-mod support;
 
 use std::path::Path;
+
+use crate::support;
 
 #[test]
 fn scripts() {

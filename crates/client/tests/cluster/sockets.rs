@@ -1,9 +1,7 @@
 //! Tests of the client over real sockets, against a minimal scheduler and store.
 
-#![allow(clippy::unwrap_used, reason = "tests may panic")]
 #![allow(clippy::disallowed_methods, reason = "spawns servers")]
 
-#[path = "sockets/members.rs"]
 mod members;
 
 use std::collections::BTreeMap;
@@ -30,6 +28,8 @@ use tonic::codegen::BoxStream;
 use tonic::codegen::tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
+
+type Mocked<T> = Result<Response<T>, Status>;
 
 /// Store with one region, and counters of its calls.
 #[derive(Clone, Default)]
@@ -85,27 +85,18 @@ impl Store {
 
 #[tonic::async_trait]
 impl Tikv for Store {
-    async fn raw_get(
-        &self,
-        request: Request<RawGetRequest>,
-    ) -> Result<Response<RawGetResponse>, Status> {
+    async fn raw_get(&self, request: Request<RawGetRequest>) -> Mocked<RawGetResponse> {
         Ok(Response::new(self.get(request.into_inner())))
     }
 
-    async fn raw_put(
-        &self,
-        request: Request<RawPutRequest>,
-    ) -> Result<Response<RawPutResponse>, Status> {
+    async fn raw_put(&self, request: Request<RawPutRequest>) -> Mocked<RawPutResponse> {
         if self.hangs_up.swap(false, Ordering::Relaxed) {
             return Err(Status::unavailable("going down"));
         }
         Ok(Response::new(self.put(request.into_inner())))
     }
 
-    async fn raw_compare_and_swap(
-        &self,
-        _: Request<RawCasRequest>,
-    ) -> Result<Response<RawCasResponse>, Status> {
+    async fn raw_compare_and_swap(&self, _: Request<RawCasRequest>) -> Mocked<RawCasResponse> {
         let previous_value = "old".into();
         Ok(Response::new(RawCasResponse { previous_value, ..Default::default() }))
     }
@@ -113,7 +104,7 @@ impl Tikv for Store {
     async fn batch_commands(
         &self,
         request: Request<Streaming<BatchCommandsRequest>>,
-    ) -> Result<Response<BoxStream<BatchCommandsResponse>>, Status> {
+    ) -> Mocked<BoxStream<BatchCommandsResponse>> {
         self.streams.fetch_add(1, Ordering::Relaxed);
         let store = self.clone();
         let answers = request.into_inner().map(move |message| store.frame(message?));
@@ -136,7 +127,7 @@ impl Pd for Scheduler {
     async fn get_members(
         &self,
         _: Request<pdpb::GetMembersRequest>,
-    ) -> Result<Response<pdpb::GetMembersResponse>, Status> {
+    ) -> Mocked<pdpb::GetMembersResponse> {
         let member = pdpb::Member {
             name: "scheduler-0".into(),
             member_id: 5,
@@ -154,7 +145,7 @@ impl Pd for Scheduler {
     async fn get_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
-    ) -> Result<Response<pdpb::GetRegionResponse>, Status> {
+    ) -> Mocked<pdpb::GetRegionResponse> {
         let sent = request.into_inner().header.map_or(0, |header| header.cluster_id);
         assert_eq!(sent, 7, "every request but the first names the cluster");
         let peer = metapb::Peer { id: 3, store_id: 2, ..Default::default() };
@@ -171,10 +162,7 @@ impl Pd for Scheduler {
         }))
     }
 
-    async fn get_store(
-        &self,
-        _: Request<pdpb::GetStoreRequest>,
-    ) -> Result<Response<pdpb::GetStoreResponse>, Status> {
+    async fn get_store(&self, _: Request<pdpb::GetStoreRequest>) -> Mocked<pdpb::GetStoreResponse> {
         let address = self.store.to_string();
         let store = metapb::Store { id: 2, address, ..Default::default() };
         let store = Some(store);
@@ -184,7 +172,7 @@ impl Pd for Scheduler {
     async fn tso(
         &self,
         request: Request<Streaming<pdpb::TsoRequest>>,
-    ) -> Result<Response<BoxStream<pdpb::TsoResponse>>, Status> {
+    ) -> Mocked<BoxStream<pdpb::TsoResponse>> {
         let last = self.last.clone();
         let answers = request.into_inner().map(move |request| {
             let count = request?.count;

@@ -1,9 +1,9 @@
 //! Runs the scripts in `tests/scripts`, one directory for each topic. The script runner documents
 //! their commands.
 
-mod support;
-
 use std::path::Path;
+
+use crate::support;
 
 #[test]
 fn scripts() {

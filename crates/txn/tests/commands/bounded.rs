@@ -87,19 +87,8 @@ fn committed(start_ts: u64) -> Write {
 
 fn lock(start_ts: u64) -> Lock {
     Lock {
-        kind: kiva_base::error::LockKind::Put,
-        primary: numbered_key(0),
-        start_ts: Timestamp(start_ts),
-        ttl_ms: 3_000,
-        txn_size: 0,
         short_value: Some(Bytes::from("v")),
-        value_family: ValueFamily::default(),
-        min_commit_ts: Timestamp::ZERO,
-        for_update_ts: Timestamp::ZERO,
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
-        shared_with: None,
+        ..Lock::new(kiva_base::error::LockKind::Put, numbered_key(0), Timestamp(start_ts), 3_000)
     }
 }
 

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use kiva_base::KeyRange;
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
-use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Op, Order, SortedItem, SortedItems, WriteBatch,
-};
+use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, SortedItem, WriteBatch};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use tempfile::TempDir;
+
+use crate::contract::harness::ingest;
 
 type Model = BTreeMap<(Cf, Vec<u8>), Vec<u8>>;
 
@@ -82,14 +82,6 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::Reclaim),
         1 => Just(Step::Reopen),
     ]
-}
-
-struct Items(std::vec::IntoIter<SortedItem>);
-
-impl SortedItems for Items {
-    fn next(&mut self) -> Result<Option<SortedItem>, EngineError> {
-        Ok(self.0.next())
-    }
 }
 
 fn batch(changes: &[Change]) -> WriteBatch {
@@ -212,7 +204,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                     })
                     .collect();
                 for engine in [&tree as &dyn Engine, &memory] {
-                    engine.ingest(&mut Items(items.clone().into_iter())).expect("ingests");
+                    ingest(engine, items.clone());
                 }
                 for item in items {
                     let key = (item.cf, item.key.to_vec());

@@ -1,8 +1,6 @@
 //! Crashes of the scheduler at any moment, with a system clock that jumps arbitrarily, and restarts
 //! with another binary.
-#![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
-#[path = "restart/clocks.rs"]
 mod clocks;
 
 use std::sync::Arc;
@@ -11,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use kiva_base::{
-    ClusterId, ClusterVersion, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole,
-    RaftTerm, Region, RegionId, StoreId, Timestamp,
+    ClusterId, ClusterVersion, Epoch, KeyRange, ManualClock, Moment, RaftTerm, Region, RegionId,
+    StoreId, Timestamp, fixtures,
 };
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
 use kiva_engine::{Cf, Engine, WriteBatch};
@@ -24,9 +22,11 @@ use kiva_scheduler::state::{ClusterMeta, ETCD_FOUNDER, StateCommand};
 use kiva_scheduler::upgrade::{ClusterNode, VersionReport};
 use kiva_scheduler::{
     ApiVersion, ClusterSettings, Error, Options, RegionHeartbeat, RequestedSettings, Scheduler,
-    Store, StoreState, StoreStats,
+    Store, StoreStats,
 };
 use proptest::prelude::*;
+
+use crate::support::{done, open};
 
 /// A sequence of schedulers on the same disk.
 struct TestScheduler {
@@ -39,7 +39,7 @@ impl TestScheduler {
     fn new() -> Self {
         let engine = MemoryEngine::new();
         let clock = ManualClock::new(Moment::default(), 1_000_000);
-        let scheduler = open(&engine, &clock);
+        let scheduler = open(&engine, &clock, None);
         Self { engine, clock, scheduler }
     }
 
@@ -47,7 +47,7 @@ impl TestScheduler {
     fn crash(&mut self, survivors: u8) {
         let unsynced = self.engine.unsynced();
         self.engine = self.engine.crash(unsynced * usize::from(survivors) / 255);
-        self.scheduler = open(&self.engine, &self.clock);
+        self.scheduler = open(&self.engine, &self.clock, None);
     }
 
     /// Creates a first store with the region of all keys.
@@ -59,30 +59,10 @@ impl TestScheduler {
     }
 }
 
-fn open(engine: &MemoryEngine, clock: &ManualClock) -> Scheduler {
-    let options = Options {
-        cluster_id_if_new: ClusterId::new(7).unwrap(),
-        settings: RequestedSettings::default(),
-        flaws: SchedulerFlaws::NONE,
-    };
-    Scheduler::open_single(Arc::new(engine.clone()), Arc::new(clock.clone()), options).unwrap()
-}
-
-/// Saving to the local disk completes at once.
-fn done<T>(saving: impl Future<Output = T>) -> T {
-    saving.now_or_never().expect("saving to the local disk completes at once")
-}
-
 fn store(id: u64) -> Store {
     Store {
-        id: StoreId::new(id).unwrap(),
-        address: format!("127.0.0.1:{id}"),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
-        labels: Vec::new(),
         version: "8.5.0".to_owned(),
-        start_timestamp: 0,
+        ..Store::new(StoreId::new(id).unwrap(), format!("127.0.0.1:{id}"))
     }
 }
 
@@ -98,11 +78,7 @@ fn region(
         id: RegionId::new(id).unwrap(),
         range: KeyRange::new(start, end).unwrap(),
         epoch: Epoch { conf_ver: 1, version },
-        peers: vec![Peer {
-            id: PeerId::new(peer).unwrap(),
-            store: StoreId::new(store).unwrap(),
-            role: PeerRole::Voter,
-        }],
+        peers: vec![fixtures::voter(peer, store)],
     })
 }
 

@@ -1,7 +1,7 @@
 //! Guarantees of every engine: one test per guarantee and engine.
 
 mod crash;
-mod harness;
+pub(crate) mod harness;
 mod reads;
 mod writes;
 
@@ -12,7 +12,7 @@ macro_rules! contract {
             $($(
                 #[test]
                 fn $guarantee() {
-                    crate::$module::$guarantee::<$harness>();
+                    crate::contract::$module::$guarantee::<$harness>();
                 }
             )+)+
         }
@@ -60,5 +60,5 @@ macro_rules! all_guarantees {
     };
 }
 
-all_guarantees!(memory: crate::harness::MemoryHarness);
-all_guarantees!(tree: crate::harness::TreeHarness);
+all_guarantees!(memory: crate::contract::harness::MemoryHarness);
+all_guarantees!(tree: crate::contract::harness::TreeHarness);

@@ -7,30 +7,24 @@
 //! `none`. An instruction is printed as `→ leader region epoch: action`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use goldenscript::Argument;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, Region,
-    RegionId, StoreId,
+    Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
-use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind};
 use kiva_scheduler::region_labels::{LabelPatch, LabelRule, RegionLabel};
 use kiva_scheduler::regions::DownPeer;
 use kiva_scheduler::rules::{GroupChange, GroupRule, Rule, RuleRole};
-use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreSettings,
-    StoreState, StoreStats,
-};
+use kiva_scheduler::{Instruction, RegionHeartbeat, Scheduler, Store, StoreSettings, StoreStats};
 use kiva_testkit::placement::execute_instruction;
 use kiva_testkit::script::{Arguments, ScriptError, parse_bytes};
 
 use super::print;
+use crate::support::{done, open};
 
 /// Number of ids that scripts may use.
 const IDS: u32 = 99;
@@ -113,12 +107,7 @@ impl Runner {
         self.scheduler = open(&self.engine, &self.clock, Some(replicas));
         done(self.scheduler.ids(IDS))?;
         let peer = Peer { id: id(11)?, store: *first, role: PeerRole::Voter };
-        let region = RegionHeartbeat::new(Region {
-            id: RegionId::new(10).unwrap(),
-            range: KeyRange::ALL,
-            epoch: Epoch::FIRST,
-            peers: vec![peer],
-        });
+        let region = RegionHeartbeat::new(fixtures::region(10, "", "", Epoch::FIRST, vec![peer]));
         done(self.scheduler.bootstrap(store(*first), region.clone()))?;
         self.send(RegionHeartbeat { term: RaftTerm(6), ..region });
         let instructions = self.patrol()?;
@@ -191,14 +180,8 @@ impl Runner {
         let (size, is_joint) = (args.text("size"), args.flag("joint")?);
         let region: u64 = args.next("a region")?.parse()?;
         args.finish()?;
-        let new = || {
-            RegionHeartbeat::new(Region {
-                id: RegionId::new(region).unwrap(),
-                range: KeyRange::ALL,
-                epoch: Epoch::FIRST,
-                peers: Vec::new(),
-            })
-        };
+        let new =
+            || RegionHeartbeat::new(fixtures::region(region, "", "", Epoch::FIRST, Vec::new()));
         let mut report = self.leaders.get(&region).cloned().unwrap_or_else(new);
         report.term =
             term.map_or(Ok(report.term.max(RaftTerm(6))), |term| term.parse().map(RaftTerm))?;
@@ -478,31 +461,8 @@ impl Runner {
     }
 }
 
-fn open(engine: &MemoryEngine, clock: &ManualClock, replicas: Option<u32>) -> Scheduler {
-    let options = Options {
-        cluster_id_if_new: ClusterId::new(7).unwrap(),
-        settings: RequestedSettings { replicas, ..RequestedSettings::default() },
-        flaws: SchedulerFlaws::NONE,
-    };
-    Scheduler::open_single(Arc::new(engine.clone()), Arc::new(clock.clone()), options).unwrap()
-}
-
-/// Saving to the local disk completes at once.
-fn done<T>(saving: impl Future<Output = T>) -> T {
-    saving.now_or_never().expect("saving to the local disk completes at once")
-}
-
 fn store(id: StoreId) -> Store {
-    Store {
-        id,
-        address: format!("store-{id}:1"),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
-        labels: Vec::new(),
-        version: "8.5.0".to_owned(),
-        start_timestamp: 0,
-    }
+    Store { version: "8.5.0".to_owned(), ..Store::new(id, format!("store-{id}:1")) }
 }
 
 fn refused<T, E: std::fmt::Display>(outcome: Result<T, E>) -> Vec<String> {

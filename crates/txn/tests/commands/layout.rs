@@ -11,19 +11,9 @@ use kiva_txn::writer::MvccWriter;
 
 fn lock() -> Lock {
     Lock {
-        kind: LockKind::Put,
-        primary: Key::from("pk"),
-        start_ts: Timestamp(100),
-        ttl_ms: 3,
         txn_size: 1,
         short_value: Some(Bytes::from("v")),
-        value_family: ValueFamily::default(),
-        min_commit_ts: Timestamp::ZERO,
-        for_update_ts: Timestamp::ZERO,
-        async_commit: None,
-        rollbacks: Vec::new(),
-        generation: None,
-        shared_with: None,
+        ..Lock::new(LockKind::Put, Key::from("pk"), Timestamp(100), 3)
     }
 }
 

@@ -153,8 +153,6 @@ impl Runner {
         let exists: Vec<Key> = args.keys("exists")?;
         let absent: Vec<Key> = args.keys("absent")?;
         let mut request = Prewrite {
-            mutations: Vec::new(),
-            primary: Key::default(),
             start_ts: args.timestamp("start_ts")?,
             lock_ttl_ms: args.number_or("ttl", 3_000)?,
             txn_size: args.number_or("txn_size", 0)?,
@@ -167,10 +165,8 @@ impl Runner {
             },
             skip_constraint_check: args.flag("skip_constraint_check")?,
             for_update_ts: args.timestamp_or("for_update_ts", Timestamp::ZERO)?,
-            pessimistic_actions: Vec::new(),
-            expected_for_update: Default::default(),
-            mode: CommitMode::TwoPhases,
             max_commit_ts: args.timestamp_or("max_commit_ts", Timestamp::ZERO)?,
+            ..Prewrite::default()
         };
         let secondaries = args.keys("secondaries")?;
         let generation = NonZeroU64::new(args.number_or("generation", 0)?);
@@ -242,15 +238,7 @@ impl Runner {
             mutations,
             start_ts,
             lock_ttl_ms: 3_000,
-            txn_size: 0,
-            min_commit_ts: Timestamp::ZERO,
-            assertion_level: AssertionLevel::Off,
-            skip_constraint_check: false,
-            for_update_ts: Timestamp::ZERO,
-            pessimistic_actions: Vec::new(),
-            expected_for_update: Default::default(),
-            mode: CommitMode::TwoPhases,
-            max_commit_ts: Timestamp::ZERO,
+            ..Prewrite::default()
         };
         let outcome = prewrite(&*self.engine.snapshot(), &request, Timestamp::ZERO)?;
         self.engine.write(&outcome.batch)?;
@@ -274,18 +262,15 @@ impl Runner {
         let primary: Option<Key> = args.text("primary").map(script::parse_key).transpose()?;
         let absent: Vec<Key> = args.keys("absent")?;
         let mut request = PessimisticLock {
-            keys: Vec::new(),
-            primary: Key::default(),
             start_ts,
             ttl_ms: args.number_or("ttl", 3_000)?,
             for_update_ts: args.timestamp_or("for_update_ts", start_ts)?,
-            min_commit_ts: Timestamp::ZERO,
             returns_values: args.flag("values")?,
             checks_existence: args.flag("existence")?,
             locks_only_existing: args.flag("only_existing")?,
             is_forced: args.flag("forced")?,
             is_shared: args.flag("shared")?,
-            tag: Bytes::new(),
+            ..PessimisticLock::default()
         };
         let keys: Vec<Key> = args.rest_keys()?;
         request.primary = primary.or(keys.first().cloned()).unwrap_or_default();
@@ -525,22 +510,18 @@ impl Runner {
         };
         let value = script::parse_bytes(args.text("value").unwrap_or_default())?;
         let lock = Lock {
-            kind,
-            primary: match args.text("primary") {
-                Some(primary) => script::parse_key(primary)?,
-                None => key.clone(),
-            },
-            start_ts: args.timestamp("start_ts")?,
-            ttl_ms: args.number_or("ttl", 3_000)?,
-            txn_size: 0,
             short_value: (kind == LockKind::Put).then(|| value.into()),
-            value_family: ValueFamily::default(),
             min_commit_ts: args.timestamp_or("min_commit_ts", Timestamp::ZERO)?,
-            for_update_ts: Timestamp::ZERO,
             async_commit: (!secondaries.is_empty()).then_some(secondaries),
-            rollbacks: Vec::new(),
-            generation: None,
-            shared_with: None,
+            ..Lock::new(
+                kind,
+                match args.text("primary") {
+                    Some(primary) => script::parse_key(primary)?,
+                    None => key.clone(),
+                },
+                args.timestamp("start_ts")?,
+                args.number_or("ttl", 3_000)?,
+            )
         };
         args.finish()?;
         let mut writer = MvccWriter::new();
@@ -567,14 +548,11 @@ impl Runner {
         args.finish()?;
         let mut writer = MvccWriter::new();
         for offset in 0..count {
-            let write = Write {
+            let write = Write::new(
                 kind,
-                start_ts: Timestamp(start_ts.0 + offset),
-                short_value: (kind == WriteKind::Put).then(|| Bytes::from(value.clone())),
-                value_family: ValueFamily::default(),
-                has_overlapped_rollback: false,
-                is_protected: false,
-            };
+                Timestamp(start_ts.0 + offset),
+                (kind == WriteKind::Put).then(|| Bytes::from(value.clone())),
+            );
             writer.put_write(&key.encode(), Timestamp(commit_ts.0 + offset), &write);
         }
         let batch = writer.into_batch();

@@ -3,28 +3,23 @@
 //! The regions follow the instructions that reach their leaders. No step of the scheduler may cost
 //! a region its majority, and once the failures stop, every region must get the desired number of
 //! peers on healthy stores.
-#![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, Region,
-    RegionId, StoreId,
+    Epoch, KeyRange, ManualClock, Moment, Peer, PeerRole, RaftTerm, Region, RegionId, StoreId,
+    fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
-use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::{ManualOperator, ManualOperatorKind};
 use kiva_scheduler::regions::DownPeer;
-use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreState,
-    StoreStats,
-};
+use kiva_scheduler::{Instruction, RegionHeartbeat, Scheduler, Store, StoreStats};
 use kiva_testkit::placement::execute_instruction;
 use proptest::prelude::*;
+
+use crate::support::{done, open};
 
 const STORES: u64 = 5;
 const REGIONS: u64 = 3;
@@ -85,16 +80,12 @@ impl TestCluster {
     fn new() -> Self {
         let engine = MemoryEngine::new();
         let clock = ManualClock::new(Moment::default(), 1_000_000);
-        let scheduler = open(&engine, &clock);
+        let scheduler = open(&engine, &clock, None);
         done(scheduler.ids(99)).unwrap();
         let mut leaders = BTreeMap::new();
         for number in 1..=REGIONS {
             let bound = |n: u64| if n.is_multiple_of(REGIONS) { Vec::new() } else { vec![n as u8] };
-            let peer = |n: u64| Peer {
-                id: PeerId::new(10 * number + n).unwrap(),
-                store: StoreId::new(n).unwrap(),
-                role: PeerRole::Voter,
-            };
+            let peer = |n: u64| fixtures::voter(10 * number + n, n);
             let region = Region {
                 id: RegionId::new(number).unwrap(),
                 range: KeyRange::new(bound(number - 1), bound(number)).unwrap(),
@@ -257,7 +248,7 @@ impl TestCluster {
             Event::Patrol => self.patrol(),
             Event::Restart => {
                 self.engine = self.engine.crash(0);
-                self.scheduler = open(&self.engine, &self.clock);
+                self.scheduler = open(&self.engine, &self.clock, None);
                 self.advance_time(0);
             }
             Event::AddOperator(region, store, kind) => {
@@ -285,30 +276,10 @@ impl TestCluster {
     }
 }
 
-fn open(engine: &MemoryEngine, clock: &ManualClock) -> Scheduler {
-    let options = Options {
-        cluster_id_if_new: ClusterId::new(7).unwrap(),
-        settings: RequestedSettings::default(),
-        flaws: SchedulerFlaws::NONE,
-    };
-    Scheduler::open_single(Arc::new(engine.clone()), Arc::new(clock.clone()), options).unwrap()
-}
-
-/// Saving to the local disk completes at once.
-fn done<T>(saving: impl Future<Output = T>) -> T {
-    saving.now_or_never().expect("saving to the local disk completes at once")
-}
-
 fn store(id: u64) -> Store {
     Store {
-        id: StoreId::new(id).unwrap(),
-        address: format!("store-{id}:1"),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
-        labels: Vec::new(),
         version: "8.5.0".to_owned(),
-        start_timestamp: 0,
+        ..Store::new(StoreId::new(id).unwrap(), format!("store-{id}:1"))
     }
 }
 

@@ -7,9 +7,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
-#[path = "support/stream.rs"]
-mod stream;
-
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +20,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
+
+use crate::support::stream;
 
 const KEYS: usize = 4;
 const TXNS: u64 = 5;
@@ -732,13 +731,8 @@ fn prewrite_of(step: &Step) -> Prewrite {
         lock_ttl_ms: 3_000,
         txn_size: 3,
         min_commit_ts: if *sets_min_commit_ts { start_ts(*txn).next() } else { Timestamp::ZERO },
-        assertion_level: AssertionLevel::Off,
-        skip_constraint_check: false,
-        for_update_ts: Timestamp::ZERO,
-        pessimistic_actions: Vec::new(),
-        expected_for_update: Default::default(),
         mode: mode.clone(),
-        max_commit_ts: Timestamp::ZERO,
+        ..Prewrite::default()
     }
 }
 

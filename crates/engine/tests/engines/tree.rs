@@ -15,11 +15,13 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{
     Cf, CompactionFilter, CompactionFilterFactory, Engine, EngineError, EngineSnapshot,
-    FilterDecision, Health, Order, SortedItem, SortedItems, WriteBatch,
+    FilterDecision, Health, Order, SortedItem, WriteBatch,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
+
+use crate::contract::harness::ingest;
 
 fn open(directory: &TempDir, memtable_bytes: u64, threads: usize) -> TreeEngine {
     let options = Options { memtable_bytes, threads, ..Options::default() };
@@ -32,6 +34,17 @@ fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {
         batch.put(cf, key, value);
     }
     engine.write(&batch).expect("writes");
+}
+
+/// Opens an engine in a new directory.
+fn create(options: Options) -> (TempDir, TreeEngine) {
+    let directory = TempDir::new().expect("makes a directory");
+    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    (directory, engine)
+}
+
+fn item(cf: Cf, key: &[u8], value: impl Into<Bytes>) -> SortedItem {
+    SortedItem { cf, key: Bytes::copy_from_slice(key), value: Some(value.into()) }
 }
 
 /// All pairs of all families.
@@ -62,10 +75,9 @@ fn tables(directory: &TempDir) -> usize {
 #[test]
 fn a_compaction_waits_for_disk_space() {
     static ROOM: AtomicU64 = AtomicU64::new(0);
-    let directory = TempDir::new().expect("makes a directory");
     let free_bytes = |_: &Path| Some(ROOM.load(Ordering::SeqCst));
     let options = Options { memtable_bytes: 16 * 1024, free_bytes, ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (directory, engine) = create(options);
     for round in 0..10_u32 {
         put(&engine, &round.to_be_bytes(), &[7; 1024]);
         engine.flush().expect("flushes");
@@ -83,16 +95,11 @@ fn a_compaction_waits_for_disk_space() {
 /// `DD-disk-full`: dead tables are freed without the space that a compaction needs.
 #[test]
 fn fully_deleted_tables_are_dropped_without_a_compaction() {
-    let directory = TempDir::new().expect("makes a directory");
     let options = Options { free_bytes: |_| Some(0), ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (directory, engine) = create(options);
     for first in [b'a', b'h', b'p'] {
-        let keys = (first..first + 7).map(|key| SortedItem {
-            cf: Cf::Default,
-            key: vec![key].into(),
-            value: Some(vec![key; 100_000].into()),
-        });
-        engine.ingest(&mut Items(keys.collect::<Vec<_>>().into_iter())).expect("ingests");
+        let keys = (first..first + 7).map(|key| item(Cf::Default, &[key], vec![key; 100_000]));
+        ingest(&engine, keys);
     }
     let range = |start: &str, end: &str| KeyRange::new(start.to_owned(), end.to_owned()).unwrap();
     let size = |range: &KeyRange| engine.approximate_size(Cf::Default, range).bytes;
@@ -113,16 +120,11 @@ fn fully_deleted_tables_are_dropped_without_a_compaction() {
 /// `DD-disk-full`: a copy of the live data fits, where a compaction of everything does not.
 #[test]
 fn sparse_tables_are_compacted_where_no_other_compaction_fits() {
-    let directory = TempDir::new().expect("makes a directory");
     let options = Options { free_bytes: |_| Some(3_000_000), ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (directory, engine) = create(options);
     let keys = || (0..4_000_u32).map(u32::to_be_bytes);
-    let items = keys().map(|key| SortedItem {
-        cf: Cf::Write,
-        key: key.to_vec().into(),
-        value: Some(noise(u32::from_be_bytes(key), 1_000)),
-    });
-    engine.ingest(&mut Items(items.collect::<Vec<_>>().into_iter())).expect("ingests");
+    let items = keys().map(|key| item(Cf::Write, &key, noise(u32::from_be_bytes(key), 1_000)));
+    ingest(&engine, items);
     assert_eq!(engine.reclaim_space().expect("looks"), 0, "all entries are live");
     let mut batch = WriteBatch::new();
     keys().filter(|key| key[3] % 5 > 0).for_each(|key| batch.delete(Cf::Write, &key));
@@ -144,15 +146,10 @@ fn sparse_tables_are_compacted_where_no_other_compaction_fits() {
 /// the space that the Raft log needs.
 #[test]
 fn on_a_nearly_full_disk_only_l0_is_compacted() {
-    let directory = TempDir::new().expect("makes a directory");
     let options = Options { free_bytes: |_| Some(3_000_000), ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
-    let items = (0..20_000_u32).map(|key| SortedItem {
-        cf: Cf::Default,
-        key: key.to_be_bytes().to_vec().into(),
-        value: Some(noise(key, 250)),
-    });
-    engine.ingest(&mut Items(items.collect::<Vec<_>>().into_iter())).expect("ingests");
+    let (directory, engine) = create(options);
+    let items = (0..20_000_u32).map(|key| item(Cf::Default, &key.to_be_bytes(), noise(key, 250)));
+    ingest(&engine, items);
     engine.compact().expect("compacts");
     let files = || -> BTreeSet<_> {
         let files = fs::read_dir(directory.path().join("tree/tables")).expect("lists");
@@ -254,12 +251,8 @@ fn scattered_deletes_free_disk_space() {
     let directory = TempDir::new().expect("makes a directory");
     let engine = open(&directory, u64::MAX, 2);
     let keys = || (0..20_000_u32).map(u32::to_be_bytes);
-    let items = keys().map(|key| SortedItem {
-        cf: Cf::Default,
-        key: key.to_vec().into(),
-        value: Some(key.repeat(50).into()),
-    });
-    engine.ingest(&mut Items(items.collect::<Vec<_>>().into_iter())).expect("ingests");
+    let items = keys().map(|key| item(Cf::Default, &key, key.repeat(50)));
+    ingest(&engine, items);
     let size = || engine.approximate_size(Cf::Default, &KeyRange::ALL).bytes;
     let before = size();
     for key in keys().filter(|key| key[3] % 5 > 0) {
@@ -398,11 +391,10 @@ impl CompactionFilterFactory for Gate {
 
 #[test]
 fn a_slowdown_is_reported_while_compactions_are_behind_and_ends() {
-    let directory = TempDir::new().expect("makes a directory");
     let gate = Arc::new(Gate::default());
     let filter = Some(Arc::clone(&gate) as Arc<dyn CompactionFilterFactory>);
     let options = Options { compaction_filter: filter, ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (_directory, engine) = create(options);
     let mut flushes = 0;
     while engine.health() == Health::Good {
         put(&engine, b"a", &[flushes]);
@@ -434,12 +426,8 @@ fn ingestions_never_cause_a_slowdown() {
     let _held = engine.pause_compactions();
     for number in 0..L0_RUNS_STOP as u32 {
         put(&engine, b"written", &number.to_be_bytes());
-        let items = [b"a", b"z"].map(|key| SortedItem {
-            cf: Cf::Default,
-            key: Bytes::from_static(key),
-            value: Some(noise(number, 100)),
-        });
-        engine.ingest(&mut Items(Vec::from(items).into_iter())).expect("ingests");
+        let items = [b"a", b"z"].map(|key| item(Cf::Default, key, noise(number, 100)));
+        ingest(&engine, items);
         assert_eq!(engine.health(), Health::Good, "after {number}");
     }
 }
@@ -447,11 +435,10 @@ fn ingestions_never_cause_a_slowdown() {
 /// The last resort for callers that ignore the slowdown: they stall, so that runs stay few.
 #[test]
 fn a_flush_stalls_when_compactions_are_far_behind() {
-    let directory = TempDir::new().expect("makes a directory");
     let gate = Arc::new(Gate::default());
     let filter = Some(Arc::clone(&gate) as Arc<dyn CompactionFilterFactory>);
     let options = Options { compaction_filter: filter, ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (directory, engine) = create(options);
     let flushed = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -531,14 +518,8 @@ fn batches_and_ingestions_are_atomic_under_concurrency() {
             }
         });
         for number in 1..=ROUNDS {
-            let items: Vec<_> = (0..KEYS)
-                .map(|key| SortedItem {
-                    cf: Cf::Lock,
-                    key: Bytes::copy_from_slice(&[key]),
-                    value: Some(Bytes::copy_from_slice(&number.to_be_bytes())),
-                })
-                .collect();
-            engine.ingest(&mut Items(items.into_iter())).expect("ingests");
+            let items = (0..KEYS).map(|key| item(Cf::Lock, &[key], number.to_be_bytes().to_vec()));
+            ingest(&engine, items);
         }
         done.store(true, Ordering::Release);
         writer.join().expect("ends well")
@@ -561,9 +542,8 @@ fn a_panic_in_a_compaction_poisons() {
             })
         }
     }
-    let directory = TempDir::new().expect("makes a directory");
     let options = Options { compaction_filter: Some(Arc::new(Broken)), ..Options::default() };
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let (_directory, engine) = create(options);
     let mut batch = WriteBatch::new();
     batch.put(Cf::Default, b"k", b"v");
     let error = loop {
@@ -605,14 +585,6 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Items(std::vec::IntoIter<SortedItem>);
-
-impl SortedItems for Items {
-    fn next(&mut self) -> Result<Option<SortedItem>, EngineError> {
-        Ok(self.0.next())
-    }
-}
-
 /// A value long enough that some writes fill a memtable.
 fn value(byte: u8) -> Vec<u8> {
     vec![byte; 16 + usize::from(byte)]
@@ -631,17 +603,14 @@ fn apply_step(engine: &dyn Engine, step: &Step) {
             Cf::ALL.into_iter().for_each(|cf| batch.delete_range(cf, &range));
         }
         Step::Ingest(items) => {
-            let items: Vec<_> = Cf::ALL
-                .into_iter()
-                .flat_map(|cf| {
-                    items.iter().map(move |(key, byte)| SortedItem {
-                        cf,
-                        key: Bytes::copy_from_slice(&[*key]),
-                        value: byte.map(|byte| value(byte).into()),
-                    })
+            let items = Cf::ALL.into_iter().flat_map(|cf| {
+                items.iter().map(move |(key, byte)| SortedItem {
+                    cf,
+                    key: Bytes::copy_from_slice(&[*key]),
+                    value: byte.map(|byte| value(byte).into()),
                 })
-                .collect();
-            return engine.ingest(&mut Items(items.into_iter())).expect("ingests");
+            });
+            return ingest(engine, items);
         }
         Step::Flush => return engine.flush().expect("flushes"),
         Step::Compact | Step::CheckCrash => return,

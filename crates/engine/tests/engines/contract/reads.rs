@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kiva_base::KeyRange;
 use kiva_engine::{Cf, Order, WriteBatch};
 
-use crate::harness::{Harness, Items, drain, get, range, show};
+use crate::contract::harness::{Harness, Items, drain, get, range, show};
 
 pub(crate) fn a_snapshot_never_changes<H: Harness>() {
     let h = H::open();

@@ -2,4 +2,4 @@
 
 pub(crate) mod print;
 pub(crate) mod runner;
-mod stream;
+pub(crate) mod stream;

@@ -23,16 +23,7 @@ fn prewrite_of(ops: impl IntoIterator<Item = MutationOp>, start_ts: Timestamp) -
         mutations: ops.into_iter().map(mutation).collect(),
         primary: Key::from("p"),
         start_ts,
-        lock_ttl_ms: 0,
-        txn_size: 0,
-        min_commit_ts: Timestamp::ZERO,
-        assertion_level: AssertionLevel::Off,
-        skip_constraint_check: false,
-        for_update_ts: Timestamp::ZERO,
-        pessimistic_actions: Vec::new(),
-        expected_for_update: Default::default(),
-        mode: CommitMode::TwoPhases,
-        max_commit_ts: Timestamp::ZERO,
+        ..Prewrite::default()
     }
 }
 
@@ -83,15 +74,8 @@ fn a_lock_request_that_returns_values_is_a_read_at_for_update_ts() {
             keys: vec![(Key::from("k"), assertion)],
             primary: Key::from("k"),
             start_ts: TS,
-            ttl_ms: 0,
             for_update_ts: Timestamp(9),
-            min_commit_ts: Timestamp::ZERO,
-            returns_values: false,
-            checks_existence: false,
-            locks_only_existing: false,
-            is_forced: false,
-            is_shared: false,
-            tag: Default::default(),
+            ..PessimisticLock::default()
         };
         change(&mut request);
         request.max_ts()

@@ -1,0 +1,7 @@
+//! Tests of both engines through their public interface.
+
+mod contract;
+mod damage;
+mod differential;
+mod memory;
+mod tree;

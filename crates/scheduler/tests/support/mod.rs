@@ -1,4 +1,0 @@
-//! Support for the placement scripts.
-
-pub(crate) mod print;
-pub(crate) mod runner;

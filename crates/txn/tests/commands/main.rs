@@ -1,0 +1,9 @@
+//! Tests of the transactional commands on an engine.
+
+mod bounded;
+mod layout;
+mod model;
+mod requests;
+mod scripts;
+mod shared;
+mod support;
