@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use kiva_base::Clock;
-use kiva_net::{CertificateAuthority, CertificateUse, IssueError, IssuedCertificate, Validity};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_net::{CertificateAuthority, CertificateUse, IssuedCertificate, Validity};
 use kiva_server::clock::SystemClock;
-
-use crate::exit::{CliError, ExitStatus};
 
 /// Common name of all nodes, by which they recognise each other.
 const NODE_NAME: &str = "kiva-node";
@@ -263,13 +262,4 @@ fn now_s() -> u64 {
 pub(crate) fn validity(lifetime_s: u64) -> Validity {
     let now_s = now_s();
     Validity { not_before_s: now_s.saturating_sub(BACKDATING_S), not_after_s: now_s + lifetime_s }
-}
-
-impl From<IssueError> for CliError {
-    fn from(error: IssueError) -> Self {
-        match error {
-            IssueError::Host(_) => Self::usage(error),
-            _ => Self::refused(error),
-        }
-    }
 }

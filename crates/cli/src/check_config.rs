@@ -5,9 +5,8 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 
+use kiva_console::exit::{CliError, ExitStatus};
 use rustix::fs::{Access, access};
-
-use crate::exit::{CliError, ExitStatus};
 
 /// Checks the data directory and the listening addresses of a section of the configuration.
 pub(crate) fn run(

@@ -10,11 +10,9 @@ mod config;
 mod data;
 mod delete_range;
 mod drain;
-mod export;
 pub(crate) mod help;
 mod hot;
 mod http;
-mod import;
 mod keyspace;
 mod log;
 mod member;
@@ -25,7 +23,6 @@ mod region;
 mod region_check;
 mod region_tree;
 mod restore;
-mod rows;
 mod rule;
 mod scan;
 mod status;
@@ -36,10 +33,10 @@ mod upgrade;
 mod watch;
 
 use clap::{Args, Subcommand};
+use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, note};
 
-use crate::connection::{ApiVersionArg, ConnectionArgs};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, note};
 use crate::runtime;
 
 /// Default of `--keyspace`.
@@ -105,9 +102,9 @@ enum CtlCommand {
     /// Get timestamps from the timestamp oracle
     Tso(tso::TsoArgs),
     /// Import keys and values from a CSV, JSON lines or text file
-    Import(import::ImportArgs),
+    Import(kiva_dump::ImportArgs),
     /// Export keys and values to a CSV, JSON lines or text file
-    Export(export::ExportArgs),
+    Export(kiva_dump::ExportArgs),
     /// Back up to a folder or to S3; show, verify and remove backups
     Backup(backup::BackupArgs),
     /// Restore a backup, or any moment of its log
@@ -154,8 +151,8 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Role(command) => auth::run_role(command, connection, &mut out).await,
             CtlCommand::Auth(command) => auth::run_auth(command, connection, &mut out).await,
             CtlCommand::Tso(args) => tso::run(&args, connection, &mut out).await,
-            CtlCommand::Import(args) => import::run(&args, connection, &mut out).await,
-            CtlCommand::Export(args) => export::run(&args, connection, &mut out).await,
+            CtlCommand::Import(args) => kiva_dump::import(&args, connection, &mut out).await,
+            CtlCommand::Export(args) => kiva_dump::export(&args, connection, &mut out).await,
             CtlCommand::Backup(args) => backup::run(args, connection, &mut out).await,
             CtlCommand::Restore(args) => restore::run(&args, connection, &mut out).await,
             CtlCommand::Keys { .. } => Err(CliError::usage(

@@ -10,12 +10,12 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{EtcdConfig, SchedulerConfig};
 use kiva_server::etcd::ETCD_VERSION;
 use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
 
-use crate::exit::{CliError, ExitStatus};
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
 use flags::{EtcdFlags, address, duration_ms, invalid, is_https};

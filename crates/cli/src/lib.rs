@@ -12,25 +12,20 @@
 //!  man          manual pages
 //! ```
 //!
-//! Flags, exit statuses ([`exit::ExitStatus`]) and the `ready` line are a stable interface for
+//! Flags, exit statuses ([`ExitStatus`]) and the `ready` line are a stable interface for
 //! scripts. Results go to stdout, everything else to stderr.
 
 mod allocator;
-mod bench;
 mod cert;
 mod check_config;
-mod connection;
 mod ctl;
 #[cfg(test)]
 mod documented;
-mod encoding;
+mod echo;
 mod etcd;
-mod exit;
 mod logs;
 mod manual;
-mod output;
 mod playground;
-mod progress;
 mod runtime;
 mod scheduler;
 mod security;
@@ -44,8 +39,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-
-use crate::exit::{CliError, ExitStatus};
+use kiva_console::exit::{CliError, ExitStatus};
 
 /// Distributed transactional key-value store, compatible with TiKV
 #[derive(Debug, Parser)]
@@ -86,14 +80,14 @@ enum CliCommand {
     /// Administer a cluster: data, regions, stores, members, configuration, import and export
     Ctl(ctl::CtlArgs),
     /// Run a benchmark and verify the data afterwards
-    Bench(bench::BenchArgs),
+    Bench(kiva_bench::BenchArgs),
     /// Print a completion script for a shell
     Completion(manual::CompletionArgs),
     /// Write the manual pages
     Man(manual::ManArgs),
     /// Start a server without storage, for `kiva bench --target echo`
     #[command(hide = true)]
-    Echo(bench::echo::EchoArgs),
+    Echo(echo::EchoArgs),
 }
 
 /// Runs the command that the arguments of the process name.
@@ -142,10 +136,10 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
         CliCommand::Etcd(args) => etcd::run(args, kiva.log),
         CliCommand::Cert(args) => cert::run(args),
         CliCommand::Ctl(args) => ctl::run(args),
-        CliCommand::Bench(args) => bench::run(args),
+        CliCommand::Bench(args) => kiva_bench::run(args),
         CliCommand::Completion(args) => manual::print_completion(&args, command()),
         CliCommand::Man(args) => manual::write_pages(&args, command()),
-        CliCommand::Echo(args) => bench::echo::run(&args),
+        CliCommand::Echo(args) => echo::run(&args),
     }
 }
 

@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use clap::{Args, ValueEnum};
+use kiva_console::exit::CliError;
+use kiva_console::output::wants_colour;
 use kiva_server::monitor::log_level::{self, LogFilter};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
-
-use crate::exit::CliError;
-use crate::output::wants_colour;
 
 /// Flags for the log, which every command has.
 #[derive(Debug, Args)]

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-
-use crate::exit::{CliError, ExitStatus};
+use kiva_console::exit::{CliError, ExitStatus};
 
 /// Flags of `kiva completion`.
 #[derive(Debug, Args)]

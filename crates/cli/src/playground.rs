@@ -6,17 +6,15 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use futures_util::future::BoxFuture;
 use kiva_base::api_version::ApiVersion;
+use kiva_console::connection::ApiVersionArg;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::tls::TlsPathArgs;
 use kiva_net::Listener;
-use kiva_node::{
-    ClusterListeners, ClusterOpenError, ClusterOptions, OwnedSetting, ServerCounts, Servers,
-};
+use kiva_node::{ClusterListeners, ClusterOptions, ServerCounts, Servers};
 use kiva_server::config::SecurityConfig;
 use tempfile::TempDir;
 
 use crate::cert::{CaDirectory, LONG_LIFETIME_S, pair_paths};
-use crate::connection::ApiVersionArg;
-use crate::exit::{CliError, ExitStatus};
-use crate::security::TlsPathArgs;
 use crate::serve::{self, ServerHandle};
 
 /// Default number of stores: one for each replica.
@@ -257,25 +255,6 @@ fn tls_hint(folder: &Path, address: &str) -> String {
          curl --cacert \"$KIVA_CA_PATH\" --cert \"$KIVA_CERT_PATH\" --key \"$KIVA_KEY_PATH\" \
          https://{address}/pd/api/v1/stores"
     )
-}
-
-impl From<OwnedSetting> for CliError {
-    fn from(OwnedSetting(field): OwnedSetting) -> Self {
-        Self::usage(format!("the playground sets `{field}` itself; remove it from the file"))
-    }
-}
-
-impl From<ClusterOpenError> for CliError {
-    fn from(error: ClusterOpenError) -> Self {
-        match error {
-            ClusterOpenError::Setting(error) => error.into(),
-            ClusterOpenError::Scheduler(error) => error.into(),
-            ClusterOpenError::Store(error) => error.into(),
-            ClusterOpenError::MissingStores { found, .. } => Self::refused(error)
-                .with_hint(format!("use --stores {found}, or another --data-dir")),
-            error => Self::refused(error),
-        }
-    }
 }
 
 impl ServerHandle for Playground {

@@ -7,11 +7,11 @@ use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_base::address::split_list;
+use kiva_console::connection::ApiVersionArg;
+use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, SchedulerConfig};
 use kiva_server::scheduler::{self, RunningScheduler};
 
-use crate::connection::ApiVersionArg;
-use crate::exit::{CliError, ExitStatus};
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 

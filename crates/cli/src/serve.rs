@@ -6,15 +6,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use futures_util::future::BoxFuture;
-use kiva_server::config::{Config, ServerConfigError};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::note;
+use kiva_server::config::Config;
 use kiva_server::runtime::{self, Shutdown};
-use kiva_server::scheduler::SchedulerStartError;
-use kiva_server::scheduler_client::SchedulerClientError;
-use kiva_server::store::StoreStartError;
 use tracing::info;
 
-use crate::exit::{CliError, ExitStatus};
-use crate::output::note;
 use crate::runtime::block_on;
 use crate::signals::ServerSignals;
 use crate::systemd;
@@ -113,31 +110,4 @@ pub(crate) fn bind(address: &str, flag: &str) -> Result<TcpListener, CliError> {
         CliError::refused(format!("cannot listen on {address}: {error}"))
             .with_hint(format!("set another address with {flag}; port 0 selects a free port"))
     })
-}
-
-impl From<ServerConfigError> for CliError {
-    fn from(error: ServerConfigError) -> Self {
-        Self::usage(error)
-    }
-}
-
-impl From<SchedulerStartError> for CliError {
-    fn from(error: SchedulerStartError) -> Self {
-        match error {
-            SchedulerStartError::Config(error) => error.into(),
-            error => Self::refused(error),
-        }
-    }
-}
-
-impl From<StoreStartError> for CliError {
-    fn from(error: StoreStartError) -> Self {
-        match error {
-            StoreStartError::Config(error) => error.into(),
-            StoreStartError::Scheduler(
-                SchedulerClientError::Unreachable { .. } | SchedulerClientError::Unanswered { .. },
-            ) => Self::new(ExitStatus::Unreachable, error),
-            error => Self::refused(error),
-        }
-    }
 }

@@ -2,42 +2,8 @@
 
 use std::io::{self, IsTerminal};
 
+use kiva_console::signals::Signals;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-/// Receiver of both signals. It listens from its creation on, so that no signal is missed during
-/// startup.
-pub(crate) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    /// Installs the signal handlers. Needs a tokio runtime.
-    pub(crate) fn listen() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    /// Resolves after one of the signals.
-    pub(crate) async fn received(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
-
-    /// True if a signal has arrived.
-    pub(crate) async fn was_received(&mut self) -> bool {
-        tokio::select! {
-            biased;
-            () = self.received() => true,
-            // Lets the runtime process pending events once.
-            () = tokio::task::yield_now() => false,
-        }
-    }
-}
 
 /// Signals of a server, which also gets SIGHUP from log rotation and supervisors.
 pub(crate) struct ServerSignals {

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, StoreConfig};
 use kiva_server::store::{self, RunningStore};
 
-use crate::exit::{CliError, ExitStatus};
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 

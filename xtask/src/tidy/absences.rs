@@ -47,7 +47,7 @@ const ABSENCES: [Absence; 8] = [
         may: |source| {
             is_in(source, &["runtime"])
                 || source.path == "crates/server-rpc/src/clock.rs"
-                || is_crate(source, &["cli"])
+                || is_crate(source, &["cli", "bench", "dump"])
                 || source.path.starts_with("xtask/src/")
         },
         wrong: "time and randomness are not ours to take: two runs of one seed would differ",
@@ -170,7 +170,7 @@ mod tests {
             ("spawn_blocking(f);", "crates/server/src/lib.rs", "crates/server/src/runtime/io.rs"),
             ("runtime::Builder::new();", "crates/cli/src/main.rs", "crates/cli/src/runtime.rs"),
             ("Instant::now();", kv, "crates/server-rpc/src/clock.rs"),
-            ("SystemTime::now();", "crates/server/src/lib.rs", "crates/cli/src/bench.rs"),
+            ("SystemTime::now();", "crates/server/src/lib.rs", "crates/bench/src/lib.rs"),
             ("rand::rng();", kv, "crates/kv/benches/b.rs"),
             ("use kiva_proto::pdpb;", kv, "crates/scheduler/src/wire.rs"),
             (

@@ -60,8 +60,10 @@ const TABLE: &[Row] = &[
     row("backup", "base client"),
     row("node", "base client net server"),
     row("kiva", "client node"),
-    // `bench` times other systems by the same clock, and speaks to them in a `grpc` module.
-    row("cli", "base proto net client status auth backup server node"),
+    row("console", "backup base client net node server"),
+    row("bench", "base client console net proto server"),
+    row("dump", "base client console"),
+    row("cli", "backup base auth bench client console dump net node server status"),
     row(
         "testkit",
         "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \

@@ -5,15 +5,15 @@ use clap::{Args, Subcommand, ValueEnum};
 use kiva_auth::{ADMIN, AuthChange, AuthPolicy, Grant, GrantedKeys, POLICY_PATH, Permission};
 use kiva_base::KeyRange;
 use kiva_base::api_version::KeyMode;
+use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
+use kiva_console::encoding::{Encoding, EncodingArgs};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, note, printable};
+use kiva_console::range::{RangeArgs, range_of_flags, refuse_empty};
 use serde_json::json;
 
 use super::http::JsonClient;
 use super::region::bound;
-use super::scan::{RangeArgs, range_of_flags, refuse_empty};
-use crate::connection::{ApiVersionArg, ConnectionArgs};
-use crate::encoding::{Encoding, EncodingArgs};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, note, printable};
 
 /// Subcommands of `kiva ctl user`.
 #[derive(Debug, Subcommand)]

@@ -14,11 +14,11 @@ use indicatif::HumanBytes;
 use kiva_backup::time::{format_time, parse_time};
 use kiva_backup::{BackupBase, BackupError, BackupLocation, BackupRequest, Retention};
 use kiva_base::Timestamp;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, note, thousands};
 use serde_json::json;
 
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, note, thousands};
 use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, parse_rate, start_job};
 use report::StageBar;
 

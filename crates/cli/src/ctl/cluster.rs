@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use kiva_backup::unfinished_restore;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, thousands};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{operator, store};
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, thousands};
 
 /// Longest wait for the state of a restore. It is kept by etcd's group, which may be unavailable
 /// while the rest of the overview is not.

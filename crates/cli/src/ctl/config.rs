@@ -3,11 +3,10 @@
 
 use clap::{Args, Subcommand};
 use kiva_client::rpc::{ConfigChange, SettingInfo, TaskInfo};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use serde_json::json;
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Flags of `kiva ctl config`.
 #[derive(Debug, Args)]

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{KeyRange, RegionId};
-use kiva_server::inspect::{ApplyState, Cf, Data, InspectError, RegionRecord};
+use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
+use kiva_server::inspect::{ApplyState, Cf, Data, RegionRecord};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::json;
 
 use super::region::{bound, parse_region, peer, peer_object};
-use crate::encoding::{Encoding, EncodingArgs, serialize_bytes};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Flags of `kiva ctl data`.
 #[derive(Debug, Args)]
@@ -252,24 +252,5 @@ impl Serialize for StoredKeyLine<'_> {
         serialize_bytes(&mut map, "key", self.key)?;
         map.serialize_entry("value_bytes", &self.value_bytes)?;
         map.end()
-    }
-}
-
-impl From<InspectError> for CliError {
-    fn from(error: InspectError) -> Self {
-        let advice = match &error {
-            InspectError::NoStore { .. } => {
-                "set --data-dir to that of `kiva store`; of a playground, use DIR/store-0"
-            }
-            InspectError::InUse { .. } => {
-                "stop the store first; for a running one use `kiva ctl region show` and \
-                 `kiva ctl store show`"
-            }
-            _ => return Self::refused(error),
-        };
-        match error {
-            InspectError::NoStore { .. } => Self::usage(error).with_hint(advice),
-            error => Self::refused(error).with_hint(advice),
-        }
     }
 }

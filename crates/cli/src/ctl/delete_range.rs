@@ -6,11 +6,10 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use clap::Args;
 use kiva_base::{Key, KeyRange};
 use kiva_client::Raw;
-
-use super::scan::{bounds, range};
-use crate::encoding::Encoding;
-use crate::exit::CliError;
-use crate::output::thousands;
+use kiva_console::encoding::Encoding;
+use kiva_console::exit::CliError;
+use kiva_console::output::thousands;
+use kiva_console::range::{bounds, range};
 
 /// Maximum number of counted keys for the prompt.
 const COUNTED_MAX: usize = 10_000;
@@ -169,7 +168,7 @@ mod tests {
             ("--prefix=", "--all"),
         ] {
             let failure = range_of(line).expect_err("an end is open");
-            assert_eq!(failure.status, crate::exit::ExitStatus::Usage, "{line}");
+            assert_eq!(failure.status, kiva_console::exit::ExitStatus::Usage, "{line}");
             assert!(failure.message.contains(flag), "{line}: {failure:?}");
         }
         for line in ["--all a", "--prefix a b", "a b --to-end", "--to-end", "--from-start"] {

@@ -6,15 +6,15 @@ use clap::Args;
 use kiva_base::StoreId;
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::ClusterNode;
+use kiva_console::connection::parse_seconds;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, thousands};
+use kiva_console::progress;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::region::parse_store;
 use super::upgrade::POLL_INTERVAL;
-use crate::connection::parse_seconds;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, thousands};
-use crate::progress;
 
 /// Flags of `kiva ctl store drain`.
 #[derive(Debug, Args)]

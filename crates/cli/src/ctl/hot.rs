@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use kiva_base::StoreId;
 use kiva_client::rpc::{RegionDetail, RegionOrder};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use serde_json::json;
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Maximum number of regions, ordered by load.
 const REGIONS_MAX: usize = 10_000;

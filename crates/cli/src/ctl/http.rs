@@ -4,16 +4,15 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request, StatusCode};
 use kiva_client::{ProbeResult, probe_address_over};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::printable;
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_server::http::url;
 use kiva_server::limits::STATUS_SIZE_MAX;
 use serde_json::Value;
 use tokio::time::timeout;
 use tower::ServiceExt;
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::printable;
 
 /// Client of the members in `--schedulers`.
 pub(super) struct JsonClient<'a> {

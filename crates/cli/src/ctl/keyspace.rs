@@ -1,11 +1,10 @@
 //! `kiva ctl keyspace`: administration of keyspaces, for API version 2.
 
 use clap::{Args, Subcommand};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::json;
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Flags of `kiva ctl keyspace`.
 #[derive(Debug, Args)]

@@ -6,6 +6,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use kiva_base::RegionId;
+use kiva_console::encoding::show_hex;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use kiva_server::inspect::{
     self, Damage, EntryId, HardState, InspectedItem, InspectedRecord, Inspection, Tombstone,
     UnreadableRange,
@@ -13,9 +16,6 @@ use kiva_server::inspect::{
 use serde_json::{Value, json};
 
 use super::region::parse_region;
-use crate::encoding::show_hex;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Flags of `kiva ctl log`.
 #[derive(Debug, Args)]

@@ -2,11 +2,10 @@
 
 use clap::{Args, Subcommand};
 use kiva_client::rpc::MemberDetail;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::json;
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Flags of `kiva ctl member`.
 #[derive(Debug, Args)]

@@ -3,13 +3,13 @@
 use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{RegionId, StoreId};
 use kiva_client::rpc::{FinishedOperator, OperatorInfo, OperatorKind, OperatorStatus};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::{Value, json};
 
 use super::region::{INVALID_ID, parse_region};
 use super::scan::parse_limit;
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Flags of `kiva ctl operator`.
 #[derive(Debug, Args)]

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use kiva_base::{Key, KeyRange};
 use kiva_client::{Raw, Ttl};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::{Encoding, EncodingArgs};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, thousands};
+use kiva_console::range::RangeArgs;
 use serde_json::json;
 
 use super::delete_range::DeleteRangeArgs;
-use super::scan::{self, PlainArgs, RangeArgs, ScanArgs, Style, ValueArgs};
-use crate::connection::ConnectionArgs;
-use crate::encoding::{Encoding, EncodingArgs};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, thousands};
+use super::scan::{self, PlainArgs, ScanArgs, Style, ValueArgs};
 
 /// Flags of `kiva ctl raw`.
 #[derive(Debug, Args)]
@@ -177,7 +178,7 @@ pub(crate) async fn run(
             scan::show_pairs(&pairs, style(&plain), out)?;
             if pairs.len() < count {
                 let missing = count - pairs.len();
-                crate::output::note(&format!("not found: {missing} of {count} keys"));
+                kiva_console::output::note(&format!("not found: {missing} of {count} keys"));
                 return Ok(ExitStatus::Refused);
             }
         }
@@ -210,7 +211,10 @@ pub(crate) async fn run(
                     Ok(ExitStatus::Done)
                 }
                 None => {
-                    crate::output::note(&format!("not found: {}", encoding.show(key.as_bytes())));
+                    kiva_console::output::note(&format!(
+                        "not found: {}",
+                        encoding.show(key.as_bytes())
+                    ));
                     Ok(ExitStatus::Refused)
                 }
             };
@@ -296,14 +300,14 @@ async fn swap(
         Some(value) => format!("its value is {}", encoding.show(value)),
         None => "the key has no value".to_owned(),
     };
-    crate::output::note(&format!("not swapped: {found}"));
+    kiva_console::output::note(&format!("not swapped: {found}"));
     Ok(ExitStatus::Refused)
 }
 
 fn ranges(bounds: &[String], encoding: Encoding) -> Result<Vec<KeyRange>, CliError> {
     let parse = |argument: &String| encoding.parse(argument).map_err(CliError::usage);
     let ranges = bounds.chunks(2).map(|bounds| match bounds {
-        [start, end] => scan::range(parse(start)?, parse(end)?),
+        [start, end] => kiva_console::range::range(parse(start)?, parse(end)?),
         _ => Err(CliError::usage("the last range has no end")
             .with_hint("write START END START END …; an empty end is unbounded")),
     });

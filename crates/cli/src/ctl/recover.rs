@@ -6,11 +6,11 @@ mod stores;
 use std::io::{self, IsTerminal};
 
 use clap::{Args, Subcommand};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 
 use super::delete_range::is_confirmed;
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::Output;
 
 /// Flags of `kiva ctl recover`.
 #[derive(Debug, Args)]

@@ -6,15 +6,15 @@ use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{Key, KeyRange, Peer, PeerRole, RegionId, StoreId};
 use kiva_client::KeyMode;
 use kiva_client::rpc::{OperatorKind, RegionDetail, RegionInfo, RegionOrder};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
 use super::scan::{note_limit, parse_limit};
 use super::{operator, region_check, region_tree};
-use crate::connection::ConnectionArgs;
-use crate::encoding::{Encoding, EncodingArgs, serialize_bytes};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Flags of `kiva ctl region`.
 #[derive(Debug, Args)]
@@ -178,7 +178,7 @@ pub(crate) async fn run(
             let scheduler = connection.connect(connection.options()).await?.scheduler();
             let regions = scheduler.list_regions(RegionOrder::Load, None, limit).await?;
             if regions.is_empty() {
-                crate::output::note("no region has had any load lately");
+                kiva_console::output::note("no region has had any load lately");
             }
             show_load(&regions, encoding, out)?;
         }

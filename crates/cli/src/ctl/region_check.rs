@@ -5,11 +5,11 @@ use kiva_client::Client;
 use kiva_client::consistency_check::{
     ColumnFamilyDigest, Comparison, ComparisonVerdict, ReplicaAnswer, ReplicaDigest,
 };
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use serde_json::{Value, json};
 
 use super::region::{peer_object, role};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Compares the replicas of some regions and prints the result. Exits with status 1 if replicas
 /// differ, and 3 if some could not be compared.

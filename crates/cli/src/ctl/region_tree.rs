@@ -9,12 +9,12 @@
 
 use kiva_client::Client;
 use kiva_client::rpc::{RegionDetail, RegionOrder};
+use kiva_console::encoding::Encoding;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 
 use super::region::{DetailLine, bound};
 use super::scan::note_limit;
-use crate::encoding::Encoding;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Length of the longest bar, in characters.
 const BAR_SIZE: u64 = 24;

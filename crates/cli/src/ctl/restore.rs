@@ -10,6 +10,9 @@ use kiva_backup::{
     BackupError, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore,
 };
 use kiva_base::Timestamp;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, note, thousands};
 use serde_json::json;
 
 use super::backup::flags::{
@@ -17,9 +20,6 @@ use super::backup::flags::{
 };
 use super::backup::inspect::describe;
 use super::backup::report::StageBar;
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, note, thousands};
 
 /// Flags of `kiva ctl restore`.
 #[derive(Debug, Args)]

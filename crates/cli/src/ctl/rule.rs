@@ -4,14 +4,14 @@ use clap::{Args, Subcommand, ValueEnum};
 use kiva_base::{Key, KeyRange};
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::{Encoding, EncodingArgs};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, note};
+use kiva_console::range::note_empty;
 use serde_json::json;
 
 use super::region::{ModeArg, bound};
-use super::scan::note_empty;
-use crate::connection::ConnectionArgs;
-use crate::encoding::{Encoding, EncodingArgs};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, note};
 
 /// Flags of `kiva ctl rule`.
 #[derive(Debug, Args)]

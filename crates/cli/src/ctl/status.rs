@@ -2,15 +2,15 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Colour, Output, Table, printable};
 use kiva_status::page::JSON_PATH;
 use kiva_status::tables::{self, StatusTable};
 use kiva_status::{ClusterHealth, StatusDocument};
 use serde_json::Value;
 
 use super::http::{JsonClient, no_answer};
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Colour, Output, Table, printable};
 
 /// Runs the command. The exit status is 1 unless the cluster is healthy.
 pub(crate) async fn run(

@@ -7,14 +7,14 @@ use kiva_client::rpc::{
     LEADS_ALL, RegionDetail, RegionOrder, SlowStoreCause, StoreDetail, StoreHealth, StoreInfo,
     StoreSettings, StoreStatus,
 };
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table, thousands};
 use serde_json::{Map, Value, json};
 
 use super::drain;
 use super::region::{DetailLine, parse_store};
 use super::scan::{note_limit, parse_limit};
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, thousands};
 
 /// Flags of `kiva ctl store`.
 #[derive(Debug, Args)]

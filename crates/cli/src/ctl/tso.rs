@@ -1,12 +1,12 @@
 //! `kiva ctl tso`: timestamps from the timestamp oracle.
 
 use clap::Args;
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::json;
 
 use super::scan::parse_limit;
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Flags of `kiva ctl tso`.
 #[derive(Debug, Args)]

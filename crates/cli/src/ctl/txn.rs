@@ -3,13 +3,13 @@
 use clap::{Args, Subcommand};
 use kiva_base::{Key, Timestamp};
 use kiva_client::{KvPair, Snapshot, Transaction};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::EncodingArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 use serde_json::json;
 
 use super::scan::{self, PlainArgs, ScanArgs, Style};
-use crate::connection::ConnectionArgs;
-use crate::encoding::EncodingArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::Output;
 
 /// Flags of `kiva ctl txn`.
 #[derive(Debug, Args)]

@@ -8,12 +8,11 @@ use clap::{Args, Subcommand};
 use kiva_base::Feature;
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::{NodeVersion, UpgradeAction, UpgradeStatus};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-
-use crate::connection::ConnectionArgs;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Pause between two looks at a cluster that is catching up with a command.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);

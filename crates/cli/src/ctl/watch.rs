@@ -6,13 +6,14 @@ use bytes::Bytes;
 use clap::Args;
 use kiva_base::Timestamp;
 use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, note};
+use kiva_console::range::RangeArgs;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use super::scan::{PairLine, RangeArgs};
-use crate::connection::ConnectionArgs;
-use crate::encoding::{Encoding, EncodingArgs, serialize_bytes};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, note};
+use super::scan::PairLine;
 
 /// Least distance between two printed resolved timestamps without a change, in milliseconds.
 const RESOLVED_INTERVAL_MS: u64 = 1_000;
@@ -131,20 +132,6 @@ async fn next_event(feed: &mut Feed) -> Result<Option<FeedEvent>, FeedError> {
         match feed.next().await {
             Err(error) if error.is_retryable() => note(&format!("still trying: {error}")),
             event => return event,
-        }
-    }
-}
-
-impl From<FeedError> for CliError {
-    fn from(error: FeedError) -> Self {
-        match error {
-            FeedError::Read(error) => error.into(),
-            FeedError::Scheduler(error) => error.into(),
-            FeedError::InvalidStart { .. } => Self::usage(error),
-            FeedError::TooOld { .. } => Self::refused(error).with_hint(
-                "use --snapshot without --after; --hold NAME keeps the changes for the next time",
-            ),
-            error => Self::refused(error),
         }
     }
 }

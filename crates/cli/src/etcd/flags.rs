@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
+use kiva_console::exit::CliError;
 use yaml_rust2::{Yaml, YamlLoader};
-
-use crate::exit::CliError;
 
 /// Kind of a flag that is true without a value.
 const SWITCH: &str = "BOOL";

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 
+use kiva_console::exit::CliError;
 use kiva_net::{
     AllowedNames, CertificateUse, ClientTls, IssuedCertificate, Listener, NamePolicy, ServerTls,
     TlsCredentials, TlsFiles, TlsMode,
@@ -11,7 +12,6 @@ use kiva_net::{
 
 use super::flags::{EtcdFlags, invalid};
 use crate::cert::{LONG_LIFETIME_S, NewPair, pair_paths, validity};
-use crate::exit::CliError;
 
 /// Names of the flags for one kind of port.
 pub(super) struct PortFlags {

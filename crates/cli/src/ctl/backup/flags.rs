@@ -11,13 +11,13 @@ use kiva_backup::{
     BackupJob, BackupLocation, BackupScope, EncryptionKey, ScopeKinds, TransferLimits,
 };
 use kiva_client::{ApiVersion, Client, Options};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::EncodingArgs;
+use kiva_console::exit::CliError;
+use kiva_console::range::{range_of_flags, refuse_empty};
 
 use super::report::StageBar;
-use crate::connection::ConnectionArgs;
 use crate::ctl::DEFAULT_KEYSPACE;
-use crate::ctl::scan::{range_of_flags, refuse_empty};
-use crate::encoding::EncodingArgs;
-use crate::exit::CliError;
 
 /// Most bytes that are read of a key file, which has 64 digits.
 const KEY_FILE_MAX: u64 = 4_096;

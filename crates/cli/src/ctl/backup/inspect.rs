@@ -6,12 +6,12 @@ use indicatif::HumanBytes;
 use kiva_backup::time::format_time;
 use kiva_backup::{BackupError, BackupKind, BackupLocation, BackupSummary, DataSet};
 use kiva_base::Timestamp;
+use kiva_console::encoding::Encoding;
+use kiva_console::exit::CliError;
+use kiva_console::output::{Output, Table, note, thousands};
 use serde_json::{Value, json};
 
 use super::report::StageBar;
-use crate::encoding::Encoding;
-use crate::exit::CliError;
-use crate::output::{Output, Table, note, thousands};
 
 /// Returns the JSON object of a backup.
 pub(super) fn object(backup: &BackupSummary) -> Value {

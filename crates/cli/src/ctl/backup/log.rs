@@ -7,15 +7,15 @@ use clap::Args;
 use humantime::parse_duration;
 use kiva_backup::time::format_time;
 use kiva_backup::{BackupError, LogBackup};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::exit::CliError;
+use kiva_console::output::{Output, note, thousands};
+use kiva_console::signals::Signals;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::flags::{ConcurrencyArg, LocationArgs, parse_rate, start_job};
 use super::report::StageBar;
-use crate::connection::ConnectionArgs;
-use crate::exit::CliError;
-use crate::output::{Output, note, thousands};
-use crate::signals::Signals;
 
 /// Flags of `kiva ctl backup log`.
 #[derive(Debug, Args)]

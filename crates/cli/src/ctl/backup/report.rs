@@ -6,10 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use indicatif::{HumanBytes, ProgressBar};
 use kiva_backup::{BackupError, BackupProgress};
-
-use crate::exit::{CliError, ExitStatus};
-use crate::output::note;
-use crate::progress;
+use kiva_console::output::note;
+use kiva_console::progress;
 
 /// Most causes of retries that one stage reports. All its workers meet the same outage.
 const RETRY_NOTES_MAX: usize = 5;
@@ -64,52 +62,4 @@ impl BackupProgress for StageBar {
             self.bar.suspend(|| note(&format!("waiting for the cluster: {cause}")));
         }
     }
-}
-
-impl From<BackupError> for CliError {
-    fn from(error: BackupError) -> Self {
-        let status = match &error {
-            BackupError::InvalidLocation(_) => ExitStatus::Usage,
-            BackupError::Unavailable(_) | BackupError::SnapshotLost(_) => ExitStatus::Unreachable,
-            BackupError::Interrupted(_) => ExitStatus::Unknown,
-            _ => ExitStatus::Refused,
-        };
-        Self { hint: hint(&error), ..Self::new(status, &error) }
-    }
-}
-
-fn hint(error: &BackupError) -> Option<String> {
-    let text = match error {
-        BackupError::KeyRequired(_) => "give its key with --key-file",
-        BackupError::NotEncrypted(_) => "leave out --key-file to use it anyway",
-        BackupError::UnknownBackup(_)
-        | BackupError::TooEarly { .. }
-        | BackupError::NotCovered { .. }
-        | BackupError::MissingBase { .. } => {
-            "`kiva ctl backup list` shows the backups, and the moments that the log covers"
-        }
-        BackupError::SnapshotLost(_) => {
-            "`kiva ctl status` shows why stores restart; --no-raw-snapshot does without them"
-        }
-        BackupError::NoBackup(_) => "check the location, or run `kiva ctl backup create` first",
-        BackupError::OtherApiVersion { backup, .. } => {
-            return Some(format!("create a cluster with --api-version {backup}"));
-        }
-        BackupError::NotEmpty { .. } => {
-            "nothing was written; restore into an empty cluster, select an empty range with \
-             --prefix, or add --to-prefix or --to-keyspace"
-        }
-        BackupError::Unfinished(_) => {
-            "run that restore again to complete it, or give it up with `kiva ctl restore --abandon`"
-        }
-        BackupError::Interrupted(cause) if matches!(**cause, BackupError::Mismatch(_)) => {
-            "did a client write to them? Stop it, run `kiva ctl restore --abandon`, and restore \
-             into an empty range"
-        }
-        BackupError::Interrupted(_) => {
-            "do not use its keys yet: remove the cause, and run the same command to complete it"
-        }
-        _ => return None,
-    };
-    Some(text.to_owned())
 }

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kiva_console::exit::CliError;
+use kiva_console::output::{Output, printable};
+use kiva_console::progress;
 use kiva_server::inspect::EntryId;
-use kiva_server::recovery::{LastMember, SchedulerRecoveryError, SurvivingStore};
+use kiva_server::recovery::{LastMember, SurvivingStore};
 use serde_json::json;
 
 use super::Consent;
-use crate::exit::CliError;
-use crate::output::{Output, printable};
-use crate::progress;
 
 /// Flags of `kiva ctl recover member`.
 #[derive(Debug, Args)]
@@ -131,10 +131,4 @@ pub(super) fn run_scheduler(
         )
     })?;
     Ok(())
-}
-
-impl From<SchedulerRecoveryError> for CliError {
-    fn from(error: SchedulerRecoveryError) -> Self {
-        Self::refused(error)
-    }
 }

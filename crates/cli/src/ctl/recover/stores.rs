@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use clap::Args;
 use kiva_base::StoreId;
 use kiva_client::{ApiVersion, Client, SettledTxn};
+use kiva_console::connection::ConnectionArgs;
+use kiva_console::encoding::{Encoding, EncodingArgs, show_hex};
+use kiva_console::exit::CliError;
+use kiva_console::output::{Output, Table, note};
+use kiva_console::progress;
 use kiva_server::recovery::{PlannedRange, PlannedStep, StoreRecoveryError, Survey};
 use serde_json::json;
 
 use super::Consent;
-use crate::connection::ConnectionArgs;
 use crate::ctl::region::{bound, parse_store};
-use crate::encoding::{Encoding, EncodingArgs, show_hex};
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table, note};
-use crate::progress;
 
 /// Flags of `kiva ctl recover stores`.
 #[derive(Debug, Args)]
@@ -176,19 +176,4 @@ fn list(ids: &[u64]) -> String {
         return "none".into();
     }
     Vec::from_iter(ids.iter().map(u64::to_string)).join(",")
-}
-
-impl From<StoreRecoveryError> for CliError {
-    fn from(error: StoreRecoveryError) -> Self {
-        match error {
-            StoreRecoveryError::Scheduler(error) => error.into(),
-            StoreRecoveryError::Silent(ref stores) => {
-                let ids = list(&Vec::from_iter(stores.keys().map(|store| store.get())));
-                Self::new(ExitStatus::Unreachable, &error).with_hint(format!(
-                    "start every store that still has its disk; add the others to --lost ({ids})"
-                ))
-            }
-            error => Self::refused(error),
-        }
-    }
 }

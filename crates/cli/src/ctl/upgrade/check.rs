@@ -5,11 +5,11 @@
 use kiva_base::{KeyRange, PeerRole};
 use kiva_client::SchedulerClient;
 use kiva_client::rpc::{MemberDetail, RegionInfo, StoreDetail, StoreHealth};
+use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, Table};
 use serde_json::json;
 
 use crate::ctl::store;
-use crate::exit::{CliError, ExitStatus};
-use crate::output::{Output, Table};
 
 /// Fewest voters of a group that keeps its majority without one of them.
 const VOTERS_MIN: usize = 3;

@@ -1,0 +1,314 @@
+//! Load generator: runs the clients in a closed loop, and collects their measurements every second.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use kiva_base::Clock;
+use kiva_console::exit::CliError;
+use kiva_console::output::Output;
+use kiva_console::signals::Signals;
+use kiva_server::clock::SystemClock;
+use tokio::sync::{mpsc, watch};
+use tokio::time::MissedTickBehavior;
+
+use super::expectation::Expectation;
+use super::target::{self, BenchTarget};
+use super::workload::{ClientReport, ClientWorkload, OperationStats, Shared};
+use super::{BenchPlan, report, runtime};
+
+/// Pause of a client after an error, so that an unavailable server does not cause a busy loop.
+const ERROR_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum latency of the histogram; longer ones count as this.
+const LATENCY_MAX: Duration = Duration::from_secs(60);
+/// Significant digits of the histogram.
+const LATENCY_DIGITS: u8 = 3;
+
+/// Measurements of an interval.
+pub(crate) struct Interval {
+    /// Number of successful operations.
+    pub(crate) operations: u64,
+    /// Number of failed operations.
+    pub(crate) errors: u64,
+    /// Pairs and conflicts of the successful operations.
+    pub(super) done: OperationStats,
+    /// Duration of the interval.
+    pub(crate) elapsed: Duration,
+    /// Latencies of the successful operations, in nanoseconds.
+    pub(crate) latencies: Histogram<u64>,
+}
+
+/// Result of a run.
+pub(crate) struct Measurement {
+    /// Sum of all measured seconds.
+    pub(crate) total: Interval,
+    /// CPU time of this process in that time.
+    pub(crate) processor_time: Duration,
+    /// First error of an operation.
+    pub(crate) first_error: Option<CliError>,
+    /// Expected values of the written keys.
+    pub(super) writes: Vec<(u64, Expectation)>,
+    /// Received timestamps.
+    pub(super) timestamps: Vec<u64>,
+    /// Number of verified answers.
+    pub(super) compared: u64,
+    /// Number of wrong answers.
+    pub(super) wrong: u64,
+    /// First wrong answer.
+    pub(super) first_wrong: Option<String>,
+    /// True if a signal ended the run early.
+    pub(crate) is_interrupted: bool,
+}
+
+impl Interval {
+    fn new() -> Self {
+        let highest = LATENCY_MAX.as_nanos() as u64;
+        Self {
+            operations: 0,
+            errors: 0,
+            done: OperationStats::default(),
+            elapsed: Duration::ZERO,
+            latencies: Histogram::new_with_bounds(1, highest, LATENCY_DIGITS)
+                .expect("the bounds are constants that the library takes"),
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.operations += other.operations;
+        self.errors += other.errors;
+        self.done.add(other.done);
+        self.elapsed += other.elapsed;
+        self.latencies.add(&other.latencies).expect("all histograms have the same bounds");
+    }
+
+    /// Returns the number of operations per second.
+    pub(crate) fn rate(&self) -> f64 {
+        self.per_second(self.operations)
+    }
+
+    /// Converts a count to a rate.
+    pub(crate) fn per_second(&self, count: u64) -> f64 {
+        match self.elapsed.as_secs_f64() {
+            0.0 => 0.0,
+            seconds => count as f64 / seconds,
+        }
+    }
+}
+
+/// Measurements of the clients of one thread. The mutex is locked by that thread for every
+/// operation, and by the main thread once per second.
+struct Recorder(Mutex<Interval>);
+
+impl Recorder {
+    fn success(&self, done: OperationStats, elapsed: Duration) {
+        let mut interval = self.lock();
+        interval.operations += 1;
+        interval.done.add(done);
+        let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
+        interval.latencies.saturating_record(nanos);
+    }
+
+    fn error(&self) {
+        self.lock().errors += 1;
+    }
+
+    fn take(&self) -> Interval {
+        std::mem::replace(&mut self.lock(), Interval::new())
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Interval> {
+        // The counters are consistent even after a panic.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// State shared by the main thread and the client threads.
+struct BenchControl {
+    recorders: Vec<Arc<Recorder>>,
+    shared: Arc<Shared>,
+    stop: Arc<AtomicBool>,
+    go: watch::Sender<bool>,
+}
+
+/// Runs the workload.
+pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, CliError> {
+    let plan = Arc::new(plan.clone());
+    let recorder = || Arc::new(Recorder(Mutex::new(Interval::new())));
+    let control = BenchControl {
+        recorders: (0..plan.threads).map(|_| recorder()).collect(),
+        shared: Arc::new(Shared {
+            newest: AtomicU64::new(0),
+            // Milliseconds, leaving 2^20 sequence numbers for each of them.
+            first_sequence: SystemClock.wall_ms() << 20,
+        }),
+        stop: Arc::new(AtomicBool::new(false)),
+        go: watch::channel(false).0,
+    };
+    let (sender, mut results) = mpsc::unbounded_channel();
+    let clients = |thread| {
+        let (plan, sender) = (Arc::clone(&plan), sender.clone());
+        let mut go = control.go.subscribe();
+        let recorder = Arc::clone(&control.recorders[thread]);
+        let (shared, stop) = (Arc::clone(&control.shared), Arc::clone(&control.stop));
+        async move {
+            let connected = target::connect(&plan, thread).await;
+            let (targets, result) = match connected {
+                Ok(targets) => (targets, Ok(())),
+                Err(failure) => (Vec::new(), Err(failure)),
+            };
+            // The main thread waits for every thread to connect.
+            let _ = sender.send(result);
+            // An error means that the main thread has stopped, which ends the clients as well.
+            let _ = go.wait_for(|&go| go).await;
+            let clients = plan.clients_of(thread).zip(targets.iter().cycle());
+            let clients = clients.map(|(client, target)| LoadClient {
+                plan: Arc::clone(&plan),
+                client,
+                target: target.clone(),
+                recorder: Arc::clone(&recorder),
+                shared: Arc::clone(&shared),
+                stop: Arc::clone(&stop),
+            });
+            runtime::run_tasks(clients.map(LoadClient::run)).await
+        }
+    };
+    let controller = async {
+        let measured = measure(&plan, &control, &mut results, out).await;
+        control.stop.store(true, Ordering::Relaxed);
+        control.go.send_replace(true);
+        measured
+    };
+    let (findings, measured) = runtime::on_threads(plan.threads, clients, controller)?;
+    let mut measured = measured?;
+    for (findings, error) in findings.into_iter().flatten() {
+        measured.absorb(findings, error);
+    }
+    Ok(measured)
+}
+
+/// Client of the load generator.
+struct LoadClient {
+    plan: Arc<BenchPlan>,
+    client: usize,
+    target: BenchTarget,
+    recorder: Arc<Recorder>,
+    shared: Arc<Shared>,
+    stop: Arc<AtomicBool>,
+}
+
+impl LoadClient {
+    async fn run(self) -> (ClientReport, Option<CliError>) {
+        let mut workload = ClientWorkload::new(&self.plan, self.client, &self.shared);
+        let mut first_error = None;
+        // With a rate, the clients are spread over its interval.
+        let mut pace = self.plan.interval.map(|interval| {
+            let offset = interval.mul_f64(self.client as f64 / self.plan.clients as f64);
+            let interval = interval.max(Duration::from_nanos(1));
+            tokio::time::interval_at((runtime::now() + offset).into(), interval)
+        });
+        while !self.stop.load(Ordering::Relaxed) {
+            if let Some(pace) = &mut pace {
+                pace.tick().await;
+            }
+            let started = runtime::now();
+            let outcome = match workload.run_operation(&self.target, &self.shared).await {
+                Ok(done) => {
+                    self.recorder.success(done, started.elapsed());
+                    workload.audit_if_due(&self.target).await
+                }
+                Err(failure) => Err(failure),
+            };
+            if let Err(failure) = outcome {
+                self.recorder.error();
+                first_error.get_or_insert(failure);
+                tokio::time::sleep(ERROR_PAUSE).await;
+            }
+        }
+        (workload.finish(), first_error)
+    }
+}
+
+/// Waits for all threads and the warm-up, then measures second by second.
+async fn measure(
+    plan: &BenchPlan,
+    control: &BenchControl,
+    results: &mut mpsc::UnboundedReceiver<Result<(), CliError>>,
+    out: &mut Output,
+) -> Result<Measurement, CliError> {
+    let mut signals = Signals::listen()?;
+    for _ in 0..plan.threads {
+        match results.recv().await {
+            Some(result) => result?,
+            None => break,
+        }
+    }
+    report::head(plan, out)?;
+    control.go.send_replace(true);
+    let mut measured = Measurement::new();
+    tokio::select! {
+        () = tokio::time::sleep(plan.warmup) => {}
+        () = signals.received() => measured.is_interrupted = true,
+    }
+    control.recorders.iter().for_each(|recorder| {
+        recorder.take();
+    });
+    let processor_time = runtime::processor_time();
+    let mut taken = runtime::now();
+    let mut ticks = tokio::time::interval_at(taken.into(), Duration::from_secs(1));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.tick().await;
+    for second in 1..=plan.seconds {
+        if measured.is_interrupted {
+            break;
+        }
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = signals.received() => measured.is_interrupted = true,
+        }
+        let interval = take(&control.recorders, &mut taken);
+        report::second(second, &interval, out)?;
+        measured.total.add(&interval);
+    }
+    measured.processor_time = runtime::processor_time().saturating_sub(processor_time);
+    Ok(measured)
+}
+
+/// Returns the measurements of all threads since `taken`.
+fn take(recorders: &[Arc<Recorder>], taken: &mut Instant) -> Interval {
+    let mut all = Interval::new();
+    for recorder in recorders {
+        all.add(&recorder.take());
+    }
+    let now = runtime::now();
+    all.elapsed = now.duration_since(*taken);
+    *taken = now;
+    all
+}
+
+impl Measurement {
+    /// Returns an empty result.
+    pub(super) fn new() -> Self {
+        Self {
+            total: Interval::new(),
+            processor_time: Duration::ZERO,
+            first_error: None,
+            writes: Vec::new(),
+            timestamps: Vec::new(),
+            compared: 0,
+            wrong: 0,
+            first_wrong: None,
+            is_interrupted: false,
+        }
+    }
+
+    /// Adds the report of a client.
+    pub(super) fn absorb(&mut self, findings: ClientReport, error: Option<CliError>) {
+        self.writes.extend(findings.writes.into_keys());
+        self.timestamps.extend(findings.timestamps);
+        self.compared += findings.compared;
+        self.wrong += findings.wrong;
+        self.first_wrong = self.first_wrong.take().or(findings.first_wrong);
+        self.first_error = self.first_error.take().or(error);
+    }
+}

@@ -1,0 +1,106 @@
+//! Prepares a run: loads keys and splits regions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use kiva_base::Key;
+use kiva_client::KeyMode;
+use kiva_console::exit::CliError;
+use kiva_console::progress;
+
+use super::target::{self, BenchTarget};
+use super::value::{self, KeyFamily};
+use super::{BenchPlan, TargetName, bank, runtime};
+
+/// Number of keys in a chunk, which one task loads at a time.
+const CHUNK_KEYS: u64 = 256;
+/// Number of parallel tasks per thread.
+const TASKS: usize = 16;
+
+/// Prepares the data for a workload.
+pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
+    if plan.spread > 1 {
+        let (cut, ()) = runtime::on_threads(1, |_| split_regions(plan), async {})?;
+        cut.into_iter().collect::<Result<(), CliError>>()?;
+    }
+    if !plan.workload.needs_keys() || plan.target == TargetName::Echo {
+        return Ok(());
+    }
+    let plan = Arc::new(plan.clone());
+    let next = Arc::new(AtomicU64::new(0));
+    let bar = progress::over_count(plan.keys, "loading keys");
+    let load = |thread| {
+        let (plan, next, bar) = (Arc::clone(&plan), Arc::clone(&next), bar.clone());
+        async move {
+            let targets = target::connect(&plan, thread).await?;
+            let tasks = targets.iter().cycle().take(TASKS).map(|target| {
+                let (plan, next) = (Arc::clone(&plan), Arc::clone(&next));
+                load_chunks(plan, target.clone(), next, bar.clone())
+            });
+            runtime::run_tasks(tasks).await.into_iter().collect()
+        }
+    };
+    let (loaded, ()) = runtime::on_threads(plan.threads, load, async {})?;
+    bar.finish_and_clear();
+    loaded.into_iter().collect()
+}
+
+/// Splits regions at the start of each share of the keys.
+async fn split_regions(plan: &BenchPlan) -> Result<(), CliError> {
+    let client = plan.connection.connect(plan.connection.options()).await?;
+    let first = |share| value::key(plan.workload.family(), plan.seed, plan.share(share).start);
+    let keys: Vec<_> = (1..plan.spread).map(|share| Key(first(share))).collect();
+    let count = client.scheduler().split(&keys, KeyMode::Txn).await?.len();
+    if count == keys.len() {
+        Ok(())
+    } else {
+        let all = keys.len();
+        Err(CliError::refused(format!("only {count} of {all} splits are finished"))
+            .with_hint("--spread needs these regions; see `kiva ctl region list`"))
+    }
+}
+
+async fn load_chunks(
+    plan: Arc<BenchPlan>,
+    target: BenchTarget,
+    next: Arc<AtomicU64>,
+    bar: ProgressBar,
+) -> Result<(), CliError> {
+    loop {
+        let first = next.fetch_add(CHUNK_KEYS, Ordering::Relaxed);
+        if first >= plan.keys {
+            return Ok(());
+        }
+        let last = (first + CHUNK_KEYS).min(plan.keys);
+        load(&plan, &target, first..last).await?;
+        bar.inc(last - first);
+    }
+}
+
+/// Writes values that are missing or have another size. A wrong value of the right size is kept, so
+/// that the workload detects it. Accounts are always reset, because an earlier run may have used
+/// another number of them.
+pub(super) async fn load(
+    plan: &BenchPlan,
+    target: &BenchTarget,
+    chunk: std::ops::Range<u64>,
+) -> Result<(), CliError> {
+    let family = plan.workload.family();
+    let sequence = match family {
+        KeyFamily::Raw | KeyFamily::Txn => 0,
+        KeyFamily::Account => bank::OPENING_BALANCE,
+    };
+    let keys: Vec<_> = chunk.clone().map(|index| value::key(family, plan.seed, index)).collect();
+    let found = target.get_many(family, &keys).await?;
+    let stays = |found: &Option<Bytes>| {
+        family != KeyFamily::Account
+            && found.as_ref().is_some_and(|value| value.len() == plan.value_size)
+    };
+    let missing = chunk.zip(keys).zip(found).filter(|(_, found)| !stays(found));
+    let pairs: Vec<_> = missing
+        .map(|((index, key), _)| (key, value::value(plan.seed, index, sequence, plan.value_size)))
+        .collect();
+    if pairs.is_empty() { Ok(()) } else { target.put_many(family, pairs).await }
+}

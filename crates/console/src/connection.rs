@@ -1,0 +1,124 @@
+//! Connection flags shared by `ctl` and `bench`.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use kiva_client::{Client, Options};
+use kiva_net::Dialer;
+
+use crate::exit::CliError;
+use crate::tls::TlsPathArgs;
+
+/// Flags for the connection to a cluster.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Connection")]
+pub struct ConnectionArgs {
+    /// Client addresses of the schedulers; one reachable member is enough
+    #[arg(
+        long,
+        value_name = "ADDR,…",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:2379",
+        global = true
+    )]
+    pub schedulers: Vec<String>,
+    /// API version of the cluster, as chosen when it was created
+    #[arg(long, value_enum, default_value = "1", global = true)]
+    pub api_version: ApiVersionArg,
+    /// Keyspace name, for API version 2
+    #[arg(long, value_name = "NAME", default_value = "DEFAULT", global = true)]
+    pub keyspace: String,
+    /// Timeout of an operation, including its retries
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = parse_seconds,
+        default_value = "10",
+        global = true
+    )]
+    pub timeout: Duration,
+    #[command(flatten)]
+    tls: TlsPathArgs,
+}
+
+impl ConnectionArgs {
+    /// Returns the client options.
+    pub fn options(&self) -> Options {
+        Options {
+            api_version: self.api_version.into(),
+            keyspace: self.keyspace.clone(),
+            timeout: self.timeout,
+            seed: kiva_server::runtime::random_seed(),
+            ..Options::default()
+        }
+    }
+
+    /// Returns the opener of all connections.
+    pub fn dialer(&self) -> Result<Dialer, CliError> {
+        self.tls.dialer()
+    }
+
+    /// Connects to the cluster.
+    pub async fn connect(&self, options: Options) -> Result<Client, CliError> {
+        Ok(Client::connect_over(self.dialer()?, &self.schedulers, options).await?)
+    }
+}
+
+/// API version as a flag value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ApiVersionArg {
+    /// Raw keys without TTL, and transactions, in one key space
+    #[value(name = "1")]
+    V1,
+    /// Raw keys with TTL, no transactions
+    #[value(name = "1ttl")]
+    V1Ttl,
+    /// Keyspaces, with raw keys with TTL and transactions
+    #[value(name = "2")]
+    V2,
+}
+
+impl ApiVersionArg {
+    /// Returns the value for a configuration file.
+    pub fn to_setting(self) -> String {
+        match self {
+            Self::V1 => "1",
+            Self::V1Ttl => "1ttl",
+            Self::V2 => "2",
+        }
+        .to_owned()
+    }
+}
+
+impl From<ApiVersionArg> for kiva_client::ApiVersion {
+    fn from(version: ApiVersionArg) -> Self {
+        match version {
+            ApiVersionArg::V1 => Self::V1,
+            ApiVersionArg::V1Ttl => Self::V1Ttl,
+            ApiVersionArg::V2 => Self::V2,
+        }
+    }
+}
+
+/// Parses a duration in seconds, above zero and up to a day; fractions are allowed.
+pub fn parse_seconds(argument: &str) -> Result<Duration, String> {
+    let seconds: f64 = argument.parse().map_err(|_| "not a number of seconds".to_owned())?;
+    if seconds > 0.0 && seconds <= 86_400.0 {
+        Ok(Duration::from_secs_f64(seconds))
+    } else {
+        Err("must be above 0 and at most 86400 seconds".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seconds_are_positive_and_finite() {
+        assert_eq!(parse_seconds("0.5"), Ok(Duration::from_millis(500)));
+        for wrong in ["0", "-1", "NaN", "inf", "86401", "ten", ""] {
+            assert!(parse_seconds(wrong).is_err(), "{wrong}");
+        }
+    }
+}
