@@ -3,7 +3,9 @@
 set -euo pipefail
 
 kiva="${KIVA_BIN:-kiva}"
-first_port="${DRILL_PORT:-24000}"
+first_port="${DRILL_PORT:-}"
+launcher="$(dirname "${BASH_SOURCE[0]}")/../crates/launcher/run"
+[[ -n $first_port ]] || first_port="$("$launcher" ports $$)"
 dir="$(mktemp -d "${TMPDIR:-/tmp}/kiva-drill-XXXXXX")"
 declare -A pids=()
 

@@ -1,4 +1,4 @@
-//! The official client over TLS, on the cluster of `tls/with-cluster`. The last line has the
+//! The official client over TLS, on the cluster of `kiva-launcher tls`. The last line has the
 //! totals.
 
 use std::env::var;

@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import json
+import os
 import pathlib
 import shutil
 import socket
@@ -24,13 +25,21 @@ def program(name):
     raise argparse.ArgumentTypeError(f"{name} is not a program: check its path, or install it")
 
 
+def first_port(argument: str) -> int:
+    """Returns the given port, or for `auto` the first of a block reserved for this process."""
+    if argument != "auto":
+        return int(argument)
+    launcher = pathlib.Path(__file__).resolve().parents[2] / "crates/launcher/run"
+    return int(subprocess.check_output([launcher, "ports", str(os.getpid())]))
+
+
 def argument_parser(description):
     """Returns a parser with the arguments of `running_cluster`."""
     parser = argparse.ArgumentParser(description=description,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kiva", type=program, help="binary of Kiva")
     parser.add_argument("sql_server", type=program, help="binary of the SQL server")
-    parser.add_argument("--port", type=int, default=24000, help="first of ten free ports")
+    parser.add_argument("--port", type=first_port, default="auto", help="first of ten free ports")
     return parser
 
 

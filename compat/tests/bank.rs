@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster::{key, key_errors};
-use kiva_compat::{Ctl, Processes};
+use kiva_compat::Ctl;
+use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::ProcessCluster;
 use tikv_client::{
     CheckLevel, Config, Error, RetryOptions, Transaction, TransactionClient, TransactionOptions,
     Value,
@@ -287,17 +289,28 @@ fn merge_regions(ctl: &Ctl, account: usize, other: usize) {
     });
 }
 
-async fn connect(cluster: &Processes) -> TransactionClient {
+/// Returns the launcher's index for a store id.
+fn store_index(cluster: &ProcessCluster, id: u64) -> anyhow::Result<usize> {
+    let stores = Ctl::new(cluster).run(&["store", "list"])?;
+    let is_at = |address| stores.iter().any(|it| it["id"] == id && it["address"] == address);
+    let index =
+        (0..cluster.store_count()).find(|at| cluster.address(Store(*at)).is_some_and(is_at));
+    index.ok_or_else(|| anyhow::anyhow!("unknown store {id}"))
+}
+
+async fn connect(cluster: &ProcessCluster) -> TransactionClient {
     let config = Config::default().with_timeout(Duration::from_secs(10));
-    TransactionClient::new_with_config(vec![cluster.scheduler()], config)
+    TransactionClient::new_with_config(vec![cluster.schedulers()], config)
         .await
         .expect("it connects")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_total_is_constant_while_stores_fail() {
-    let mut cluster = Processes::start().expect("a cluster starts");
-    let ctl = cluster.ctl();
+    let mut cluster = ProcessCluster::from_env().expect("a binary");
+    cluster.start(Member(0)).expect("the scheduler starts");
+    (0..3).for_each(|index| cluster.start_store(index).expect("a store starts"));
+    let ctl = Ctl::new(&cluster);
     let account = Account { balance: START, ..Account::default() };
     cluster::commit(&connect(&cluster).await, (0..ACCOUNTS).map(|n| (key(n), account.write())))
         .await;
@@ -340,16 +353,17 @@ async fn the_total_is_constant_while_stores_fail() {
     await_step("regions merged");
 
     let (_, stores) = retry("find", || region_with_stores(&ctl, 0));
-    let store = retry("find", || cluster.index_of(stores[0]));
-    cluster.kill_store(store).expect("the store was running");
+    let store = retry("find", || store_index(&cluster, stores[0]));
+    cluster.kill(Store(store)).expect("the store was running");
     await_step("a leader killed");
     cluster.start_store(store).expect("the store restarts");
     await_step("the store restarted");
 
     let (_, stores) = retry("find", || region_with_stores(&ctl, SPLIT_ACCOUNTS[1]));
-    let store = retry("find", || cluster.index_of(stores[0]));
-    cluster.destroy_store(store).expect("the store was running");
-    cluster.add_store().expect("a new store starts");
+    let store = retry("find", || store_index(&cluster, stores[0]));
+    cluster.kill(Store(store)).expect("the store was running");
+    cluster.erase(Store(store)).expect("a writable directory");
+    cluster.start_store(3).expect("a new store starts");
     let lost = stores[0].to_string();
     retry("remove", || ctl.run(&["store", "remove", &lost]));
     retry("replace", || {
@@ -370,7 +384,7 @@ async fn the_total_is_constant_while_stores_fail() {
     bank.audit_by_ctl(&ctl);
     assert!(audits.await.expect("every audit succeeds") > 0);
     cluster.kill_and_restart().expect("all processes restart");
-    bank.audit_by_ctl(&cluster.ctl());
+    bank.audit_by_ctl(&Ctl::new(&cluster));
     bank.audit(&connect(&cluster).await).await;
     println!(
         "{:5.1} s: restarted, acknowledged {:?}",

@@ -19,10 +19,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::{Process, ProcessCluster, Signal};
 use serde_json::Value;
 
 use crate::dist;
-use crate::servers::{self, Cluster, Server};
+use crate::servers;
 
 const VALUE_SIZE: u64 = 4_096;
 const ACCOUNTS: u64 = 1_000;
@@ -78,14 +80,13 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     servers::in_folder(&plan.data_dir, "backup", |folder| {
         let location = folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
         let check = BackupCheck { binary: &binary, plan, folder, location };
-        let mut source = check.start_cluster("source", plan.stores[0])?;
+        let mut source = check.start_cluster(plan.stores[0])?;
         check.load(&source)?;
         let is_fast = check.measure(&source)?;
         check.back_up_with_kills(&mut source)?;
         let exported = check.export_checksums(&source)?;
         drop(source);
-        fs::remove_dir_all(folder.join("source"))?;
-        let mut target = check.start_cluster("target", plan.stores[1])?;
+        let mut target = check.start_cluster(plan.stores[1])?;
         check.restore_with_kills(&mut target)?;
         ensure!(check.export_checksums(&target)? == exported, "the exports differ");
         println!("the exports are equal");
@@ -102,29 +103,21 @@ struct BackupCheck<'a> {
 }
 
 impl BackupCheck<'_> {
-    fn start_cluster(&self, name: &str, stores: usize) -> Result<Cluster> {
-        let data_dir = self.folder.join(name);
-        let mut cluster = Cluster::start(self.binary, stores.min(3), &data_dir)?;
-        for number in 3..stores {
-            cluster.stores.push(servers::store(
-                self.binary,
-                &cluster.scheduler,
-                number,
-                &data_dir,
-            )?);
-        }
+    fn start_cluster(&self, stores: usize) -> Result<ProcessCluster> {
+        let mut cluster = servers::cluster(self.binary, stores.min(3), self.folder, "")?;
+        (3..stores).try_for_each(|index| cluster.start(Store(index)))?;
         Ok(cluster)
     }
 
     /// Writes the data, a tenth of it as raw keys. Those come first, because a raw write that times
     /// out in a write stall is not repeated.
-    fn load(&self, cluster: &Cluster) -> Result<()> {
+    fn load(&self, cluster: &ProcessCluster) -> Result<()> {
         let (began, keys) = (Instant::now(), self.plan.mib * 1024 * 1024 / VALUE_SIZE);
         for (workload, keys) in [("scan", keys / 10), ("snapshot-scan", keys - keys / 10)] {
             let flags = format!(
                 "--schedulers {} --timeout 120 --workload {workload} --keys {keys} --value-size \
                  {VALUE_SIZE} --scan-limit 1 --clients 1 --warmup 0 --seconds 1",
-                cluster.scheduler
+                cluster.schedulers()
             );
             servers::bench(self.binary, &flags.split(' ').collect::<Vec<_>>())?;
         }
@@ -132,12 +125,11 @@ impl BackupCheck<'_> {
         Ok(())
     }
 
-    fn measure(&self, cluster: &Cluster) -> Result<bool> {
+    fn measure(&self, cluster: &ProcessCluster) -> Result<bool> {
         let mut create = vec!["backup", "create", &self.location];
         create.extend(self.plan.rate_limit.iter().flat_map(|limit| ["--rate-limit", limit]));
         let began = Instant::now();
-        let during =
-            self.with_transfers(cluster, || cluster.ctl(self.binary, &create).map(drop))?;
+        let during = self.with_transfers(cluster, || cluster.ctl(&create).map(drop))?;
         let took = began.elapsed();
         // Afterwards, when the compactions of the load have had more time, and for as long.
         let without = self.with_transfers(cluster, || {
@@ -149,18 +141,22 @@ impl BackupCheck<'_> {
     }
 
     /// Runs `work` while clients transfer money, and returns their p99 in microseconds.
-    fn with_transfers(&self, cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<f64> {
+    fn with_transfers(
+        &self,
+        cluster: &ProcessCluster,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<f64> {
         let reports = self.folder.join("transfers.jsonl");
-        let bench = Server::spawn(
+        let mut bench = Process::spawn(
             Command::new(self.binary)
                 .args(["bench", "--json", "--workload", "bank", "--clients", "16"])
-                .args(["--schedulers", &cluster.scheduler, "--rate", &self.plan.rate])
+                .args(["--schedulers", &cluster.schedulers(), "--rate", &self.plan.rate])
                 .args(["--accounts", &ACCOUNTS.to_string(), "--seconds", "86400"])
                 .stdout(File::create(&reports)?),
         )?;
         wait_for("the first transfers", || Ok(fs::metadata(&reports)?.len() > 0))?;
         work()?;
-        Command::new("kill").args(["-INT", &bench.id().to_string()]).status()?;
+        bench.send(Signal::INT);
         bench.wait()?;
         let reports = fs::read_to_string(&reports)?;
         let last: Value = serde_json::from_str(reports.lines().last().unwrap_or_default())?;
@@ -168,7 +164,7 @@ impl BackupCheck<'_> {
         last["p99_us"].as_f64().context("no p99")
     }
 
-    fn back_up_with_kills(&self, cluster: &mut Cluster) -> Result<()> {
+    fn back_up_with_kills(&self, cluster: &mut ProcessCluster) -> Result<()> {
         let folders = || Ok(fs::read_dir(&self.location)?.count());
         let create = ["backup", "create", &self.location, "--hold", "24h"];
         let killed = self.start_slowly(cluster, &create)?;
@@ -177,22 +173,22 @@ impl BackupCheck<'_> {
         let [measured] = &self.backups(cluster)?[..] else { bail!("the killed backup is listed") };
         println!("a killed backup does not exist");
         self.sum_accounts(cluster)?;
-        cluster.ctl(self.binary, &["backup", "remove", &self.location, measured])?;
+        cluster.ctl(&["backup", "remove", &self.location, measured])?;
 
         let backup = self.start_slowly(cluster, &create)?;
         wait_for("the first file", || folders().map(|count| count == 2))?;
         self.outlive_kills(cluster, "source", backup)?;
         let increment = ["backup", "create", &self.location, "--incremental"];
-        self.with_transfers(cluster, || cluster.ctl(self.binary, &increment).map(drop))?;
+        self.with_transfers(cluster, || cluster.ctl(&increment).map(drop))?;
         // The state that the exports are compared with.
-        cluster.ctl(self.binary, &increment)?;
-        print!("{}", cluster.ctl(self.binary, &["backup", "verify", &self.location])?);
+        cluster.ctl(&increment)?;
+        print!("{}", cluster.ctl(&["backup", "verify", &self.location])?);
         Ok(())
     }
 
-    fn restore_with_kills(&self, cluster: &mut Cluster) -> Result<()> {
-        let unfinished = |cluster: &Cluster| -> Result<Value> {
-            let shown = cluster.ctl(self.binary, &["cluster", "--json"])?;
+    fn restore_with_kills(&self, cluster: &mut ProcessCluster) -> Result<()> {
+        let unfinished = |cluster: &ProcessCluster| -> Result<Value> {
+            let shown = cluster.ctl(&["cluster", "--json"])?;
             Ok(serde_json::from_str::<Value>(&shown)?["unfinished_restore"].take())
         };
         let restore = ["restore", &self.location];
@@ -210,30 +206,35 @@ impl BackupCheck<'_> {
     }
 
     /// Starts a backup or a restore that takes long enough to be interrupted.
-    fn start_slowly(&self, cluster: &Cluster, arguments: &[&str]) -> Result<Server> {
+    fn start_slowly(&self, cluster: &ProcessCluster, arguments: &[&str]) -> Result<Process> {
         let limit = format!("{}KiB", self.plan.mib * 1024 / KILLED_SECONDS);
-        Server::spawn(cluster.ctl_command(self.binary, arguments).args(["--rate-limit", &limit]))
+        Process::spawn(cluster.ctl_command(arguments).args(["--rate-limit", &limit]))
     }
 
     /// Kills and restarts a store and the scheduler, and waits for the success of `command`.
-    fn outlive_kills(&self, cluster: &mut Cluster, name: &str, mut command: Server) -> Result<()> {
-        let (began, data_dir) = (Instant::now(), self.folder.join(name));
-        drop(cluster.stores.remove(0));
+    fn outlive_kills(
+        &self,
+        cluster: &mut ProcessCluster,
+        name: &str,
+        mut command: Process,
+    ) -> Result<()> {
+        let began = Instant::now();
+        cluster.kill(Store(0))?;
         thread::sleep(Duration::from_secs(1));
-        cluster.stores.insert(0, servers::store(self.binary, &cluster.scheduler, 0, &data_dir)?);
-        ensure!(command.is_running()?, "the command has ended before the last kill");
-        cluster.restart_scheduler(self.binary, &data_dir)?;
-        ensure!(command.succeeds()?, "the command has failed after the kills");
+        cluster.start(Store(0))?;
+        ensure!(command.is_running(), "the command has ended before the last kill");
+        cluster.kill(Member(0))?;
+        cluster.start(Member(0))?;
+        ensure!(command.wait()?.success(), "the command has failed after the kills");
         println!("outlived a store and the scheduler of the {name}; {:.0?}", began.elapsed());
         Ok(())
     }
 
     /// Returns checksum and size of the exports of the transactional and of the raw keys.
-    fn export_checksums(&self, cluster: &Cluster) -> Result<Vec<String>> {
+    fn export_checksums(&self, cluster: &ProcessCluster) -> Result<Vec<String>> {
         let checksum = |kind| {
             let arguments = ["export", "-", "--format", "csv", "--hex", kind];
-            let mut export =
-                cluster.ctl_command(self.binary, &arguments).stdout(Stdio::piped()).spawn()?;
+            let mut export = cluster.ctl_command(&arguments).stdout(Stdio::piped()).spawn()?;
             let rows = export.stdout.take().context("the output is piped")?;
             let summed = Command::new("cksum").stdin(rows).output()?;
             ensure!(export.wait()?.success() && summed.status.success(), "an export has failed");
@@ -245,14 +246,14 @@ impl BackupCheck<'_> {
     }
 
     /// Restores the accounts of every backup under another prefix, and checks their total.
-    fn sum_accounts(&self, cluster: &Cluster) -> Result<()> {
+    fn sum_accounts(&self, cluster: &ProcessCluster) -> Result<()> {
         for name in self.backups(cluster)? {
             let restore = ["restore", &self.location, &name, "--prefix", "b", "--to-prefix", &name];
-            cluster.ctl(self.binary, &restore)?;
+            cluster.ctl(&restore)?;
             let prefix: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
             let scan = ["txn", "scan", "--hex", "--prefix", &prefix, "--limit", "100000"];
             let mut total = 0_u64;
-            for line in cluster.ctl(self.binary, &scan)?.lines() {
+            for line in cluster.ctl(&scan)?.lines() {
                 let balance = line.split_once('\t').and_then(|(_, value)| value.get(..16));
                 total =
                     total.wrapping_add(u64::from_str_radix(balance.context("no balance")?, 16)?);
@@ -264,8 +265,8 @@ impl BackupCheck<'_> {
     }
 
     /// Returns the names of the complete backups.
-    fn backups(&self, cluster: &Cluster) -> Result<Vec<String>> {
-        let listed = cluster.ctl(self.binary, &["backup", "list", &self.location, "--json"])?;
+    fn backups(&self, cluster: &ProcessCluster) -> Result<Vec<String>> {
+        let listed = cluster.ctl(&["backup", "list", &self.location, "--json"])?;
         let name = |line| {
             Ok(serde_json::from_str::<Value>(line)?["name"].as_str().context("no name")?.to_owned())
         };

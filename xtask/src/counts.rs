@@ -24,9 +24,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::Process;
 use serde_json::Value;
 
-use crate::servers::{self, Cluster, Server};
+use crate::servers;
 use crate::{ci, dist};
 
 /// Tolerated excess of an instruction count over its limit: compilers differ.
@@ -258,16 +260,14 @@ fn cost(profile: &str) -> Result<Cost> {
 /// System calls or syncs of a put, on a store of its own.
 #[expect(clippy::disallowed_methods, reason = "strace does not say when it has attached")]
 fn live(binary: &Path, folder: &Path, clients: u32, counted: Live) -> Result<f64> {
-    let folder = folder.join(format!("{}-{clients}", counted.name()));
-    if counted == Live::Syncs {
-        servers::slow_syncs(&folder)?;
-    }
-    let mut cluster = Cluster::start(binary, 1, &folder)?;
+    let config = servers::sync_config(counted == Live::Syncs);
+    let mut cluster = servers::cluster(binary, 1, folder, &config)?;
+    let schedulers = cluster.schedulers();
 
     let put = |seconds: &str| -> Result<f64> {
         // The keys that are read back at the end are counted too, so few keys are written often.
         let (keys, clients) = (clients.max(64).to_string(), clients.to_string());
-        let work = ["--workload", "raw-put", "--warmup", "0", "--schedulers", &cluster.scheduler];
+        let work = ["--workload", "raw-put", "--warmup", "0", "--schedulers", &schedulers];
         let load = ["--keys", &keys, "--clients", &clients, "--seconds", seconds];
         let last = servers::bench(binary, &[&work[..], &load].concat())?;
         last["operations"].as_f64().context("no `operations`")
@@ -275,18 +275,18 @@ fn live(binary: &Path, folder: &Path, clients: u32, counted: Live) -> Result<f64
     // A first put takes all costs that arise only once.
     put("1")?;
     if counted == Live::Syncs {
-        let stores = cluster.ctl(binary, &["--json", "store", "list"])?;
+        let stores = cluster.ctl(&["--json", "store", "list"])?;
         let store: Value = serde_json::from_str(stores.trim())?;
         let status = store["status_address"].as_str().context("no `status_address`")?;
         let before = syncs(status)?;
         let puts = put(SECONDS)?;
         return Ok((syncs(status)? - before) as f64 / puts);
     }
-    let store = cluster.stores.pop().context("there is one")?;
-    let summary = folder.join("strace");
+    let store = cluster.take(Store(0))?;
+    let summary = folder.join(format!("strace-{clients}"));
     let mut command = Command::new("strace");
     command.args(["-f", "-c", "-o"]).arg(&summary).args(["-p", &store.id().to_string()]);
-    let strace = Server::spawn(command.stderr(Stdio::null()))?;
+    let mut strace = Process::spawn(command.stderr(Stdio::null()))?;
     std::thread::sleep(ATTACH);
     let puts = put(SECONDS)?;
     // It prints when the store has ended.

@@ -12,9 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 
-use crate::servers::{self, Cluster};
+use crate::servers;
 use crate::{compat, dist};
 
 /// Milliseconds after which the peers on a silent store are replaced: the least there is.
@@ -60,31 +62,31 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 
 #[expect(clippy::disallowed_methods, reason = "it is timed")]
 fn play(binary: &Path, client: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    servers::configure_stores(data_dir, SMALL_REGIONS)?;
-    let mut cluster = Cluster::start_with(binary, 3, data_dir, Some(DOWN_MS))?;
+    let config = format!("[scheduler]\nstore-down-ms = {DOWN_MS}\n[store]\n{SMALL_REGIONS}");
+    let mut cluster = servers::cluster(binary, 3, data_dir, &config)?;
     let started = Instant::now();
     let told = |what: &str| println!("{:7.1} s  {what}", started.elapsed().as_secs_f64());
     told(&format!("writing {} keys of {} bytes", plan.keys, plan.value_bytes));
-    fill(client, &cluster.scheduler.clone(), "write", plan, |percent| {
+    fill(client, &cluster.schedulers(), "write", plan, |percent| {
         if percent == 33 {
-            drop(cluster.stores.remove(1));
-            cluster.stores.push(servers::store(binary, &cluster.scheduler, 3, data_dir)?);
+            cluster.kill(Store(1))?;
+            cluster.start(Store(3))?;
             told("a store is killed, and an empty one comes");
         }
         if percent == 66 {
             // Regions that have another operator are left out.
-            let _ = ctl(binary, &cluster, &["region", "scatter"])?;
+            let _ = ctl(&cluster, &["region", "scatter"])?;
             told("the regions are scattered");
         }
         Ok(())
     })?;
-    told(&format!("written: {} regions", regions(binary, &cluster)?));
-    fill(client, &cluster.scheduler, "check", plan, |_| Ok(()))?;
+    told(&format!("written: {} regions", regions(&cluster)?));
+    fill(client, &cluster.schedulers(), "check", plan, |_| Ok(()))?;
     told("every key is as it was written");
     for _ in 0..LOOKS_MAX {
-        match ctl(binary, &cluster, &["region", "check"])? {
+        match ctl(&cluster, &["region", "check"])? {
             Some(0) => {
-                told(&format!("all replicas of {} regions agree", regions(binary, &cluster)?));
+                told(&format!("all replicas of {} regions agree", regions(&cluster)?));
                 return Ok(());
             }
             // Some could not be compared, because the new store is still being filled.
@@ -123,9 +125,9 @@ fn fill(
 }
 
 /// Counts the regions; an error when a key belongs to none of them or to two.
-fn regions(binary: &Path, cluster: &Cluster) -> Result<usize> {
-    let listed = cluster.ctl(binary, &["--json", "region", "list", "--limit", "1000000"])?;
-    let regions = listed.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+fn regions(cluster: &ProcessCluster) -> Result<usize> {
+    let listed = cluster.ctl(&["--json", "region", "list", "--limit", "1000000"])?;
+    let regions = servers::objects(&listed)?;
     // A bound that is no text has another name.
     let bound = |region: &Value, name: &str| {
         let text = region.get(name).or_else(|| region.get(format!("{name}_hex")));
@@ -143,8 +145,8 @@ fn regions(binary: &Path, cluster: &Cluster) -> Result<usize> {
 }
 
 /// The exit status of a command.
-fn ctl(binary: &Path, cluster: &Cluster, arguments: &[&str]) -> Result<Option<i32>> {
-    let mut command = cluster.ctl_command(binary, arguments);
+fn ctl(cluster: &ProcessCluster, arguments: &[&str]) -> Result<Option<i32>> {
+    let mut command = cluster.ctl_command(arguments);
     Ok(command.stdout(Stdio::null()).stderr(Stdio::null()).status()?.code())
 }
 

@@ -15,9 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::{Process, ProcessCluster, READY, START_TIMEOUT};
 
 use crate::dist;
-use crate::servers::{self, Cluster, Server};
+use crate::servers;
 
 /// Rows of the table: workload, wire, clients. etcd has one wire; its figures stand beside both.
 const ROWS: [(&str, &str, u32); 14] = [
@@ -119,14 +120,14 @@ struct Figures {
 type Measured = BTreeMap<(usize, &'static str), Vec<Figures>>;
 
 fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Measured> {
-    let kiva = Cluster::start(binary, plan.replicas, data_dir)?;
-    let start = |binary| Cluster::start(binary, plan.replicas, &data_dir.join("baseline"));
+    let kiva = servers::cluster(binary, plan.replicas, data_dir, "")?;
+    let start = |binary| servers::cluster(binary, plan.replicas, data_dir, "");
     let baseline = plan.baseline.as_deref().map(start).transpose()?;
     let mut echo = Command::new(binary);
     echo.args(["echo", "--addr", "127.0.0.1:0"]);
-    let (_echo, echo) = Server::ready(echo)?;
+    let echo = Process::start(&mut echo, READY, START_TIMEOUT, None)?;
     let etcd = plan.etcd.as_deref();
-    let etcd = etcd.map(|path| Server::etcd(path, &[], plan.replicas, data_dir)).transpose()?;
+    let etcd = etcd.map(|path| servers::etcd(path, &[], plan.replicas, data_dir)).transpose()?;
 
     let mut measured = Measured::new();
     for round in 0..plan.rounds {
@@ -134,12 +135,13 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Measured> {
             let bench = |target: &'static str, wire: &str, address: &[&str]| {
                 bench(binary, plan, (workload, wire, clients), target, address)
             };
-            let mut row = vec![("kiva", bench("kiva", wire, &["--schedulers", &kiva.scheduler])?)];
-            if let Some(Cluster { scheduler, .. }) = &baseline {
+            let mut row =
+                vec![("kiva", bench("kiva", wire, &["--schedulers", &kiva.schedulers()])?)];
+            if let Some(scheduler) = &baseline.as_ref().map(ProcessCluster::schedulers) {
                 row.push(("baseline", bench("kiva", wire, &["--schedulers", scheduler])?));
             }
             if (workload, wire) == ("raw-get", "unary") {
-                row.push(("echo", bench("echo", wire, &["--endpoints", &echo])?));
+                row.push(("echo", bench("echo", wire, &["--endpoints", &echo.address])?));
             }
             if let (Some((_, etcd)), true) = (&etcd, workload != "txn-commit") {
                 row.push(("etcd", bench("etcd", "unary", &["--endpoints", etcd])?));

@@ -8,9 +8,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::ClusterNode::Store;
 
 use crate::dist;
-use crate::servers::{self, Cluster};
+use crate::servers;
 
 /// Number of clients; together they write half a gigabyte at a time.
 const CLIENTS: &str = "512";
@@ -66,16 +67,14 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Vec<f64>> {
     for connections in &plan.connections {
         let connections = connections.to_string();
         for wire in ["batch", "unary"] {
-            let folder = data_dir.join(format!("{connections}-{wire}"));
             // That writes are slow is no news here.
-            let settings = format!("memory-bytes = {}\nslow-query-ms = 60000", budget << 20);
-            servers::configure_stores(&folder, &settings)?;
-            let cluster = Cluster::start(binary, 1, &folder)?;
+            let config = format!("[store]\nmemory-bytes = {}\nslow-query-ms = 60000", budget << 20);
+            let cluster = servers::cluster(binary, 1, data_dir, &config)?;
             let load = ["--clients", CLIENTS, "--value-size", VALUE_SIZE, "--keys", KEYS];
-            let way = ["--schedulers", &cluster.scheduler, "--wire", wire, "--seconds", "8"];
+            let way = ["--schedulers", &cluster.schedulers(), "--wire", wire, "--seconds", "8"];
             let over = ["--connections", &connections];
             servers::bench(binary, &[&load[..], &way, &over].concat())?;
-            peaks.push(cluster.stores[0].memory("VmHWM")?);
+            peaks.push(cluster.process(Store(0)).memory("VmHWM")?);
         }
         let [.., streams, calls] = &peaks[..] else { bail!("two were measured") };
         println!("| {connections} | {streams:.0} MiB | {calls:.0} MiB |");

@@ -13,10 +13,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::{Process, ProcessCluster};
 use serde_json::Value;
 
 use crate::dist;
-use crate::servers::{self, Cluster, SYNC_US, Server};
+use crate::servers::{self, SYNC_US};
 
 /// Keys that one command cuts at.
 const CUTS_AT_ONCE: usize = 1_000;
@@ -82,7 +84,7 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
         println!("\nthree stores, one killed\n");
         println!("| regions | led by it | half of them led again after | all after |");
         println!("|---:|---:|---:|---:|");
-        bereaved(binary, plan.replicated, &data_dir.join("three"))?;
+        bereaved(binary, plan.replicated, data_dir)?;
     }
     if !plan.busy.is_empty() {
         for is_slow in [true, false] {
@@ -105,19 +107,15 @@ fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Resu
     println!("|---:|---:|---:|");
     let mut clusters = Vec::new();
     for count in counts {
-        let folder = data_dir.join(format!("busy-{count}-{is_slow}"));
-        if is_slow {
-            servers::slow_syncs(&folder)?;
-        }
-        let cluster = Cluster::start(binary, 1, &folder)?;
+        let cluster = servers::cluster(binary, 1, data_dir, &servers::sync_config(is_slow))?;
         write(&cluster, binary)?;
-        let first = cluster.ctl(binary, &["--json", "raw", "scan", "--limit", "1"])?;
+        let first = cluster.ctl(&["--json", "raw", "scan", "--limit", "1"])?;
         let first: Value = serde_json::from_str(first.lines().next().context("no key")?)?;
         // A prefix and nine digits.
         let first = first["key"].as_str().context("a key is text")?;
         let prefix = &first[..first.len() - 9];
         let keys = (1..*count).map(|cut| format!("{prefix}{:09}", cut * KEYS / count));
-        cut(&cluster, binary, keys)?;
+        cut(&cluster, keys)?;
         clusters.push((cluster, Vec::new()));
     }
     for _ in 0..TURNS {
@@ -137,10 +135,10 @@ fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Resu
 }
 
 /// Writes for some seconds. How many writes were answered in one.
-fn write(cluster: &Cluster, binary: &Path) -> Result<f64> {
+fn write(cluster: &ProcessCluster, binary: &Path) -> Result<f64> {
     let (clients, keys) = (CLIENTS.to_string(), KEYS.to_string());
     let load = ["--clients", &clients, "--keys", &keys, "--warmup", "1", "--seconds", "4"];
-    let wire = ["--schedulers", &cluster.scheduler, "--wire", "batch"];
+    let wire = ["--schedulers", &cluster.schedulers(), "--wire", "batch"];
     let last = servers::bench(binary, &[&wire[..], &load].concat())?;
     last["per_second"].as_f64().context("no rate")
 }
@@ -148,17 +146,17 @@ fn write(cluster: &Cluster, binary: &Path) -> Result<f64> {
 /// A row for one store with so many regions.
 #[expect(clippy::disallowed_methods, reason = "it is timed")]
 fn alone(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
-    let mut cluster = Cluster::start(binary, 1, data_dir)?;
-    let before = cluster.stores[0].memory("VmRSS")?;
-    cut(&cluster, binary, (1..count).map(key))?;
-    come_to_rest(&cluster.stores)?;
-    let after = cluster.stores[0].memory("VmRSS")?;
-    let processor = processor(&cluster.stores[0], WATCHED)?;
-    drop(cluster.stores.pop());
+    let mut cluster = servers::cluster(binary, 1, data_dir, "")?;
+    let before = cluster.process(Store(0)).memory("VmRSS")?;
+    cut(&cluster, (1..count).map(key))?;
+    come_to_rest(&cluster)?;
+    let after = cluster.process(Store(0)).memory("VmRSS")?;
+    let processor = processor(cluster.process(Store(0)), WATCHED)?;
+    cluster.kill(Store(0))?;
     let started = Instant::now();
-    cluster.stores.push(servers::store(binary, &cluster.scheduler, 0, data_dir)?);
+    cluster.start(Store(0))?;
     let ready = started.elapsed();
-    cluster.ctl(binary, &["raw", "put", &key(count / 2), "value"])?;
+    cluster.ctl(&["raw", "put", &key(count / 2), "value"])?;
     let written = started.elapsed();
     let per_region = (after - before) * 1024.0 / count as f64;
     println!(
@@ -172,24 +170,20 @@ fn alone(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
 /// A row for three stores of which one goes.
 #[expect(clippy::disallowed_methods, reason = "leaders come when they are elected")]
 fn bereaved(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
-    let mut cluster = Cluster::start(binary, 3, data_dir)?;
-    cut(&cluster, binary, (1..count).map(key))?;
-    come_to_rest(&cluster.stores)?;
+    let mut cluster = servers::cluster(binary, 3, data_dir, "")?;
+    cut(&cluster, (1..count).map(key))?;
+    come_to_rest(&cluster)?;
     // Ids are given out as stores join, and the first one leads all.
-    let stores = cluster.ctl(binary, &["--json", "store", "list"])?;
-    let ids = stores.lines().map(|line| Ok(serde_json::from_str::<Value>(line)?["id"].as_u64()));
-    let first = ids.collect::<Result<Vec<_>>>()?.into_iter().flatten().min();
-    let led = |cluster: &Cluster| -> Result<usize> {
+    let stores = cluster.ctl(&["--json", "store", "list"])?;
+    let first = servers::objects(&stores)?.iter().filter_map(|store| store["id"].as_u64()).min();
+    let led = |cluster: &ProcessCluster| -> Result<usize> {
         let all = ["--json", "region", "list", "--limit", "1000000"];
-        let regions = cluster.ctl(binary, &all)?;
-        let leader = |line: &str| -> Result<Option<u64>> {
-            Ok(serde_json::from_str::<Value>(line)?["leader"]["store"].as_u64())
-        };
-        let leaders = regions.lines().map(leader).collect::<Result<Vec<_>>>()?;
-        Ok(leaders.iter().filter(|store| store.is_none() || **store == first).count())
+        let regions = servers::objects(&cluster.ctl(&all)?)?;
+        let leaders = regions.iter().map(|region| region["leader"]["store"].as_u64());
+        Ok(leaders.filter(|store| store.is_none() || *store == first).count())
     };
     let all = led(&cluster)?;
-    drop(cluster.stores.remove(0));
+    cluster.kill(Store(0))?;
     let died = Instant::now();
     let mut half = None;
     loop {
@@ -212,18 +206,19 @@ fn key(number: usize) -> String {
     format!("k{number:07}")
 }
 
-fn cut(cluster: &Cluster, binary: &Path, keys: impl Iterator<Item = String>) -> Result<()> {
+fn cut(cluster: &ProcessCluster, keys: impl Iterator<Item = String>) -> Result<()> {
     for keys in keys.collect::<Vec<_>>().chunks(CUTS_AT_ONCE) {
         let keys = keys.iter().map(String::as_str);
-        cluster.ctl(binary, &["region", "split"].into_iter().chain(keys).collect::<Vec<_>>())?;
+        cluster.ctl(&["region", "split"].into_iter().chain(keys).collect::<Vec<_>>())?;
     }
     Ok(())
 }
 
 /// Returns when no store does much any more.
-fn come_to_rest(stores: &[Server]) -> Result<()> {
+fn come_to_rest(cluster: &ProcessCluster) -> Result<()> {
     for _ in 0..LOOKS_MAX {
-        let busy = stores.iter().map(|store| processor(store, 5)).collect::<Result<Vec<_>>>()?;
+        let stores = (0..cluster.store_count()).map(|index| cluster.process(Store(index)));
+        let busy = stores.map(|store| processor(store, 5)).collect::<Result<Vec<_>>>()?;
         if busy.iter().all(|percent| *percent < 10.0) {
             return Ok(());
         }
@@ -233,7 +228,7 @@ fn come_to_rest(stores: &[Server]) -> Result<()> {
 
 /// Measures the use of one processor by a process over so many seconds, in percent.
 #[expect(clippy::disallowed_methods, reason = "what is measured takes that long")]
-fn processor(server: &Server, seconds: u32) -> Result<f64> {
+fn processor(server: &Process, seconds: u32) -> Result<f64> {
     let before = server.processor_time()?;
     thread::sleep(Duration::from_secs(seconds.into()));
     Ok((server.processor_time()? - before).as_secs_f64() * 100.0 / f64::from(seconds))

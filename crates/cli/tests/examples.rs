@@ -6,60 +6,30 @@
 //! cargo build --workspace --examples && cargo test --workspace --test examples
 //! ```
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use kiva_launcher::{ClusterNode, ProcessCluster, output};
 
-/// Running `kiva playground`, stopped on drop.
-struct Playground {
-    child: Child,
-    address: String,
+fn start(api_version: &str) -> ProcessCluster {
+    let mut cluster = ProcessCluster::new(env!("CARGO_BIN_EXE_kiva")).expect("a directory");
+    cluster.flags.push(format!("--api-version={api_version}"));
+    cluster.start(ClusterNode::Playground).expect("the playground starts");
+    cluster
 }
 
-impl Playground {
-    fn start(api_version: &str) -> Self {
-        let free = ["--port", "0", "--store-port", "0", "--status-port", "0"];
-        let mut child = Command::new(env!("CARGO_BIN_EXE_kiva"))
-            .args(["playground", "--api-version", api_version])
-            .args(free)
-            .env("RUST_LOG", "error")
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the binary was built");
-        let mut line = String::new();
-        let stdout = child.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut line).expect("a line of output");
-        let address = line.strip_prefix("ready ").unwrap_or_default().trim_end().to_owned();
-        Self { child, address }
-    }
-
-    /// Runs an example and returns its output.
-    fn run(&self, example: &str) -> String {
-        assert!(!self.address.is_empty(), "the playground did not start");
-        let built = Path::new(env!("CARGO_BIN_EXE_kiva")).with_file_name("examples").join(example);
-        assert!(built.exists(), "{example} is not built: `cargo build --workspace --examples`");
-        let output = Command::new(built).arg(&self.address).output().expect("it can be executed");
-        assert!(output.status.success(), "{example}: {output:?}");
-        String::from_utf8(output.stdout).expect("it prints text")
-    }
-}
-
-impl Drop for Playground {
-    fn drop(&mut self) {
-        // The process may have exited already. SIGTERM lets it remove its data.
-        let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
-        let _ = self.child.wait();
-    }
+/// Runs an example and returns its output.
+fn run(cluster: &ProcessCluster, example: &str) -> String {
+    let built = cluster.binary.with_file_name("examples").join(example);
+    assert!(built.exists(), "{example} is not built: `cargo build --workspace --examples`");
+    output(Command::new(built).arg(cluster.schedulers())).expect("the example succeeds")
 }
 
 #[test]
 fn transaction_examples_run() {
-    let playground = Playground::start("1");
+    let playground = start("1");
     // A second run must not be affected by the data of the first one.
     for _ in 0..2 {
-        assert_eq!(playground.run("transfer"), "ann has 80, bob has 120\n");
+        assert_eq!(run(&playground, "transfer"), "ann has 80, bob has 120\n");
         let expected = "\
 in the morning:
   fruit/apples = 3
@@ -69,13 +39,13 @@ in the evening:
   fruit/apples = 1
   fruit/plums = 2
 ";
-        assert_eq!(playground.run("moments"), expected);
+        assert_eq!(run(&playground, "moments"), expected);
     }
 }
 
 #[test]
 fn the_raw_example_runs() {
-    let playground = Playground::start("2");
+    let playground = start("2");
     for _ in 0..2 {
         let expected = "\
 ann has the job
@@ -83,6 +53,6 @@ bob has to wait for ann
 ann gives it up within 60 s
 bob has the job
 ";
-        assert_eq!(playground.run("claim"), expected);
+        assert_eq!(run(&playground, "claim"), expected);
     }
 }

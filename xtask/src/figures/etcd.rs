@@ -5,11 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kiva_launcher::Process;
 use serde_json::Value;
 
 use super::heartbeats::{self, http_get};
 use super::{Plan, median, spread, time};
-use crate::servers::{self, Cluster, RunningBench, Server};
+use crate::servers::{self, RunningBench};
 
 /// Name and flags of the rows with a closed loop. Each seed has keys of its own. Reads come first,
 /// before the writes have left work in the background.
@@ -28,7 +29,7 @@ const LARGE: &str = "--keys 655360 --value-size 16384";
 /// Members behind etcd's API, with the client for them.
 struct Members<'a> {
     client: &'a Path,
-    servers: Vec<Server>,
+    servers: Vec<Process>,
     endpoints: String,
 }
 
@@ -48,7 +49,7 @@ impl<'a> Members<'a> {
         at: &Path,
     ) -> Result<Self> {
         let flags: Vec<_> = flags.split_whitespace().collect();
-        let (servers, endpoints) = Server::etcd(server, &flags, count, at)?;
+        let (servers, endpoints) = servers::etcd(server, &flags, count, at)?;
         let mut members = Self { client, servers, endpoints };
         // A read waits for the election. A single client uses the first member: the leader.
         members.bench("--workload raw-get --clients 1 --keys 1 --warmup 0", 1)?;
@@ -78,7 +79,7 @@ impl<'a> Members<'a> {
     /// Runs 1,000 watches on the keys of 1,000 writes a second. An operation is an event.
     #[expect(clippy::disallowed_methods, reason = "what is measured takes that long")]
     fn watch(&self, seconds: u32) -> Result<Cost> {
-        let used = || self.servers.iter().map(Server::processor_time).sum::<Result<Duration>>();
+        let used = || self.servers.iter().map(Process::processor_time).sum::<Result<Duration>>();
         let writes = "--workload raw-put --seed 5 --keys 1000 --rate 1000 --warmup 0";
         let writer = self.start_bench(writes, seconds + 4)?;
         let watchers = self.start_bench("--workload watch --seed 5 --clients 1000", seconds)?;
@@ -168,14 +169,15 @@ pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
 /// Times timestamps and heartbeats while clients list, watch and write: on the scheduler, and on
 /// another process, which takes the same share of the machine.
 pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    let cluster = Cluster::start(binary, 1, data_dir)?;
+    let cluster = servers::cluster(binary, 1, data_dir, "")?;
     let both = [
-        Members { client: binary, servers: Vec::new(), endpoints: cluster.scheduler.clone() },
+        Members { client: binary, servers: Vec::new(), endpoints: cluster.schedulers() },
         Members::start(binary, binary, "etcd", 1, data_dir)?,
     ];
     let tso = format!(
         "--schedulers {} --workload tso --clients 1 --warmup 2 --seconds {}",
-        cluster.scheduler, plan.seconds
+        cluster.schedulers(),
+        plan.seconds
     );
     let under_load = |loaded: &Members<'_>| {
         loaded.bench(LIST, 1)?;
@@ -183,7 +185,7 @@ pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<
         let loads = loads.map(|(flags, more)| loaded.start_bench(flags, 2 * plan.seconds + more));
         let report = servers::bench(binary, &Vec::from_iter(tso.split(' ')))?;
         let time = Duration::from_secs(plan.seconds.into());
-        let heartbeats = heartbeats::measure(&cluster.scheduler, time)?;
+        let heartbeats = heartbeats::measure(&cluster.schedulers(), time)?;
         loads.into_iter().try_for_each(|load| load?.reports().map(drop))?;
         Ok([[report], [heartbeats]])
     };

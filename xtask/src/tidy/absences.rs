@@ -30,7 +30,7 @@ const ABSENCES: [Absence; 8] = [
             "Runtime::new",
             "runtime::Builder",
         ],
-        may: |source| is_in(source, &["runtime"]),
+        may: |source| is_in(source, &["runtime"]) || is_crate(source, &["launcher"]),
         wrong: "only `runtime` modules start threads, tasks and runtimes",
         instead: "write a loop with `handle`, and let the crate's `runtime` module drive it",
     },
@@ -47,7 +47,7 @@ const ABSENCES: [Absence; 8] = [
         may: |source| {
             is_in(source, &["runtime"])
                 || source.path == "crates/server-rpc/src/clock.rs"
-                || is_crate(source, &["cli", "bench", "dump"])
+                || is_crate(source, &["cli", "bench", "dump", "launcher"])
                 || source.path.starts_with("xtask/src/")
         },
         wrong: "time and randomness are not ours to take: two runs of one seed would differ",
@@ -85,7 +85,7 @@ const ABSENCES: [Absence; 8] = [
     Absence {
         words: &["println!", "eprintln!", "print!", "eprint!"],
         may: |source| {
-            is_crate(source, &["cli"])
+            is_crate(source, &["cli", "launcher"])
                 || source.path.starts_with("xtask/")
                 || source.path.ends_with("/build.rs")
                 || is_in(source, &["bin"])

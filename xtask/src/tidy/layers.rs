@@ -23,6 +23,7 @@ const TABLE: &[Row] = &[
     row("metrics", ""),
     row("net", ""),
     row("raft", ""),
+    row("launcher", ""),
     row("auth", "base"),
     row("status", "base"),
     row("api", "base proto"),

@@ -10,7 +10,7 @@ use kiva_client::KvPair;
 use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
-use kiva_console::range::{RangeArgs};
+use kiva_console::range::RangeArgs;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 /// Flags for a scan.

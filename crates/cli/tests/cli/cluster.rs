@@ -33,9 +33,13 @@ impl TestDir {
     }
 
     pub(crate) fn scheduler(&self, name: &str) -> Server {
+        self.scheduler_with(name, &[])
+    }
+
+    pub(crate) fn scheduler_with(&self, name: &str, flags: &[&str]) -> Server {
         let address = ["--addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"];
         let named = ["scheduler", "--name", name, "--data-dir", &self.path(name)];
-        Server::start(&[&named[..], &address].concat())
+        Server::start(&[&named[..], &address, flags].concat())
     }
 
     fn store_args(&self, name: &str, scheduler: &Server) -> Vec<String> {

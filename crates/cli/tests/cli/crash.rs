@@ -12,6 +12,7 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::cluster::TestDir;
 use crate::process::{Server, StoppedServer};
 
 /// Number of writers. Half of them use transactions.
@@ -146,18 +147,10 @@ fn merge_states(states: &mut KeyStates, later: KeyStates) {
 
 #[tokio::test]
 async fn a_killed_store_keeps_every_acknowledged_write() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    let addresses = ["--addr", "127.0.0.1:0"];
-    let args = ["scheduler", "--name", "one", "--data-dir", &path("scheduler")];
-    let peers = ["--peer-addr", "127.0.0.1:0"];
-    let scheduler = Server::start(&[&args[..], &addresses, &peers].concat());
-    let (store_path, mut states) = (path("store"), KeyStates::new());
-    let start = || {
-        let args = ["store", "--data-dir", &store_path, "--schedulers", &scheduler.address];
-        let statuses = ["--status-addr", "127.0.0.1:0"];
-        Server::start(&[&args[..], &addresses, &statuses].concat())
-    };
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let mut states = KeyStates::new();
+    let start = || dir.store("store", &scheduler);
     for round in 1..=rounds() {
         let store = start();
         verify(&scheduler.address, &mut states, round).await;

@@ -8,7 +8,6 @@
 mod cases;
 mod client;
 
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
@@ -79,7 +78,7 @@ impl CappedCluster {
             let args = args.iter().copied().chain(["--addr=127.0.0.1:0"]).chain(tls);
             Server::start_after(&shell, &args.collect::<Vec<_>>())
         };
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let free = kiva_launcher::free_address();
         let data = path("scheduler");
         let scheduler =
             start(&["scheduler", "--name=one", "--peer-addr", &free, "--data-dir", &data]);

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use kiva_launcher::{Process, free_address};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -52,27 +53,11 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
     samples
 }
 
-fn free_address() -> String {
-    let bound = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-    bound.expect("a free port").to_string()
-}
-
-/// Server that need not become ready. Killed on drop.
-struct Starting(Child);
-
-impl Starting {
-    fn spawn(line: &str) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_kiva"));
-        command.args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("the binary"))
-    }
-}
-
-impl Drop for Starting {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a server that need not become ready.
+fn spawn(line: &str) -> Process {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kiva"));
+    command.args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
+    Process::spawn(&mut command).expect("the binary")
 }
 
 /// Waits until `/readyz` fails with a line that begins so, and checks that the server is alive.
@@ -135,14 +120,14 @@ fn servers_answer_for_themselves_while_others_are_missing() {
     let directory = directory.path().display();
     let [a, b, peer_a, peer_b, status] = [(); 5].map(|()| free_address());
     let member = |name, address, peer| {
-        Starting::spawn(&format!(
+        spawn(&format!(
             "scheduler --name {name} --data-dir {directory}/{name} --addr {address} --peer-addr \
              {peer} --initial-cluster a={peer_a},b={peer_b}"
         ))
     };
     let first = member("a", &a, &peer_a);
     is_alive_but_not_ready(&a, "[-]started failed: the member waits for the others");
-    let _store = Starting::spawn(&format!(
+    let _store = spawn(&format!(
         "store --data-dir {directory}/store --schedulers {a} --addr 127.0.0.1:0 --status-addr \
          {status} --advertise-status-addr store.example:80"
     ));

@@ -1,28 +1,18 @@
 //! Server processes that end with their test.
-#![expect(clippy::disallowed_methods, reason = "a thread reads the output of a process")]
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::fs;
+use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::time::Duration;
-use std::{fs, thread};
+use std::process::{ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 
-use rustix::process::{Pid, Signal, kill_process};
+use kiva_launcher::{Process, ProcessLog, READY, START_TIMEOUT, Signal};
 use tempfile::TempDir;
-
-/// Timeout for the start of a server.
-const START_MAX: Duration = Duration::from_secs(120);
 
 /// Running server. Killed on drop.
 pub(crate) struct Server {
-    child: Child,
-    /// Address from its ready line.
-    pub(crate) address: String,
-    stdout: BufReader<ChildStdout>,
-    errors: Option<thread::JoinHandle<String>>,
-    /// Log so far, and the signal of a new line.
-    log: Arc<(Mutex<String>, Condvar)>,
+    process: Process,
+    log: Arc<ProcessLog>,
     /// Temporary directory of the process, which a killed process cannot remove itself.
     temporary: TempDir,
 }
@@ -30,7 +20,7 @@ pub(crate) struct Server {
 impl Server {
     /// Starts `kiva` with these arguments and waits for its ready line.
     pub(crate) fn start(args: &[&str]) -> Self {
-        Self::start_until(args, "ready ")
+        Self::start_until(args, READY)
     }
 
     /// Starts `kiva` and waits for a first line that begins with `mark`.
@@ -43,56 +33,15 @@ impl Server {
         let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());
         let mut shell = Command::new("sh");
         shell.args(["-ec", &format!(r#"{script}; exec "$@""#), "sh"]).arg(binary).args(args);
-        Self::spawn(shell, args, "ready ")
+        Self::spawn(shell, args, READY)
     }
 
     fn spawn(mut command: Command, args: &[&str], mark: &str) -> Self {
         let temporary = tempfile::tempdir().expect("a temporary directory");
-        let mut child = command
-            .env("TMPDIR", temporary.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary was built");
-        let stderr = BufReader::new(child.stderr.take().expect("piped"));
-        let log = Arc::<(Mutex<String>, Condvar)>::default();
-        let shared = log.clone();
-        let errors = thread::spawn(move || {
-            for line in stderr.lines().map_while(Result::ok) {
-                shared.0.lock().expect("no panic").extend([
-                    &line, "
-",
-                ]);
-                shared.1.notify_all();
-            }
-            shared.0.lock().expect("no panic").clone()
-        });
-        let mut stdout = BufReader::new(child.stdout.take().expect("piped"));
-        let (first_line, receiver) = mpsc::channel();
-        thread::spawn(move || {
-            let mut line = String::new();
-            let read = stdout.read_line(&mut line);
-            // The receiver is gone after a timeout.
-            let _ = first_line.send(read.map(|_| (line, stdout)));
-        });
-        let first_line = receiver.recv_timeout(START_MAX);
-        let (line, stdout) = match first_line {
-            Ok(Ok(first_line)) => first_line,
-            other => {
-                let _ = child.kill();
-                let _ = child.wait();
-                panic!("kiva {args:?} did not start: {other:?}");
-            }
-        };
-        let Some(address) = line.strip_prefix(mark) else {
-            let _ = child.kill();
-            let status = child.wait();
-            let errors = errors.join();
-            panic!("kiva {args:?} printed {line:?}, {status:?}: {errors:?}");
-        };
-        let address = address.trim_end().to_owned();
-        Self { child, address, stdout, errors: Some(errors), log, temporary }
+        command.env("TMPDIR", temporary.path());
+        let log = ProcessLog::new(&args.join(" "));
+        let process = Process::start(&mut command, mark, START_TIMEOUT, Some(&log));
+        Self { process: process.expect("the server starts"), log, temporary }
     }
 
     /// Starts a playground on free ports.
@@ -103,25 +52,14 @@ impl Server {
 
     /// Waits until its log has these words.
     pub(crate) fn wait_for_log(&self, words: &str) {
-        let (log, changed) = &*self.log;
-        let lacks = |log: &mut String| !log.contains(words);
-        let waited = changed.wait_timeout_while(log.lock().expect("no panic"), START_MAX, lacks);
-        let log = waited.expect("no panic").0.clone();
-        assert!(log.contains(words), "no `{words}` in: {log}");
+        assert!(self.log.wait_for(words), "no `{words}` in: {}", self.log.text());
     }
 
     /// Waits for the next line of its output; empty after its exit.
     pub(crate) fn next_line(&mut self) -> String {
         let mut line = String::new();
-        self.stdout.read_line(&mut line).expect("a readable pipe");
+        self.process.stdout().read_line(&mut line).expect("a readable pipe");
         line
-    }
-
-    /// Returns the environment of the process.
-    #[cfg(target_os = "linux")]
-    pub(crate) fn environment(&self) -> String {
-        let file = format!("/proc/{}/environ", self.child.id());
-        fs::read_to_string(file).expect("a running process")
     }
 
     /// Returns the most memory that the process has had, in MiB.
@@ -132,9 +70,7 @@ impl Server {
 
     /// The same, or `None` if the process has ended.
     pub(crate) fn try_peak_memory(&self) -> Option<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
-        let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1)?;
-        Some(kib.parse::<u64>().ok()? / 1024)
+        self.memory("VmHWM").ok().map(|mib| mib as u64)
     }
 
     /// Makes every write beyond the first `bytes` of a file fail.
@@ -143,8 +79,7 @@ impl Server {
         use rustix::process::{Resource, Rlimit, prlimit};
 
         let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
-        prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit)
-            .expect("a running process");
+        prlimit(Some(self.id()), Resource::Fsize, limit).expect("a running process");
     }
 
     /// Runs `kiva ctl` on this cluster.
@@ -158,19 +93,11 @@ impl Server {
         self.wait()
     }
 
-    /// Sends a signal.
-    pub(crate) fn send(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("a running process");
-    }
-
     /// Waits for the exit.
     pub(crate) fn wait(mut self) -> StoppedServer {
-        let status = self.child.wait().expect("a child process");
-        let mut stdout = String::new();
-        self.stdout.read_to_string(&mut stdout).expect("a readable pipe");
-        let errors = self.errors.take().expect("taken once only");
-        let stderr = errors.join().expect("it reads to the end");
-        StoppedServer { status, stdout, stderr, left: self.temporary() }
+        let status = self.process.wait().expect("a child process");
+        let stdout = io::read_to_string(self.process.stdout()).expect("a readable pipe");
+        StoppedServer { status, stdout, stderr: self.log.text(), left: self.temporary() }
     }
 
     /// Returns the entries of its temporary directory.
@@ -180,9 +107,8 @@ impl Server {
     }
 
     /// Kills the process with `kill -9`.
-    pub(crate) fn kill(mut self) {
-        self.child.kill().expect("a child process");
-        self.child.wait().expect("a child process");
+    pub(crate) fn kill(self) {
+        drop(self);
     }
 }
 
@@ -196,11 +122,11 @@ pub(crate) struct StoppedServer {
     pub(crate) left: Vec<PathBuf>,
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl std::ops::Deref for Server {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
 }
 

@@ -39,7 +39,7 @@ fn a_playground_exits_with_zero_on_a_signal_and_leaves_no_files() {
 #[cfg(target_os = "linux")]
 fn a_server_configures_its_allocator_to_return_memory() {
     let server = Server::playground(&["--stores", "1"]);
-    let environment = server.environment();
+    let environment = server.proc_file("environ").expect("a running process");
     assert!(environment.contains("MIMALLOC_PURGE_DELAY=10\0"), "{environment:?}");
 }
 

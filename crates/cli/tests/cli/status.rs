@@ -83,19 +83,7 @@ fn a_slow_disk_is_named_with_the_commands_that_wait_for_it() {
 fn a_follower_serves_the_page_with_and_without_a_leader() {
     let dir = TestDir::new();
     let leader = dir.scheduler("one");
-    let follower = Server::start(&[
-        "scheduler",
-        "--name",
-        "two",
-        "--data-dir",
-        &dir.path("two"),
-        "--join",
-        &leader.address,
-        "--addr",
-        "127.0.0.1:0",
-        "--peer-addr",
-        "127.0.0.1:0",
-    ]);
+    let follower = dir.scheduler_with("two", &["--join", &leader.address]);
     status_when(&follower, |it| it["members"][1]["state"] == "follower");
     assert!(get(&follower, "/").contains("no store has joined yet"));
 

@@ -6,8 +6,6 @@ mod commands;
 mod rights;
 mod users;
 
-use std::net::TcpListener;
-
 use kiva_net::{Dialer, HttpVersion, TlsCredentials, TlsFiles};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -70,8 +68,7 @@ fn words(owned: &[String]) -> Vec<&str> {
 
 /// Returns addresses that are free now.
 fn free_addresses<const N: usize>() -> [String; N] {
-    let sockets = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string())
+    [(); N].map(|()| kiva_launcher::free_address())
 }
 
 /// Sends `METHOD PATH`, followed by any lines of headers. Returns status and body of the response.

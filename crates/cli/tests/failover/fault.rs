@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use kiva_launcher::ClusterNode::Store;
 use rustix::process::Signal;
 
 use crate::client::ClientKind;
@@ -90,8 +91,8 @@ impl Fault {
         match (self, self.partition()) {
             (Self::Split, _) => cluster.split(&load::middle(round)).await,
             (_, Some(partition)) => cluster.net.partition(index, partition, true),
-            (Self::Pause, _) => cluster.store(index).signal(Signal::STOP),
-            _ => cluster.kill_store(index),
+            (Self::Pause, _) => cluster.nodes.process(Store(index)).send(Signal::STOP),
+            _ => cluster.nodes.kill(Store(index)).expect("a running store"),
         }
     }
 
@@ -99,9 +100,9 @@ impl Fault {
         match (self, self.partition()) {
             (Self::Split, _) => {}
             (_, Some(partition)) => cluster.net.partition(index, partition, false),
-            (Self::Pause, _) => cluster.store(index).signal(Signal::CONT),
+            (Self::Pause, _) => cluster.nodes.process(Store(index)).send(Signal::CONT),
             (Self::Replace, _) => {
-                cluster.clear_store_data(index);
+                cluster.nodes.erase(Store(index)).expect("a stopped store");
                 cluster.start_store(index);
             }
             _ => cluster.start_store(index),
@@ -164,6 +165,6 @@ pub(crate) async fn round(
     load.stop().await;
     load.read_all_keys(cluster).await;
     load.check_history();
-    cluster.check();
+    cluster.nodes.check().expect("no node fails");
     Round { load, gaps }
 }

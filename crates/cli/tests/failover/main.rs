@@ -33,7 +33,6 @@ mod hosts;
 mod load;
 mod members;
 mod net;
-mod process;
 mod rebalance;
 mod success_times;
 mod table;

@@ -6,18 +6,17 @@
 #![expect(clippy::disallowed_methods, reason = "waits for real processes")]
 #![expect(clippy::print_stdout, reason = "prints progress")]
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kiva_client::{Client, Options};
-use tempfile::TempDir;
+use kiva_client::Client;
+use kiva_launcher::ClusterNode::Member;
+use kiva_launcher::ProcessCluster;
 use tokio::task::JoinSet;
 
-use crate::cluster::TIMEOUT;
+use crate::cluster::{TIMEOUT, binary, patient_client};
 use crate::fault::Fault;
-use crate::process::Process;
 use crate::success_times::SuccessTimes;
 use crate::table::Table;
 
@@ -30,63 +29,24 @@ const INTERVAL: Duration = Duration::from_millis(2);
 
 /// Scheduler members by index.
 struct Members {
-    running: Vec<Option<Process>>,
-    /// Addresses after the first start, kept for restarts.
-    addresses: Vec<String>,
-    admin: Option<Client>,
-    directory: TempDir,
+    nodes: ProcessCluster,
+    admin: Client,
 }
 
 impl Members {
     async fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let running = (0..MEMBERS).map(|_| None).collect();
-        let mut members = Self { running, addresses: Vec::new(), admin: None, directory };
-        for index in 0..MEMBERS {
-            members.start_one(index);
-        }
-        members.admin = Some(members.client().await);
+        let mut nodes = ProcessCluster::new(binary()).expect("a temporary directory");
+        (0..MEMBERS).for_each(|index| nodes.start(Member(index)).expect("the member starts"));
+        let members = Self { admin: patient_client(&nodes).await, nodes };
         members.wait_until_healthy().await;
         members
-    }
-
-    fn path(&self, index: usize, end: &str) -> PathBuf {
-        self.directory.path().join(format!("member-{index}{end}"))
-    }
-
-    /// Starts a member on its existing data, or as a new one that joins the first.
-    fn start_one(&mut self, index: usize) {
-        let data = self.path(index, "").display().to_string();
-        let name = format!("m{index}");
-        let known = self.addresses.get(index).cloned();
-        let address = known.as_deref().unwrap_or("127.0.0.1:0");
-        let mut args = vec!["scheduler", "--name", &name, "--addr", address];
-        args.extend(["--peer-addr", "127.0.0.1:0", "--data-dir", &data]);
-        if let Some(first) = self.addresses.first().filter(|_| index > 0) {
-            args.extend(["--join", first]);
-        }
-        let process = Process::start(&[], &args, &self.path(index, ".log"));
-        if known.is_none() {
-            self.addresses.push(process.address.clone());
-        }
-        self.running[index] = Some(process);
-    }
-
-    /// Creates a client with the addresses of all members.
-    async fn client(&self) -> Client {
-        let options = Options { timeout: TIMEOUT, ..Options::default() };
-        Client::connect(self.addresses.clone(), options).await.expect("the members are ready")
-    }
-
-    fn admin(&self) -> &Client {
-        self.admin.as_ref().expect("connected at the start")
     }
 
     /// Waits until all members are voters and respond.
     async fn wait_until_healthy(&self) {
         let began = Instant::now();
         loop {
-            let found = self.admin().scheduler().list_members().await;
+            let found = self.admin.scheduler().list_members().await;
             let counts = found.as_ref().map_or(0, |members| {
                 members.iter().filter(|member| member.is_voter && member.is_heard).count()
             });
@@ -100,7 +60,7 @@ impl Members {
 
     /// Returns the index of the leader.
     async fn leader(&self) -> usize {
-        let members = self.admin().scheduler().members().await.expect("the members answer");
+        let members = self.admin.scheduler().members().await.expect("the members answer");
         let leader = members.members.iter().find(|member| Some(member.id) == members.leader);
         let name = &leader.expect("a leader").name;
         (0..MEMBERS).find(|index| *name == format!("m{index}")).expect("a member of this test")
@@ -146,13 +106,13 @@ pub(crate) async fn run(rounds: usize, table: &mut Table) {
     });
     let mut clients = JoinSet::new();
     for client_number in 0..CLIENTS {
-        clients.spawn(load.clone().run(client_number, members.client().await));
+        clients.spawn(load.clone().run(client_number, patient_client(&members.nodes).await));
     }
     for round in 0..rounds {
         load.wait_for_progress().await;
         let leader = members.leader().await;
         let since = load.success_times.now();
-        members.running[leader].take().expect("a running leader").kill();
+        members.nodes.kill(Member(leader)).expect("a running leader");
         load.wait_for_progress().await;
         let gaps = load.success_times.gaps(since);
         let (all, per_client) = (gaps.0.as_millis(), gaps.1.as_millis());
@@ -161,7 +121,7 @@ pub(crate) async fn run(rounds: usize, table: &mut Table) {
             round + 1
         );
         table.add(Fault::Scheduler, gaps);
-        members.start_one(leader);
+        members.nodes.start(Member(leader)).expect("the member restarts");
         members.wait_until_healthy().await;
     }
     load.wait_for_progress().await;

@@ -79,11 +79,11 @@ impl Net {
         Ok(net)
     }
 
-    /// Returns the listen address of the scheduler.
+    /// Returns the scheduler's host.
     pub(crate) fn scheduler(&self) -> String {
         match self {
-            Self::Loopback => "127.0.0.1:0".to_owned(),
-            Self::Namespaces(net) => format!("{}.1:0", net.subnet),
+            Self::Loopback => "127.0.0.1".to_owned(),
+            Self::Namespaces(net) => format!("{}.1", net.subnet),
         }
     }
 

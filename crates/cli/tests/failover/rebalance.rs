@@ -146,5 +146,5 @@ pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind, table: &mut Ta
     assert_eq!(load.errors(), 0, "no fault, so no error");
     load.read_all_keys(&cluster).await;
     load.check_history();
-    cluster.check();
+    cluster.nodes.check().expect("no node fails");
 }

@@ -1,12 +1,14 @@
 //! Three hosts with their processes.
 
 use std::process::Command;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use kiva_base::{Key, PeerRole};
 use kiva_client::rpc::OperatorKind;
 use kiva_client::{Client, KeyMode, Options, SchedulerClient};
+use kiva_launcher::{Process, ProcessLog, READY, START_TIMEOUT};
 use kiva_proto::etcdserverpb::StatusRequest;
 use kiva_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
@@ -15,9 +17,8 @@ use tonic::transport::Channel;
 
 use super::HostScenario;
 use super::shim::{self, ShimControl};
-use crate::cluster::TIMEOUT;
+use crate::cluster::{TIMEOUT, binary};
 use crate::net::Net;
-use crate::process::{Process, binary};
 
 pub(super) const HOSTS: usize = 3;
 pub(super) const CLIENT_PORT: u16 = 2379;
@@ -58,7 +59,7 @@ pub(super) struct HostCluster {
     /// Empty for [`Product::Etcd`].
     stores: Vec<HostServer>,
     pub(super) net: Net,
-    directory: TempDir,
+    _directory: TempDir,
 }
 
 /// Server on a host, whose process may be down.
@@ -69,6 +70,7 @@ struct HostServer {
     arguments: String,
     shim: ShimControl,
     process: Option<Process>,
+    log: Arc<ProcessLog>,
 }
 
 impl HostCluster {
@@ -82,7 +84,7 @@ impl HostCluster {
             let mut prefix = net.prefix(host);
             prefix.extend(library.iter().flat_map(|library| shim.prefix(library)));
             let arguments = format!("{arguments} --data-dir {}", path.join(&name).display());
-            HostServer { name, prefix, arguments, shim, process: None }
+            HostServer { log: ProcessLog::new(&name), name, prefix, arguments, shim, process: None }
         };
         let list = |entry: &dyn Fn(usize, String) -> String| {
             Vec::from_iter((0..HOSTS).map(|host| entry(host, net.store(host)))).join(",")
@@ -110,21 +112,26 @@ impl HostCluster {
                 stores.push(server(host, format!("s{host}"), arguments));
             }
         }
-        let mut cluster = Self { product: scenario.product, members, stores, net, directory };
+        let mut cluster =
+            Self { product: scenario.product, members, stores, net, _directory: directory };
         cluster.start_processes();
         Ok(cluster)
     }
 
     /// Starts the processes that are down. Members wait for each other.
     fn start_processes(&mut self) {
-        let directory = self.directory.path();
         for servers in [&mut self.members, &mut self.stores] {
             thread::scope(|scope| {
                 for server in servers.iter_mut().filter(|server| server.process.is_none()) {
                     scope.spawn(move || {
-                        let arguments = Vec::from_iter(server.arguments.split(' '));
-                        let log = directory.join(format!("{}.log", server.name));
-                        server.process = Some(Process::start(&server.prefix, &arguments, &log));
+                        let mut command = Command::new("env");
+                        command
+                            .args(&server.prefix)
+                            .arg(binary())
+                            .args(server.arguments.split(' '));
+                        let started =
+                            Process::start(&mut command, READY, START_TIMEOUT, Some(&server.log));
+                        server.process = Some(started.expect("the server starts"));
                     });
                 }
             });
@@ -236,12 +243,12 @@ impl HostCluster {
     }
 
     pub(super) fn kill(&mut self, host: usize) {
-        self.servers_on(host).filter_map(|server| server.process.take()).for_each(Process::kill);
+        self.servers_on(host).for_each(|server| server.process = None);
     }
 
     pub(super) fn signal(&mut self, host: usize, signal: Signal) {
         for process in self.servers_on(host).filter_map(|server| server.process.as_ref()) {
-            process.signal(signal);
+            process.send(signal);
         }
     }
 
