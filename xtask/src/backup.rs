@@ -13,7 +13,7 @@
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -35,49 +35,35 @@ const KILLED_SECONDS: u64 = 20;
 /// Longest wait for a process to get to work.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// Options of the task.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
+    /// Size of the data; takes five times as much disk
+    #[arg(long, default_value_t = 10_240, value_parser = clap::value_parser!(u64).range(1..))]
     mib: u64,
-    /// Transfers per second.
+    /// Transfers per second
+    #[arg(long, default_value = "200")]
     rate: String,
-    /// Rate limit of the measured backup; the default of the command if there is none.
+    /// Rate limit of the measured backup [default: that of the command]
+    #[arg(long)]
     rate_limit: Option<String>,
-    /// Number of stores of the source, and of the cluster that is restored into.
+    /// Stores of the source and of the restored cluster
+    #[arg(long, default_value = "3,4", value_parser = parse_stores)]
     stores: [usize; 2],
-    binary: Option<PathBuf>,
-    data_dir: PathBuf,
+    #[command(flatten)]
+    binary: dist::BinaryArg,
+    #[command(flatten)]
+    data: servers::DataDirArg,
 }
 
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let (rate, data_dir) = ("200".to_owned(), std::env::temp_dir());
-        let mut plan =
-            Self { mib: 10 * 1024, rate, rate_limit: None, stores: [3, 4], binary: None, data_dir };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--mib" => plan.mib = value.parse().context("--mib")?,
-                "--rate" => plan.rate = value.clone(),
-                "--rate-limit" => plan.rate_limit = Some(value.clone()),
-                "--stores" => {
-                    let (from, to) = value.split_once(',').context("--stores takes two numbers")?;
-                    plan.stores =
-                        [from.parse().context("--stores")?, to.parse().context("--stores")?];
-                }
-                "--binary" => plan.binary = Some(value.into()),
-                "--data-dir" => plan.data_dir = value.into(),
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        ensure!(plan.mib > 0 && !plan.stores.contains(&0), "--mib and --stores must be at least 1");
-        Ok(plan)
-    }
+fn parse_stores(value: &str) -> Result<[usize; 2]> {
+    let counts = <[usize; 2]>::try_from(crate::parse_counts(value)?).ok();
+    counts.filter(|counts| !counts.contains(&0)).context("expected two numbers of at least 1")
 }
 
 /// Runs all steps; false if the p99 has more than doubled.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
-    servers::in_folder(&plan.data_dir, "backup", |folder| {
+    let binary = plan.binary.or_built(root)?;
+    servers::in_folder(&plan.data.data_dir, "backup", |folder| {
         let location = folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
         let check = BackupCheck { binary: &binary, plan, folder, location };
         let mut source = check.start_cluster(plan.stores[0])?;

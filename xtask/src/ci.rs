@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 
 use crate::{licenses, tidy};
 
@@ -23,51 +23,39 @@ const STEPS: [&str; 6] = ["fmt", "tidy", "clippy", "doc", "test", "licenses"];
 /// Environment variable with the seed of all property tests.
 const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 
-/// Steps to run.
-#[derive(Debug, PartialEq)]
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    steps: Vec<&'static str>,
-    /// Run the rest after a step has failed.
+    /// Add the slow steps, from `features` on
+    #[arg(long)]
+    full: bool,
+    /// Steps to run
+    #[arg(long, value_delimiter = ',', value_parser = all_steps())]
+    only: Vec<String>,
+    /// Steps to leave out
+    #[arg(long, value_delimiter = ',', value_parser = all_steps())]
+    skip: Vec<String>,
+    /// Continue after a failed step
+    #[arg(long)]
     keep_going: bool,
 }
 
+fn all_steps() -> Vec<&'static str> {
+    [&STEPS[..], &full::STEPS].concat()
+}
+
 impl Plan {
-    /// Reads the flags of `cargo xtask ci`.
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let all = [&STEPS[..], &full::STEPS].concat();
-        let is_full = flags.iter().any(|flag| flag == "--full" || flag == "--only");
-        let steps = if is_full { all.clone() } else { STEPS.to_vec() };
-        let mut plan = Self { steps, keep_going: false };
-        let mut flags = flags.iter().map(String::as_str);
-        while let Some(flag) = flags.next() {
-            match flag {
-                "--full" => {}
-                "--keep-going" => plan.keep_going = true,
-                "--only" | "--skip" => {
-                    let names =
-                        flags.next().with_context(|| format!("{flag} wants names of steps"))?;
-                    let names: Vec<&str> = names.split(',').collect();
-                    for name in &names {
-                        ensure!(
-                            all.contains(name),
-                            "no step is called `{name}`; there are {}",
-                            all.join(", ")
-                        );
-                    }
-                    let only = flag == "--only";
-                    plan.steps.retain(|step| names.contains(step) == only);
-                }
-                other => bail!("`{other}` is not a flag of ci; see `cargo xtask --help`"),
-            }
-        }
-        Ok(plan)
+    fn steps(&self) -> Vec<&'static str> {
+        let mut steps = if self.full || !self.only.is_empty() { all_steps() } else { STEPS.into() };
+        steps.retain(|step| self.only.is_empty() || self.only.iter().any(|name| name == step));
+        steps.retain(|step| self.skip.iter().all(|name| name != step));
+        steps
     }
 }
 
 /// Runs the steps of `plan`; false when one failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let mut report = Vec::new();
-    for step in &plan.steps {
+    for step in plan.steps() {
         println!("== {step}");
         let (passed, elapsed) = timed(|| run_step(root, step));
         let passed = passed?;
@@ -89,7 +77,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 fn run_step(root: &Path, step: &str) -> Result<bool> {
     match step {
         "fmt" => cargo(root, &["fmt", "--all", "--check"], &[]),
-        "tidy" => tidy::run(root, tidy::Strictness::ScenariosRequired),
+        "tidy" => tidy::run(root, true),
         "clippy" => {
             let lint = ["clippy", "--workspace", "--all-targets", "--locked"];
             cargo(root, &[&lint[..], &["--", "-D", "warnings"]].concat(), &[])
@@ -147,32 +135,32 @@ mod tests {
     use super::*;
 
     fn parse(flags: &[&str]) -> Result<Plan> {
-        Plan::parse(&flags.iter().map(|f| f.to_string()).collect::<Vec<_>>())
+        Ok(clap::Parser::try_parse_from([&["ci"], flags].concat())?)
     }
 
     #[test]
     fn without_flags_everything_runs_in_order() {
-        assert_eq!(parse(&[]).unwrap().steps, STEPS);
+        assert_eq!(parse(&[]).unwrap().steps(), STEPS);
     }
 
     #[test]
     fn only_and_skip_choose_among_the_steps() {
-        assert_eq!(parse(&["--only", "test,fmt"]).unwrap().steps, ["fmt", "test"]);
+        assert_eq!(parse(&["--only", "test,fmt"]).unwrap().steps(), ["fmt", "test"]);
         let plan = parse(&["--skip", "clippy,doc", "--keep-going"]).unwrap();
-        assert_eq!(plan.steps, ["fmt", "tidy", "test", "licenses"]);
+        assert_eq!(plan.steps(), ["fmt", "tidy", "test", "licenses"]);
         assert!(plan.keep_going);
     }
 
     #[test]
     fn slow_steps_run_on_request() {
-        assert_eq!(parse(&["--full"]).unwrap().steps, [&STEPS[..], &full::STEPS].concat());
-        assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps, ["fmt", "drills"]);
+        assert_eq!(parse(&["--full"]).unwrap().steps(), [&STEPS[..], &full::STEPS].concat());
+        assert_eq!(parse(&["--only", "drills,fmt"]).unwrap().steps(), ["fmt", "drills"]);
     }
 
     #[test]
     fn an_unknown_step_or_flag_is_an_error_that_lists_the_known() {
-        let error = parse(&["--only", "tests"]).unwrap_err().to_string();
-        assert!(error.contains("`tests`") && error.contains("licenses"), "{error}");
+        let error = parse(&["--only", "tests"]).err().unwrap().to_string();
+        assert!(error.contains("'tests'") && error.contains("licenses"), "{error}");
         assert!(parse(&["--only"]).is_err());
         assert!(parse(&["--quick"]).is_err());
     }

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use kiva_launcher::ClusterNode::Store;
 use kiva_launcher::Process;
 use serde_json::Value;
@@ -81,26 +81,15 @@ struct Cost {
     allocations: u64,
 }
 
-/// Options of the task.
-#[derive(Default)]
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// A binary that was built before; built here when there is none.
-    binary: Option<PathBuf>,
-}
-
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        match flags {
-            [] => Ok(Self::default()),
-            [flag, path] if flag == "--binary" => Ok(Self { binary: Some(path.into()) }),
-            [flag, ..] => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-        }
-    }
+    #[command(flatten)]
+    binary: dist::BinaryArg,
 }
 
 /// Builds, counts, prints the table; false when a count is above its target.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
+    let binary = plan.binary.or_built(root)?;
     let counted = |folder: &Path| count(root, &binary, folder);
     let rows = servers::in_folder(&std::env::temp_dir(), "counts", counted)?;
     let test =

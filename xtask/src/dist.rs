@@ -14,7 +14,16 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf> {
     Ok(compat::target_dir(root)?.join("dist").join("kiva"))
 }
 
-/// Returns the binary that a flag names, or builds one.
-pub(crate) fn given_or_built(binary: Option<&Path>, root: &Path) -> Result<PathBuf> {
-    binary.map_or_else(|| build(root), |binary| Ok(binary.to_owned()))
+#[derive(clap::Args)]
+pub(crate) struct BinaryArg {
+    /// Kiva binary [default: a new build with the profile dist]
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+impl BinaryArg {
+    /// Returns the binary that the flag names, or builds one.
+    pub(crate) fn or_built(&self, root: &Path) -> Result<PathBuf> {
+        self.binary.as_ref().map_or_else(|| build(root), |binary| Ok(std::path::absolute(binary)?))
+    }
 }

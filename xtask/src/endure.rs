@@ -4,9 +4,8 @@
 //! for good and an empty one comes; at two thirds the regions are scattered. Then every key is read
 //! back, the regions have to cover all keys, and their replicas to be equal.
 
-use std::env;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -29,27 +28,16 @@ const SMALL_REGIONS: &str = "region-max-bytes = 201326592\nregion-piece-bytes = 
 const LOOKS_MAX: usize = 120;
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
 
-/// Options of the task.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
+    /// Number of keys; the default takes 30 GB of disk
+    #[arg(long, default_value_t = 5_000_000)]
     keys: u64,
-    value_bytes: u64,
-    data_dir: PathBuf,
-}
-
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let mut plan = Self { keys: 5_000_000, value_bytes: 1_024, data_dir: env::temp_dir() };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--keys" => plan.keys = value.parse().context("--keys")?,
-                "--value-size" => plan.value_bytes = value.parse().context("--value-size")?,
-                "--data-dir" => plan.data_dir = value.into(),
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        Ok(plan)
-    }
+    /// Size of a value in bytes
+    #[arg(long, default_value_t = 1_024)]
+    value_size: u64,
+    #[command(flatten)]
+    data: servers::DataDirArg,
 }
 
 /// Builds, runs and checks; an error names the failed check.
@@ -57,7 +45,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let binary = dist::build(root)?;
     let client = compat::example(root, "fill-client")?;
     let played = |folder: &Path| play(&binary, &client, plan, folder);
-    servers::in_folder(&plan.data_dir, "endure", played).map(|()| true)
+    servers::in_folder(&plan.data.data_dir, "endure", played).map(|()| true)
 }
 
 #[expect(clippy::disallowed_methods, reason = "it is timed")]
@@ -66,7 +54,7 @@ fn play(binary: &Path, client: &Path, plan: &Plan, data_dir: &Path) -> Result<()
     let mut cluster = servers::cluster(binary, 3, data_dir, &config)?;
     let started = Instant::now();
     let told = |what: &str| println!("{:7.1} s  {what}", started.elapsed().as_secs_f64());
-    told(&format!("writing {} keys of {} bytes", plan.keys, plan.value_bytes));
+    told(&format!("writing {} keys of {} bytes", plan.keys, plan.value_size));
     fill(client, &cluster.schedulers(), "write", plan, |percent| {
         if percent == 33 {
             cluster.kill(Store(1))?;
@@ -105,7 +93,7 @@ fn fill(
     plan: &Plan,
     mut at: impl FnMut(u64) -> Result<()>,
 ) -> Result<()> {
-    let (keys, bytes) = (plan.keys.to_string(), plan.value_bytes.to_string());
+    let (keys, bytes) = (plan.keys.to_string(), plan.value_size.to_string());
     let mut child = Command::new(client)
         .args([scheduler, verb, &keys, &bytes])
         .stdout(Stdio::piped())
@@ -148,18 +136,4 @@ fn regions(cluster: &ProcessCluster) -> Result<usize> {
 fn ctl(cluster: &ProcessCluster, arguments: &[&str]) -> Result<Option<i32>> {
     let mut command = cluster.ctl_command(arguments);
     Ok(command.stdout(Stdio::null()).stderr(Stdio::null()).status()?.code())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flags_are_read_and_wrong_ones_named() {
-        let parse = |flags: &[&str]| Plan::parse(&crate::words(flags));
-        assert_eq!(parse(&["--keys", "10"]).unwrap().keys, 10);
-        assert!(parse(&["--keys", "many"]).is_err());
-        let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
-        assert!(error.contains("--fast"), "{error}");
-    }
 }

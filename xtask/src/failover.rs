@@ -3,63 +3,49 @@
 //! The rounds are played by a test of `cli`, `tests/failover`, which describes them; its short form
 //! runs with all other tests. This task builds the binary and plays the long form against it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 
 use crate::{ci, compat, dist};
 
-/// Options of the task.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    rounds: usize,
-    /// Separated by commas; all of them when empty.
+    /// Rounds per fault
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Faults, separated by commas; all if empty
+    ///
+    /// kill, pause, cut, deaf, mute, apart, replace, split: of the leading store, one of three.
+    ///
+    /// scheduler: kills the leading member, and measures the time without a timestamp.
+    ///
+    /// move: two stores join three with 400 MB, and one is emptied, without an error.
+    ///
+    /// kv:FAULT and etcd:FAULT, or kv and etcd for all: three hosts, and the rounds in which
+    /// clients write again within 5 s. FAULT is isolate, long, dead-host, cut-peers, deaf, mute,
+    /// closed-ports, no-dialing, bridge, blackout, rolling, loss, freeze, clock or disk; for kv
+    /// also no-scheduler, cut-store, dark-store, cut-all-stores, clock-election or disk-store.
+    ///
+    /// Network faults need Linux and root, host faults also nft and cc; otherwise they are skipped.
+    #[arg(long, default_value = "")]
     faults: String,
-    with_our_client: bool,
-    with_official_client: bool,
-    /// Binary under test; built if `None`.
-    binary: Option<PathBuf>,
-    /// Timeout of one call of the client.
+    /// Client under test
+    #[arg(long, default_value = "ours", value_parser = ["ours", "official", "both"])]
+    client: String,
+    /// Timeout of one call by the official client
+    #[arg(long, default_value_t = 2_000)]
     timeout_ms: u64,
-}
-
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        // The official client waits two seconds unless told otherwise.
-        let mut plan = Self {
-            rounds: 30,
-            faults: String::new(),
-            with_our_client: true,
-            with_official_client: false,
-            binary: None,
-            timeout_ms: 2_000,
-        };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--rounds" => plan.rounds = value.parse().context("--rounds")?,
-                "--faults" => plan.faults = value.clone(),
-                "--client" => {
-                    let is_known = ["ours", "official", "both"].contains(&value.as_str());
-                    ensure!(is_known, "ours, official or both");
-                    plan.with_our_client = value != "official";
-                    plan.with_official_client = value != "ours";
-                }
-                "--binary" => plan.binary = Some(std::path::absolute(value).context("--binary")?),
-                "--timeout-ms" => plan.timeout_ms = value.parse().context("--timeout-ms")?,
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        ensure!(plan.rounds > 0, "at least one round");
-        Ok(plan)
-    }
+    #[command(flatten)]
+    binary: dist::BinaryArg,
 }
 
 /// Builds, plays, and lets the test print its table; false when a round went wrong.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
-    let mut clients = Vec::from_iter(plan.with_our_client.then(|| "ours".to_owned()));
-    if plan.with_official_client {
+    let binary = plan.binary.or_built(root)?;
+    let mut clients = Vec::from_iter((plan.client != "official").then(|| "ours".to_owned()));
+    if plan.client != "ours" {
         clients.push(compat::client(root)?.display().to_string());
     }
     let test = ["test", "--package", "kiva-cli", "--locked", "--test", "failover", "--"];
@@ -75,27 +61,4 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         .status()
         .context("cargo could not be started")?;
     Ok(status.success())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flags_are_read_and_wrong_ones_named() {
-        let parse = |flags: &[&str]| Plan::parse(&crate::words(flags));
-        let plan = parse(&["--rounds", "3", "--faults", "kill,cut"]).unwrap();
-        assert_eq!((plan.rounds, plan.faults.as_str()), (3, "kill,cut"));
-        assert_eq!(parse(&[]).unwrap().rounds, 30);
-        assert!(parse(&["--rounds", "0"]).is_err());
-        let clients = |value| {
-            let plan = parse(&["--client", value]).unwrap();
-            (plan.with_our_client, plan.with_official_client)
-        };
-        assert_eq!(clients("official"), (false, true));
-        assert_eq!(clients("both"), (true, true));
-        assert!(parse(&["--client", "theirs"]).is_err());
-        let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
-        assert!(error.contains("--fast"), "{error}");
-    }
 }

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
+use clap::builder::RangedU64ValueParser;
 use kiva_launcher::{Process, ProcessCluster, READY, START_TIMEOUT};
 
 use crate::dist;
@@ -38,74 +39,58 @@ const ROWS: [(&str, &str, u32); 14] = [
     ("txn-commit", "unary", 256),
 ];
 
-/// Measurement that prints a table, in a new folder.
-type Table = fn(&Path, &Plan, &Path) -> Result<()>;
-
-/// Options of the task.
-pub(crate) struct Plan {
-    table: Table,
-    /// A binary that was built before; built here when there is none.
-    binary: Option<PathBuf>,
-    /// Another version of Kiva to compare with.
-    baseline: Option<PathBuf>,
-    etcd: Option<PathBuf>,
-    data_dir: PathBuf,
-    replicas: usize,
-    seconds: u32,
-    rounds: usize,
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Table {
+    /// Stores beside a bare gRPC echo, --etcd and --baseline
+    Kv,
+    /// `kiva etcd` beside --etcd
+    Etcd,
+    /// Puts into 10 GiB on each member, for twelve minutes
+    EtcdLarge,
+    /// Timestamps while the scheduler's etcd API is under load
+    EtcdTso,
 }
 
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let data_dir = std::env::temp_dir();
-        let mut plan = Self {
-            table: kv_table,
-            binary: None,
-            baseline: None,
-            etcd: None,
-            data_dir,
-            replicas: 3,
-            seconds: 5,
-            rounds: 5,
-        };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--table" => {
-                    plan.table = match value.as_str() {
-                        "kv" => kv_table,
-                        "etcd" => etcd::compare,
-                        "etcd-large" => etcd::large,
-                        "etcd-tso" => etcd::timestamps,
-                        _ => bail!("--table is kv, etcd, etcd-large or etcd-tso"),
-                    }
-                }
-                "--binary" => plan.binary = Some(value.into()),
-                "--baseline" => plan.baseline = Some(value.into()),
-                "--etcd" => plan.etcd = Some(value.into()),
-                "--data-dir" => plan.data_dir = value.into(),
-                "--replicas" => plan.replicas = value.parse().context("--replicas")?,
-                "--seconds" => plan.seconds = value.parse().context("--seconds")?,
-                "--rounds" => plan.rounds = value.parse().context("--rounds")?,
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        ensure!(plan.rounds > 0 && plan.seconds > 0, "at least one round of one second");
-        ensure!([1, 3, 5].contains(&plan.replicas), "--replicas is 1, 3 or 5");
-        Ok(plan)
-    }
+#[derive(clap::Parser)]
+pub(crate) struct Plan {
+    /// Table to measure
+    #[arg(long, value_enum, default_value = "kv")]
+    table: Table,
+    /// Another Kiva binary to compare with
+    #[arg(long)]
+    baseline: Option<PathBuf>,
+    /// Binary of etcd to compare with
+    #[arg(long)]
+    etcd: Option<PathBuf>,
+    /// Number of stores or members: 1, 3 or 5
+    #[arg(long, default_value_t = 3, value_parser = parse_replicas)]
+    replicas: usize,
+    /// Duration of a round
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// Rounds per row
+    #[arg(long, default_value_t = 5, value_parser = RangedU64ValueParser::<usize>::from(1..))]
+    rounds: usize,
+    #[command(flatten)]
+    binary: dist::BinaryArg,
+    #[command(flatten)]
+    data: servers::DataDirArg,
+}
+
+fn parse_replicas(value: &str) -> Result<usize> {
+    value.parse().ok().filter(|count| [1, 3, 5].contains(count)).context("expected 1, 3 or 5")
 }
 
 /// Builds the binary, times everything and prints the table.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
-    servers::in_folder(&plan.data_dir, "figures", |folder| (plan.table)(&binary, plan, folder))?;
+    let binary = plan.binary.or_built(root)?;
+    servers::in_folder(&plan.data.data_dir, "figures", |folder| match plan.table {
+        Table::Kv => measure(&binary, plan, folder).map(|measured| print(&measured, plan)),
+        Table::Etcd => etcd::compare(&binary, plan, folder),
+        Table::EtcdLarge => etcd::large(&binary, plan, folder),
+        Table::EtcdTso => etcd::timestamps(&binary, plan, folder),
+    })?;
     Ok(true)
-}
-
-fn kv_table(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    print(&measure(binary, plan, data_dir)?, plan);
-    Ok(())
 }
 
 /// Figures printed by one run of `kiva bench`.
@@ -223,22 +208,6 @@ fn time(us: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn flags_are_read_and_wrong_ones_named() {
-        let parse = |flags: &[&str]| Plan::parse(&crate::words(flags));
-        let plan = parse(&["--rounds", "7", "--etcd", "/x/etcd"]).unwrap();
-        assert_eq!((plan.rounds, plan.etcd), (7, Some("/x/etcd".into())));
-        assert_eq!((plan.replicas, parse(&["--replicas", "1"]).unwrap().replicas), (3, 1));
-        let plan = parse(&["--baseline", "/old/kiva", "--binary", "/new/kiva"]).unwrap();
-        assert_eq!(plan.baseline, Some("/old/kiva".into()));
-        assert_eq!(plan.binary, Some("/new/kiva".into()));
-        assert!(parse(&["--replicas", "2"]).is_err());
-        assert!(parse(&["--rounds", "0"]).is_err());
-        assert!(parse(&["--etcd"]).is_err());
-        let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
-        assert!(error.contains("--fast"), "{error}");
-    }
 
     #[test]
     fn the_middle_is_the_median() {

@@ -5,9 +5,9 @@
 //! refused for lack of memory tries again. The peak is the operating system's figure for the
 //! process.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use kiva_launcher::ClusterNode::Store;
 
 use crate::dist;
@@ -21,29 +21,16 @@ const KEYS: &str = "1000";
 /// The program itself, in MiB, which no budget is for.
 const PROGRAM: u64 = 16;
 
-/// Options of the task.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// In MiB.
-    budget: u64,
-    connections: Vec<usize>,
-    data_dir: PathBuf,
-}
-
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let connections = vec![4, 128, 512];
-        let mut plan = Self { budget: 128, connections, data_dir: std::env::temp_dir() };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--memory-mib" => plan.budget = value.parse().context("--memory-mib")?,
-                "--connections" => plan.connections = crate::counts_of(value)?,
-                "--data-dir" => plan.data_dir = value.into(),
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        Ok(plan)
-    }
+    /// Memory budget of the store
+    #[arg(long, default_value_t = 128)]
+    memory_mib: u64,
+    /// Connection counts, separated by commas
+    #[arg(long, default_value = "4,128,512", value_parser = crate::parse_counts)]
+    connections: crate::Counts,
+    #[command(flatten)]
+    data: servers::DataDirArg,
 }
 
 /// Builds the binary, measures and prints the table; false when a peak is an eighth above
@@ -52,13 +39,13 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     ensure!(Path::new("/proc/self/status").exists(), "memory is read from /proc");
     let binary = dist::build(root)?;
     let measured = |folder: &Path| measure(&binary, plan, folder);
-    let peaks = servers::in_folder(&plan.data_dir, "flood", measured)?;
-    let most = (plan.budget + PROGRAM) * 9 / 8;
+    let peaks = servers::in_folder(&plan.data.data_dir, "flood", measured)?;
+    let most = (plan.memory_mib + PROGRAM) * 9 / 8;
     Ok(peaks.into_iter().all(|peak| peak <= most as f64))
 }
 
 fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Vec<f64>> {
-    let budget = plan.budget;
+    let budget = plan.memory_mib;
     println!("{CLIENTS} clients, values of {VALUE_SIZE} bytes, {budget} MiB and {PROGRAM} for the");
     println!("program\n");
     println!("| connections | in streams | as calls |");
@@ -80,19 +67,4 @@ fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Vec<f64>> {
         println!("| {connections} | {streams:.0} MiB | {calls:.0} MiB |");
     }
     Ok(peaks)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flags_are_read_and_wrong_ones_named() {
-        let parse = |flags: &[&str]| Plan::parse(&crate::words(flags));
-        let plan = parse(&["--memory-mib", "256", "--connections", "1,2"]).unwrap();
-        assert_eq!((plan.budget, plan.connections), (256, vec![1, 2]));
-        assert!(parse(&["--memory-mib", "much"]).is_err());
-        let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
-        assert!(error.contains("--fast"), "{error}");
-    }
 }

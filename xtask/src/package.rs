@@ -11,7 +11,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::{compat, dist, pairs};
+use crate::{compat, dist};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -35,28 +35,16 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "zsh/vendor-completions/_kiva"),
 ];
 
-/// Options of `cargo xtask package`.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    binary: Option<PathBuf>,
+    /// Output directory [default: target/packages]
+    #[arg(long)]
     out: Option<PathBuf>,
-    /// Level of gzip.
+    /// Level of gzip
+    #[arg(long, default_value_t = 9)]
     compression: u8,
-}
-
-impl Plan {
-    /// Reads the flags.
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let mut plan = Self { binary: None, out: None, compression: 9 };
-        for pair in pairs(flags) {
-            match pair? {
-                ("--binary", file) => plan.binary = Some(std::path::absolute(file)?),
-                ("--out", folder) => plan.out = Some(std::path::absolute(folder)?),
-                ("--compression", level) => plan.compression = level.parse()?,
-                (flag, _) => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        Ok(plan)
-    }
+    #[command(flatten)]
+    binary: dist::BinaryArg,
 }
 
 /// Machines that a binary runs on.
@@ -87,9 +75,9 @@ impl Platform {
 
 /// Builds the packages, and prints their paths.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::given_or_built(plan.binary.as_deref(), root)?;
+    let binary = plan.binary.or_built(root)?;
     let out = match &plan.out {
-        Some(out) => out.clone(),
+        Some(out) => std::path::absolute(out)?,
         None => compat::target_dir(root)?.join("packages"),
     };
     let stage = out.join(".stage");

@@ -8,7 +8,7 @@
 //! milliseconds longer for a sync, which all regions have to share, and with that of this machine.
 //! Where that is fast, the regions share the processor, and clients take a part of it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -34,33 +34,19 @@ const WATCHED: u32 = 20;
 /// Looks at a store that is to come to rest, each five seconds.
 const LOOKS_MAX: usize = 24;
 
-/// Options of the task.
+#[derive(clap::Parser)]
 pub(crate) struct Plan {
-    regions: Vec<usize>,
-    /// Of three stores; 0 leaves that out.
+    /// Counts of idle regions on one store, separated by commas
+    #[arg(long, default_value = "1000,10000,100000", value_parser = crate::parse_counts)]
+    regions: crate::Counts,
+    /// Regions on three stores, one of which dies; 0 skips this
+    #[arg(long, default_value_t = 10_000)]
     replicated: usize,
-    /// Regions that are written to, on one store.
-    busy: Vec<usize>,
-    data_dir: PathBuf,
-}
-
-impl Plan {
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        let regions = vec![1_000, 10_000, 100_000];
-        let busy = vec![1, 16, 256, 4_096];
-        let mut plan = Self { regions, replicated: 10_000, busy, data_dir: std::env::temp_dir() };
-        for pair in crate::pairs(flags) {
-            let (flag, value) = pair?;
-            match flag {
-                "--regions" => plan.regions = crate::counts_of(value)?,
-                "--busy" => plan.busy = crate::counts_of(value)?,
-                "--replicated" => plan.replicated = value.parse().context("--replicated")?,
-                "--data-dir" => plan.data_dir = value.into(),
-                _ => bail!("`{flag}` is not expected here; see `cargo xtask --help`"),
-            }
-        }
-        Ok(plan)
-    }
+    /// Counts of written regions on one store, separated by commas
+    #[arg(long, default_value = "1,16,256,4096", value_parser = crate::parse_counts)]
+    busy: crate::Counts,
+    #[command(flatten)]
+    data: servers::DataDirArg,
 }
 
 /// Builds the binary, measures and prints the tables.
@@ -68,7 +54,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     ensure!(Path::new("/proc/self/stat").exists(), "memory and processor are read from /proc");
     let binary = dist::build(root)?;
     let measured = |folder: &Path| measure(&binary, plan, folder);
-    servers::in_folder(&plan.data_dir, "scale", measured).map(|()| true)
+    servers::in_folder(&plan.data.data_dir, "scale", measured).map(|()| true)
 }
 
 fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
@@ -232,20 +218,4 @@ fn processor(server: &Process, seconds: u32) -> Result<f64> {
     let before = server.processor_time()?;
     thread::sleep(Duration::from_secs(seconds.into()));
     Ok((server.processor_time()? - before).as_secs_f64() * 100.0 / f64::from(seconds))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flags_are_read_and_wrong_ones_named() {
-        let parse = |flags: &[&str]| Plan::parse(&crate::words(flags));
-        let plan = parse(&["--regions", "10,20", "--replicated", "0"]).unwrap();
-        assert_eq!((plan.regions, plan.replicated), (vec![10, 20], 0));
-        assert_eq!(parse(&[]).unwrap().regions.len(), 3);
-        assert!(parse(&["--regions", "many"]).is_err());
-        let error = parse(&["--fast", "yes"]).err().expect("no such flag").to_string();
-        assert!(error.contains("--fast"), "{error}");
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -119,6 +119,13 @@ impl RunningBench {
         ensure!(status.success(), "kiva bench {arguments}: {status}");
         objects(&said)
     }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct DataDirArg {
+    /// Parent directory for the servers' data
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    pub(crate) data_dir: PathBuf,
 }
 
 /// Runs `work` with a new folder in `parent`, and removes the folder in every case.

@@ -34,29 +34,9 @@ mod source;
 use std::fmt;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use repo::Repo;
-
-/// Severity of scenarios without a test, while work on a part is under way.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Strictness {
-    /// A claimed scenario without a test is printed.
-    ScenariosCounted,
-    /// A claimed scenario without a test is an error.
-    ScenariosRequired,
-}
-
-impl Strictness {
-    /// Reads the flags of `cargo xtask tidy`.
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        match flags {
-            [] => Ok(Self::ScenariosCounted),
-            [flag] if flag == "--require-scenarios" => Ok(Self::ScenariosRequired),
-            _ => bail!("tidy takes --require-scenarios or nothing"),
-        }
-    }
-}
 
 /// One place that breaks a rule.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -97,13 +77,13 @@ const RULES: [Rule; 9] = [
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
-pub(crate) fn run(root: &Path, strictness: Strictness) -> Result<bool> {
+pub(crate) fn run(root: &Path, require_scenarios: bool) -> Result<bool> {
     let repo = Repo::load(root)?;
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(&repo)).collect();
     findings.extend(commands::check_locks(root, &repo)?);
     let coverage = scenarios::coverage(&repo);
     findings.extend(coverage.mistakes.iter().cloned());
-    if strictness == Strictness::ScenariosRequired {
+    if require_scenarios {
         findings.extend(coverage.missing.iter().cloned());
     }
     findings.sort();
@@ -123,15 +103,5 @@ mod tests {
     fn a_finding_says_where_what_and_what_instead() {
         let finding = Finding::new("a/b.rs", 7, "too wide", "break the line");
         assert_eq!(finding.to_string(), "a/b.rs:7: too wide\n    instead: break the line");
-    }
-
-    #[test]
-    fn flags_choose_the_strictness_and_others_are_errors() {
-        assert_eq!(Strictness::parse(&[]).unwrap(), Strictness::ScenariosCounted);
-        assert_eq!(
-            Strictness::parse(&["--require-scenarios".into()]).unwrap(),
-            Strictness::ScenariosRequired
-        );
-        assert!(Strictness::parse(&["--fast".into()]).is_err());
     }
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::cargo;
-use crate::{compat, failover, limits};
+use crate::{Task, compat};
 
 /// Names of the steps, in their order.
 pub(super) const STEPS: [&str; 8] =
@@ -28,9 +28,9 @@ const SEEDED_BUGS: [&str; 4] = [
 
 /// Runs a step; false when it failed.
 pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
-    let with_binary = |flags: &[&str]| -> Result<Vec<String>> {
-        let binary = ["--binary".to_owned(), binary(root)?.display().to_string()];
-        Ok(flags.iter().map(|flag| flag.to_string()).chain(binary).collect())
+    let run_task = |words: &[&str]| {
+        let binary = binary(root)?.display().to_string();
+        Task::from_words(&[words, &["--binary", &binary]].concat())?.run(root)
     };
     let run_cargo = |line: &str| cargo(root, &Vec::from_iter(line.split(' ')), &[]);
     match step {
@@ -39,11 +39,8 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "compat" => compat::run(root),
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
         "drills" => drills(root),
-        "limits" => limits::run(root, &limits::Plan::parse(&with_binary(&[])?)?),
-        "failover" => {
-            let flags = with_binary(&["--rounds", "3", "--client", "both"])?;
-            failover::run(root, &failover::Plan::parse(&flags)?)
-        }
+        "limits" => run_task(&["limits"]),
+        "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
         "seeded-bugs" => all(SEEDED_BUGS, |tests| {
             run_cargo(&format!("test --locked --features seeded-bugs {tests}"))
         }),

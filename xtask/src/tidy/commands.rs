@@ -215,8 +215,11 @@ fn check_command(repo: &Repo, members: &[&Package<'_>], words: &[String]) -> Res
     let words = words.split(|word| *word == "--").next().unwrap_or_default();
     let Some((command, arguments)) = words.split_first() else { return Ok(()) };
     if *command == "xtask" && arguments.first().is_none_or(|task| !is_placeholder(task)) {
-        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
-        return crate::parse(&arguments).map(drop).map_err(|error| error.to_string());
+        // Clap returns the help as an error too.
+        let error = crate::Task::from_words(arguments)
+            .err()
+            .filter(|it| it.use_stderr() && !arguments.is_empty());
+        return error.map_or(Ok(()), |error| Err(error.to_string()));
     }
     if !COMMANDS.contains(command) && *command != "xtask" && !command.starts_with('-') {
         return Err(format!("there is no command `{command}`"));
@@ -320,8 +323,8 @@ mod tests {
             ("`cargo run --bin tool`", "`tool`"),
             ("`cargo build --profile gone`", "`gone`"),
             ("`cargo biuld`", "`biuld`"),
-            ("`cargo xtask gone`", "`gone`"),
-            ("```\ncargo xtask ci --gone\n```", "`--gone`"),
+            ("`cargo xtask gone`", "'gone'"),
+            ("```\ncargo xtask ci --gone\n```", "'--gone'"),
             ("```\ncargo bench -p kiva-x \\\n  --bench gone\n```", "`gone`"),
         ] {
             let found = wrongs("README.md", bad);
