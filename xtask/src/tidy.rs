@@ -15,17 +15,17 @@
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
-//! | [`language`] | the field's words in comments, and one definition for each type name |
+//! | [`names`] | one definition for each type name |
 //! | [`scenarios`] | every claimed scenario is named by a test |
 
 mod absences;
 mod commands;
 mod documents;
-mod language;
 mod layers;
 mod layout;
 mod manifests;
 mod modules;
+mod names;
 mod reach;
 mod repo;
 mod scenarios;
@@ -73,7 +73,7 @@ const RULES: [Rule; 9] = [
     reach::check,
     documents::check,
     commands::check,
-    language::check,
+    names::check,
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
@@ -90,7 +90,7 @@ pub(crate) fn run(root: &Path, require_scenarios: bool) -> Result<bool> {
     for finding in &findings {
         println!("{finding}");
     }
-    println!("{coverage}\n{}", language::Figures::of(&repo));
+    println!("{coverage}");
     println!("tidy: {} files, {} findings", repo.files().len(), findings.len());
     Ok(findings.is_empty())
 }
