@@ -38,6 +38,12 @@ struct EtcdServers {
 
 /// Runs the member until a signal arrives.
 pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliError> {
+    // Clap sees a request for help only before the first of etcd's flags.
+    if args.flags.iter().any(|flag| matches!(flag.as_str(), "--help" | "-help" | "-h")) {
+        let help = crate::command().try_get_matches_from(["kiva", "etcd", "--help"]);
+        help.expect_err("clap returns the help as an error").print()?;
+        return Ok(ExitStatus::Done);
+    }
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--version" | "-version")) {
         let own = env!("CARGO_PKG_VERSION");
         writeln!(std::io::stdout(), "etcd Version: {ETCD_VERSION}\nKiva Version: {own}")?;

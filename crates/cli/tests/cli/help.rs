@@ -97,3 +97,11 @@ fn manual_pages_describe_nested_commands() {
     let page = std::fs::read_to_string(pages.join("kiva-ctl-recover-stores.1")).unwrap();
     assert!(page.contains("Stores that are lost for good"), "{page}");
 }
+
+#[test]
+fn etcd_prints_its_help_after_other_flags() {
+    assert_eq!(
+        kiva(&["etcd", "--data-dir", "d", "--help"]).done(),
+        kiva(&["etcd", "--help"]).done()
+    );
+}

@@ -6,7 +6,7 @@
 //! | `serve` | ready lines, ports, signals, configuration |
 //! | `cluster` | schedulers and stores as separate processes |
 //! | `connecting` | wrong addresses |
-//! | `tls` | certificates, rights by call, the change to TLS under load |
+//! | `tls` | certificates, authorization, the change to TLS under load |
 //! | `ctl` | commands, output and exit statuses |
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |

@@ -1,4 +1,4 @@
-//! TLS and rights by call, on real processes.
+//! TLS and authorization, on real processes.
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 mod changeover;

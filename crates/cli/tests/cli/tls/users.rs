@@ -12,7 +12,7 @@ use super::{CertDir, http, words};
 use crate::process::{CommandResult, Server};
 
 /// Cluster in which `root` is the administrator, and `ann` may read and write the keys below
-/// `inv/`, and read the transactional ones below `pub/`. `bob` has a certificate, but is no user.
+/// `inv/`, and read the transactional ones below `pub/`. `bob` has a certificate, but no account.
 struct WithUsers {
     dir: CertDir,
     cluster: Server,
