@@ -130,6 +130,13 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     (value, start.elapsed())
 }
 
+/// Returns cargo's metadata of the workspace.
+pub(crate) fn metadata(root: &Path, flags: &[&str]) -> Result<serde_json::Value> {
+    let mut command = Command::new(cargo_path());
+    command.args(["metadata", "--format-version=1", "--locked"]).args(flags).current_dir(root);
+    Ok(serde_json::from_str(&kiva_launcher::output(&mut command)?)?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,13 +54,7 @@ pub(crate) fn example(root: &Path, name: &str) -> Result<PathBuf> {
 /// Returns cargo's target directory. The environment, configuration files and the default decide
 /// it, so cargo is asked.
 pub(crate) fn target_dir(root: &Path) -> Result<PathBuf> {
-    let output = Command::new(ci::cargo_path())
-        .args(["metadata", "--format-version=1", "--no-deps", "--locked"])
-        .current_dir(root)
-        .output()
-        .context("cargo metadata could not be started")?;
-    let metadata: serde_json::Value =
-        serde_json::from_slice(&output.stdout).context("cargo metadata did not print JSON")?;
+    let metadata = ci::metadata(root, &["--no-deps"])?;
     let directory = metadata["target_directory"]
         .as_str()
         .context("cargo metadata names no target directory")?;

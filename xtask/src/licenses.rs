@@ -5,12 +5,9 @@
 //! needs the network would fail for reasons of its own.
 
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
-
-use crate::ci::cargo_path;
 
 /// Licenses that ask for no more than attribution, or nothing. A license that asks for more is a
 /// decision to be taken in the open, here.
@@ -40,18 +37,8 @@ const PLATFORMS: [&str; 6] = [
 
 /// Checks the packages that a build for these platforms uses; false when one is not acceptable.
 pub(crate) fn run(root: &Path) -> Result<bool> {
-    let output = Command::new(cargo_path())
-        .args(["metadata", "--format-version=1", "--locked"])
-        .args(PLATFORMS.iter().flat_map(|platform| ["--filter-platform", platform]))
-        .current_dir(root)
-        .output()
-        .context("cargo metadata could not be started")?;
-    ensure!(
-        output.status.success(),
-        "cargo metadata failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let metadata: Value = serde_json::from_slice(&output.stdout)?;
+    let flags = Vec::from_iter(PLATFORMS.iter().flat_map(|it| ["--filter-platform", it]));
+    let metadata = crate::ci::metadata(root, &flags)?;
     let packages = metadata["packages"].as_array().context("no packages")?;
     let refused: Vec<String> = packages.iter().filter_map(refusal).collect();
     for line in &refused {

@@ -9,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
+use kiva_launcher::output;
 
 use crate::{compat, dist};
 
@@ -87,12 +88,12 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     fs::create_dir_all(&stage)?;
     // Names of functions stay, for backtraces.
     let stripped = stage.join("kiva");
-    execute(Command::new("strip").arg("--strip-debug").arg("-o").arg(&stripped).arg(&binary))?;
+    output(Command::new("strip").arg("--strip-debug").arg("-o").arg(&stripped).arg(&binary))?;
     let platform = Platform::of(&fs::read(&stripped)?)?;
     let notices = notices::of_binary(root, &format!("{}-unknown-linux-gnu", platform.processor.0))?;
     let packer = Packer { root, out: &out, stage: &stage, platform, notices, plan };
     let names = [packer.debian()?, packer.archive()?];
-    let sums = execute(Command::new("sha256sum").args(&names).current_dir(&out))?;
+    let sums = output(Command::new("sha256sum").args(&names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), sums)?;
     fs::remove_dir_all(&stage)?;
     for name in names.iter().map(String::as_str).chain(["SHA256SUMS"]) {
@@ -125,7 +126,7 @@ impl Packer<'_> {
         self.write_manuals(&tree.join("usr/share"))?;
         let maintainer = maintainer();
         self.write_changelog(&tree.join("usr/share/doc/kiva/changelog"), &maintainer)?;
-        let size = execute(Command::new("du").args(["-sk", "--apparent-size"]).arg(&tree))?;
+        let size = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(&tree))?;
         let control = tree.join("DEBIAN/control");
         let fields = fs::read_to_string(&control)?
             .replace("@VERSION@", VERSION)
@@ -138,20 +139,20 @@ impl Packer<'_> {
         let name = format!("kiva_{VERSION}_{architecture}.deb");
         let level = format!("-z{}", self.plan.compression);
         let flags = ["--root-owner-group", "-Zgzip", &level, "--build"];
-        execute(Command::new("dpkg-deb").args(flags).arg(&tree).arg(self.out.join(&name)))?;
+        output(Command::new("dpkg-deb").args(flags).arg(&tree).arg(self.out.join(&name)))?;
         Ok(name)
     }
 
     /// Writes the compressed changelog that Debian's policy demands.
     fn write_changelog(&self, path: &Path, maintainer: &str) -> Result<()> {
         let changes = self.root.join("CHANGELOG.md");
-        let date = execute(Command::new("date").args(["-R", "-u", "-r"]).arg(changes))?;
+        let date = output(Command::new("date").args(["-R", "-u", "-r"]).arg(changes))?;
         let entry = format!(
             "kiva ({VERSION}) unstable; urgency=medium\n\n  * See CHANGELOG.md in this \
              directory.\n\n -- {maintainer}  {date}"
         );
         fs::write(path, entry)?;
-        execute(Command::new("gzip").args(["-9", "-n"]).arg(path)).map(drop)
+        output(Command::new("gzip").args(["-9", "-n"]).arg(path)).map(drop)
     }
 
     /// Builds the archive, which is also the context of the container file, and returns its name.
@@ -170,7 +171,7 @@ impl Packer<'_> {
         let gzip = format!("--use-compress-program=gzip -n -{}", self.plan.compression);
         let flags = ["--create", "--sort=name", "--owner=root:0", "--group=root:0", &gzip, "-f"];
         let file = self.out.join(&name);
-        execute(Command::new("tar").args(flags).arg(file).arg(folder).current_dir(self.stage))?;
+        output(Command::new("tar").args(flags).arg(file).arg(folder).current_dir(self.stage))?;
         Ok(name)
     }
 
@@ -182,11 +183,11 @@ impl Packer<'_> {
         }
         let kiva = || Command::new(self.stage.join("kiva"));
         let pages = share.join("man/man1");
-        execute(kiva().arg("man").arg(&pages))?;
-        execute(Command::new("gzip").args(["-9", "-n", "-r"]).arg(pages))?;
+        output(kiva().arg("man").arg(&pages))?;
+        output(Command::new("gzip").args(["-9", "-n", "-r"]).arg(pages))?;
         for (shell, place) in COMPLETIONS {
             let script = self.stage.join(shell);
-            fs::write(&script, execute(kiva().args(["completion", shell]))?)?;
+            fs::write(&script, output(kiva().args(["completion", shell]))?)?;
             copy(&script, &share.join(place))?;
         }
         Ok(())
@@ -210,20 +211,12 @@ fn maintainer() -> String {
 /// Copies a file or a folder, and creates the folders above its new place.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to.parent().context("a place in a package has a folder")?)?;
-    execute(Command::new("cp").arg("-RT").arg(from).arg(to)).map(drop)
+    output(Command::new("cp").arg("-RT").arg(from).arg(to)).map(drop)
 }
 
 /// Makes the modes independent of the umask of the build.
 fn set_modes(tree: &Path) -> Result<()> {
-    execute(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(tree)).map(drop)
-}
-
-/// Runs a program, and returns its output.
-fn execute(command: &mut Command) -> Result<String> {
-    let program = command.get_program().display().to_string();
-    let output = command.output().with_context(|| format!("cannot start {program}"))?;
-    ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
+    output(Command::new("chmod").args(["-R", "u=rwX,go=rX,a-s"]).arg(tree)).map(drop)
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use kiva_launcher::output;
 use serde_json::Value;
 
-use super::execute;
 use crate::ci::cargo_path;
 
 /// Beginnings of the names of license files, in lower case.
@@ -17,7 +17,7 @@ const FILE_NAMES: [&str; 5] = ["license", "licence", "copying", "copyright", "no
 /// Returns a list of all libraries of the binary for a target, followed by each distinct text.
 pub(super) fn of_binary(root: &Path, target: &str) -> Result<String> {
     let flags = ["metadata", "--format-version=1", "--locked", "--filter-platform", target];
-    let metadata = execute(Command::new(cargo_path()).args(flags).current_dir(root))?;
+    let metadata = output(Command::new(cargo_path()).args(flags).current_dir(root))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
     let mut notices = "Libraries in Kiva, with their licenses and sources\n\n".to_owned();
     let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use super::source::Source;
 
@@ -26,17 +26,8 @@ pub(crate) struct Repo {
 impl Repo {
     /// Reads all files that git tracks or would track: a rule is more useful before `git add`.
     pub(crate) fn load(root: &Path) -> Result<Self> {
-        let output = Command::new("git")
-            .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-            .current_dir(root)
-            .output()
-            .context("git could not be started")?;
-        ensure!(
-            output.status.success(),
-            "git ls-files failed: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        let names = String::from_utf8(output.stdout).context("a file name is not UTF-8")?;
+        let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+        let names = kiva_launcher::output(Command::new("git").args(list).current_dir(root))?;
         let mut files = Vec::new();
         for path in names.split('\0').filter(|name| !name.is_empty()) {
             // A file that is tracked but deleted in the working tree is not there to be read.

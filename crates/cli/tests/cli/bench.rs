@@ -1,8 +1,8 @@
 //! `kiva bench`: JSON output, and detection of planted errors.
 
 use rustix::process::Signal;
-use serde_json::Value;
 
+use crate::cluster::objects;
 use crate::process::{CommandResult, Server, StoppedServer, kiva};
 
 const SHORT: [&str; 12] = [
@@ -22,11 +22,6 @@ const SHORT: [&str; 12] = [
 
 fn bench(server: &Server, more: &[&str]) -> CommandResult {
     kiva(&[&["bench", "--schedulers", &server.address], &SHORT[..], more].concat())
-}
-
-fn objects(stdout: &str) -> Vec<Value> {
-    let objects = stdout.lines().map(|line| serde_json::from_str(line).expect("an object"));
-    objects.collect()
 }
 
 #[test]

@@ -8,6 +8,7 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::cluster::objects;
 use crate::process::{CommandResult, Server, kiva};
 
 /// Creates a directory for one test.
@@ -25,10 +26,6 @@ fn playground(path: &Path, stores: &str) -> Server {
 
 fn inspect(command: &str, path: &Path, more: &[&str]) -> CommandResult {
     kiva(&[&["ctl", command, "inspect", "--data-dir", text(path)], more].concat())
-}
-
-fn objects(text: &str) -> Vec<Value> {
-    text.lines().map(|line| serde_json::from_str(line).expect("an object a line")).collect()
 }
 
 #[test]
