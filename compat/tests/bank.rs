@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{key, key_errors};
 use kiva_compat::Ctl;
-use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::ProcessCluster;
 use tikv_client::{
     CheckLevel, Config, Error, RetryOptions, Transaction, TransactionClient, TransactionOptions,

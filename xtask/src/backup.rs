@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{Process, ProcessCluster, Signal};
 use serde_json::Value;
 

@@ -24,7 +24,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::Process;
 use serde_json::Value;
 

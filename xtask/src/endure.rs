@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 

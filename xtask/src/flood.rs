@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::LaunchedNode::Store;
 
 use crate::dist;
 use crate::servers;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{Process, ProcessCluster, free_address};
 use serde_json::Value;
 

@@ -173,11 +173,11 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
         stores: store_ports.bind(args.host)?,
         statuses: status_ports.bind(args.host)?,
     };
-    serve::until_signal(move |_| Playground::start(args, security, &options, listeners))
+    serve::until_signal(move |_| RunningPlayground::start(args, security, &options, listeners))
 }
 
 /// Running cluster.
-struct Playground {
+struct RunningPlayground {
     servers: Servers,
     /// Temporary directory, removed at the end; `None` with `--data-dir`.
     directory: Option<TempDir>,
@@ -185,7 +185,7 @@ struct Playground {
     certificates: Option<PathBuf>,
 }
 
-impl Playground {
+impl RunningPlayground {
     fn start(
         args: PlaygroundArgs,
         mut security: SecurityConfig,
@@ -257,7 +257,7 @@ fn tls_hint(folder: &Path, address: &str) -> String {
     )
 }
 
-impl ServerHandle for Playground {
+impl ServerHandle for RunningPlayground {
     fn addresses(&self) -> Vec<SocketAddr> {
         self.servers.addresses()
     }

@@ -8,12 +8,12 @@
 
 use std::process::Command;
 
-use kiva_launcher::{ClusterNode, ProcessCluster, output};
+use kiva_launcher::{LaunchedNode, ProcessCluster, output};
 
 fn start(api_version: &str) -> ProcessCluster {
     let mut cluster = ProcessCluster::new(env!("CARGO_BIN_EXE_kiva")).expect("a directory");
     cluster.flags.push(format!("--api-version={api_version}"));
-    cluster.start(ClusterNode::Playground).expect("the playground starts");
+    cluster.start(LaunchedNode::Playground).expect("the playground starts");
     cluster
 }
 

@@ -15,7 +15,7 @@ use crate::process::{Process, ProcessLog, READY, START_TIMEOUT, output};
 
 /// Name of a node. Stores are killed first, because they log the loss of their scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ClusterNode {
+pub enum LaunchedNode {
     /// Store with this index.
     Store(usize),
     /// Scheduler member `m{index}`. The others join member 0.
@@ -44,7 +44,7 @@ pub struct ProcessCluster {
     pub start_timeout: Duration,
     /// True to print the nodes' warnings instead of keeping their logs.
     pub shows_warnings: bool,
-    nodes: BTreeMap<ClusterNode, NodeSlot>,
+    nodes: BTreeMap<LaunchedNode, NodeSlot>,
     directory: TempDir,
 }
 
@@ -84,12 +84,12 @@ impl ProcessCluster {
     }
 
     /// Returns a node's data directory.
-    pub fn data_dir(&self, node: ClusterNode) -> PathBuf {
+    pub fn data_dir(&self, node: LaunchedNode) -> PathBuf {
         self.directory.path().join(format!("{node:?}").replace(['(', ')'], ""))
     }
 
     /// Starts a node, or restarts it on its address and data, and waits until it is ready.
-    pub fn start(&mut self, node: ClusterNode) -> Result<()> {
+    pub fn start(&mut self, node: LaunchedNode) -> Result<()> {
         self.start_on(node, "127.0.0.1", &[])
     }
 
@@ -97,26 +97,26 @@ impl ProcessCluster {
     /// hold the port briefly while the store is down.
     pub fn start_store(&mut self, index: usize) -> Result<()> {
         let host = format!("127.0.0.{}", 20 + index);
-        let mut start = || self.start_on(ClusterNode::Store(index), &host, &[]);
+        let mut start = || self.start_on(LaunchedNode::Store(index), &host, &[]);
         (1..5).fold(start(), |outcome, _| outcome.or_else(|_| start()))
     }
 
     /// Starts a node on `host`. The command `prefix` may select a network namespace.
-    pub fn start_on(&mut self, node: ClusterNode, host: &str, prefix: &[String]) -> Result<()> {
+    pub fn start_on(&mut self, node: LaunchedNode, host: &str, prefix: &[String]) -> Result<()> {
         let free = format!("{host}:0");
         let address = self.address(node).unwrap_or(&free);
         let (subcommand, flags) = match node {
-            ClusterNode::Store(_) => {
+            LaunchedNode::Store(_) => {
                 let schedulers = self.schedulers();
                 (
                     "store",
                     format!("--addr {address} --status-addr {free} --schedulers {schedulers}"),
                 )
             }
-            ClusterNode::Member(index) => {
+            LaunchedNode::Member(index) => {
                 ("scheduler", format!("--name m{index} --addr {address} --peer-addr 127.0.0.1:0"))
             }
-            ClusterNode::Playground => {
+            LaunchedNode::Playground => {
                 ("playground", "--port 0 --store-port 0 --status-port 0".to_owned())
             }
         };
@@ -124,10 +124,10 @@ impl ProcessCluster {
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(subcommand).args(flags.split(' '));
         command.arg("--data-dir").arg(self.data_dir(node));
-        if let ClusterNode::Member(1..) = node {
-            command.args(["--join", self.address(ClusterNode::Member(0)).context("no member 0")?]);
+        if let LaunchedNode::Member(1..) = node {
+            command.args(["--join", self.address(LaunchedNode::Member(0)).context("no member 0")?]);
         }
-        if !matches!(node, ClusterNode::Store(_)) {
+        if !matches!(node, LaunchedNode::Store(_)) {
             command.args(&self.flags);
         }
         if self.config_file(subcommand).exists() {
@@ -147,44 +147,44 @@ impl ProcessCluster {
     }
 
     /// Returns a node's address, also while it is down.
-    pub fn address(&self, node: ClusterNode) -> Option<&str> {
+    pub fn address(&self, node: LaunchedNode) -> Option<&str> {
         self.nodes.get(&node)?.address.as_deref()
     }
 
     /// Returns the schedulers' client addresses, separated by commas.
     pub fn schedulers(&self) -> String {
-        let members = self.nodes.range(ClusterNode::Member(0)..);
+        let members = self.nodes.range(LaunchedNode::Member(0)..);
         Vec::from_iter(members.filter_map(|(_, slot)| slot.address.as_deref())).join(",")
     }
 
     /// Returns the number of stores ever started.
     pub fn store_count(&self) -> usize {
-        self.nodes.range(..ClusterNode::Member(0)).count()
+        self.nodes.range(..LaunchedNode::Member(0)).count()
     }
 
     /// Returns a node's process. Panics if it is down.
-    pub fn process(&self, node: ClusterNode) -> &Process {
+    pub fn process(&self, node: LaunchedNode) -> &Process {
         self.nodes[&node].process.as_ref().expect("a running node")
     }
 
     /// Removes a node's process from the cluster, so that it may exit.
-    pub fn take(&mut self, node: ClusterNode) -> Result<Process> {
+    pub fn take(&mut self, node: LaunchedNode) -> Result<Process> {
         let process = self.nodes.get_mut(&node).and_then(|slot| slot.process.take());
         process.with_context(|| format!("{node:?} is not running"))
     }
 
     /// Returns a node's log.
-    pub fn log(&self, node: ClusterNode) -> String {
+    pub fn log(&self, node: LaunchedNode) -> String {
         self.nodes[&node].log.text()
     }
 
     /// Sends SIGKILL to a node. Fails if it had exited by itself.
-    pub fn kill(&mut self, node: ClusterNode) -> Result<()> {
+    pub fn kill(&mut self, node: LaunchedNode) -> Result<()> {
         self.take(node)?.kill().with_context(|| self.nodes[&node].log.tail())
     }
 
     /// Kills all running nodes, and returns them.
-    fn kill_all(&mut self) -> Result<Vec<ClusterNode>> {
+    fn kill_all(&mut self) -> Result<Vec<LaunchedNode>> {
         let running = self.nodes.iter().filter(|(_, slot)| slot.process.is_some());
         let running = Vec::from_iter(running.map(|(node, _)| *node));
         running.iter().try_for_each(|node| self.kill(*node))?;
@@ -195,15 +195,15 @@ impl ProcessCluster {
     /// changes, so clients have to reconnect.
     pub fn kill_and_restart(&mut self) -> Result<()> {
         let killed = self.kill_all()?;
-        self.nodes.entry(ClusterNode::Member(0)).and_modify(|slot| slot.address = None);
+        self.nodes.entry(LaunchedNode::Member(0)).and_modify(|slot| slot.address = None);
         killed.into_iter().rev().try_for_each(|node| match node {
-            ClusterNode::Store(index) => self.start_store(index),
+            LaunchedNode::Store(index) => self.start_store(index),
             _ => self.start(node),
         })
     }
 
     /// Deletes a stopped node's data. Its next start creates a new node on another address.
-    pub fn erase(&mut self, node: ClusterNode) -> Result<()> {
+    pub fn erase(&mut self, node: LaunchedNode) -> Result<()> {
         let slot = self.nodes.get_mut(&node).filter(|slot| slot.process.is_none());
         slot.with_context(|| format!("{node:?} is not stopped"))?.address = None;
         Ok(fs::remove_dir_all(self.data_dir(node))?)

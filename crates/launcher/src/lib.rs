@@ -9,7 +9,7 @@ mod playground;
 mod ports;
 mod process;
 
-pub use cluster::{ClusterNode, ProcessCluster};
+pub use cluster::{LaunchedNode, ProcessCluster};
 pub use playground::{Playground, PlaygroundApi};
 pub use ports::{PortBlock, free_address};
 pub use process::{Process, ProcessLog, READY, START_TIMEOUT, output};

@@ -4,7 +4,7 @@ use std::io::{Write, stdout};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use kiva_launcher::{ClusterNode, Playground, PlaygroundApi, PortBlock, ProcessCluster, Signal};
+use kiva_launcher::{LaunchedNode, Playground, PlaygroundApi, PortBlock, ProcessCluster, Signal};
 
 const USAGE: &str = "usage: kiva-launcher
   playground COMMAND…   runs a command with a new cluster of KIVA_BIN, its schedulers in PD_ADDRS
@@ -37,7 +37,7 @@ fn run(command: &mut Command, schedulers: &str) -> Result<()> {
 
 /// Runs a command with three schedulers. Fails if they reject a node or do not stop cleanly.
 fn run_with_tls(command: &mut Command) -> Result<()> {
-    let node = ClusterNode::Playground;
+    let node = LaunchedNode::Playground;
     let mut cluster = ProcessCluster::from_env()?;
     cluster.flags = vec!["--tls".into(), "--schedulers=3".into()];
     cluster.start(node)?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::cluster::{ClusterNode, ProcessCluster};
+use crate::cluster::{LaunchedNode, ProcessCluster};
 
 const STORES: usize = 3;
 
@@ -56,12 +56,12 @@ impl Playground {
         cluster.flags.push(format!("--api-version={}", api.flag()));
         let Ok(seconds) = std::env::var("KIVA_COMPAT_KILL_SECONDS") else {
             cluster.configure("playground", settings)?;
-            cluster.start(ClusterNode::Playground)?;
+            cluster.start(LaunchedNode::Playground)?;
             return Ok(Self { cluster: Arc::new(cluster.into()), killer: None, api });
         };
         let interval = Duration::from_secs(seconds.parse().context("KIVA_COMPAT_KILL_SECONDS")?);
         cluster.configure("scheduler", settings)?;
-        cluster.start(ClusterNode::Member(0))?;
+        cluster.start(LaunchedNode::Member(0))?;
         (0..STORES).try_for_each(|index| cluster.start_store(index))?;
         let cluster = Arc::new(Mutex::new(cluster));
         let shared = cluster.clone();
@@ -70,7 +70,7 @@ impl Playground {
             let is_due = |_: &_| stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout);
             (0..STORES).cycle().take_while(is_due).try_for_each(|index| {
                 let mut cluster = shared.lock().expect("no panic");
-                cluster.kill(ClusterNode::Store(index))?;
+                cluster.kill(LaunchedNode::Store(index))?;
                 cluster.start_store(index)
             })
         });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kiva_base::{Key, PeerRole, StoreId};
 use kiva_client::rpc::RegionDetail;
 use kiva_client::{Client, KeyMode, Options};
-use kiva_launcher::ClusterNode::{Member, Store};
+use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::ProcessCluster;
 
 use crate::net::Net;

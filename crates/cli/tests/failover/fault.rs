@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use kiva_launcher::ClusterNode::Store;
+use kiva_launcher::LaunchedNode::Store;
 use rustix::process::Signal;
 
 use crate::client::ClientKind;

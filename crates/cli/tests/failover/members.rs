@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kiva_client::Client;
-use kiva_launcher::ClusterNode::Member;
+use kiva_launcher::LaunchedNode::Member;
 use kiva_launcher::ProcessCluster;
 use tokio::task::JoinSet;
 
