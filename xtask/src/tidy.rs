@@ -15,17 +15,17 @@
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
-//! | [`language`] | the field's words in comments, and one definition for each type name |
+//! | [`names`] | one definition for each type name |
 //! | [`scenarios`] | every claimed scenario is named by a test |
 
 mod absences;
 mod commands;
 mod documents;
-mod language;
 mod layers;
 mod layout;
 mod manifests;
 mod modules;
+mod names;
 mod reach;
 mod repo;
 mod scenarios;
@@ -34,29 +34,9 @@ mod source;
 use std::fmt;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use repo::Repo;
-
-/// Severity of scenarios without a test, while work on a part is under way.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Strictness {
-    /// A claimed scenario without a test is printed.
-    ScenariosCounted,
-    /// A claimed scenario without a test is an error.
-    ScenariosRequired,
-}
-
-impl Strictness {
-    /// Reads the flags of `cargo xtask tidy`.
-    pub(crate) fn parse(flags: &[String]) -> Result<Self> {
-        match flags {
-            [] => Ok(Self::ScenariosCounted),
-            [flag] if flag == "--require-scenarios" => Ok(Self::ScenariosRequired),
-            _ => bail!("tidy takes --require-scenarios or nothing"),
-        }
-    }
-}
 
 /// One place that breaks a rule.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -93,24 +73,24 @@ const RULES: [Rule; 9] = [
     reach::check,
     documents::check,
     commands::check,
-    language::check,
+    names::check,
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
-pub(crate) fn run(root: &Path, strictness: Strictness) -> Result<bool> {
+pub(crate) fn run(root: &Path, require_scenarios: bool) -> Result<bool> {
     let repo = Repo::load(root)?;
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(&repo)).collect();
     findings.extend(commands::check_locks(root, &repo)?);
     let coverage = scenarios::coverage(&repo);
     findings.extend(coverage.mistakes.iter().cloned());
-    if strictness == Strictness::ScenariosRequired {
+    if require_scenarios {
         findings.extend(coverage.missing.iter().cloned());
     }
     findings.sort();
     for finding in &findings {
         println!("{finding}");
     }
-    println!("{coverage}\n{}", language::Figures::of(&repo));
+    println!("{coverage}");
     println!("tidy: {} files, {} findings", repo.files().len(), findings.len());
     Ok(findings.is_empty())
 }
@@ -123,15 +103,5 @@ mod tests {
     fn a_finding_says_where_what_and_what_instead() {
         let finding = Finding::new("a/b.rs", 7, "too wide", "break the line");
         assert_eq!(finding.to_string(), "a/b.rs:7: too wide\n    instead: break the line");
-    }
-
-    #[test]
-    fn flags_choose_the_strictness_and_others_are_errors() {
-        assert_eq!(Strictness::parse(&[]).unwrap(), Strictness::ScenariosCounted);
-        assert_eq!(
-            Strictness::parse(&["--require-scenarios".into()]).unwrap(),
-            Strictness::ScenariosRequired
-        );
-        assert!(Strictness::parse(&["--fast".into()]).is_err());
     }
 }
