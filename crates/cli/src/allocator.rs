@@ -12,9 +12,6 @@ use std::process::Command;
 
 use tracing::warn;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Returns free memory after 10 ms, and reserves none in advance. Existing variables take
 /// precedence.
 const OPTIONS: [(&str, &str); 2] =

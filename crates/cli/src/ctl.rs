@@ -30,7 +30,6 @@ mod store;
 mod tso;
 mod txn;
 mod upgrade;
-mod watch;
 
 use clap::{Args, Subcommand};
 use kiva_console::connection::{ApiVersionArg, ConnectionArgs};
@@ -65,7 +64,7 @@ enum CtlCommand {
     /// Read and write keys in transactions
     Txn(txn::TxnArgs),
     /// Show committed transactions as they happen, in commit order
-    Watch(watch::WatchArgs),
+    Watch(kiva_dump::WatchArgs),
     /// Show, split, merge and move regions
     Region(region::RegionArgs),
     /// Show and configure stores
@@ -133,7 +132,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
             CtlCommand::Cluster => cluster::run(connection, &mut out).await,
             CtlCommand::Raw(args) => raw::run(args, connection, &mut out).await,
             CtlCommand::Txn(args) => txn::run(args, connection, &mut out).await,
-            CtlCommand::Watch(args) => watch::run(&args, connection, &mut out).await,
+            CtlCommand::Watch(args) => kiva_dump::watch(&args, connection, &mut out).await,
             CtlCommand::Region(args) => region::run(args, connection, &mut out).await,
             CtlCommand::Store(args) => store::run(&args, connection, &mut out).await,
             CtlCommand::Log(args) => log::run(&args, &mut out),

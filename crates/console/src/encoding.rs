@@ -11,7 +11,9 @@
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use kiva_base::Key;
 use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 
 /// Encoding of keys and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -180,6 +182,21 @@ pub fn serialize_bytes<M: SerializeMap>(
     match std::str::from_utf8(bytes) {
         Ok(text) => map.serialize_entry(name, text),
         Err(_) => map.serialize_entry(&format!("{name}_hex"), &show_hex(bytes)),
+    }
+}
+
+/// JSON object of a key and its value, which is `null` if absent.
+pub struct PairLine<'a>(pub &'a Key, pub Option<&'a [u8]>);
+
+impl Serialize for PairLine<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        serialize_bytes(&mut map, "key", self.0.as_bytes())?;
+        match self.1 {
+            Some(value) => serialize_bytes(&mut map, "value", value)?,
+            None => map.serialize_entry("value", &())?,
+        }
+        map.end()
     }
 }
 

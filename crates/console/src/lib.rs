@@ -8,3 +8,7 @@ pub mod progress;
 pub mod range;
 pub mod signals;
 pub mod tls;
+
+/// Allocator of the binary. It is here because `kiva-cli` is compiled without optimisation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -290,7 +290,7 @@ pub fn serve(
         memory: PortMemory::new(MemoryLimit::of_process().port_budget(), Arc::new(SystemClock)),
         connections: connections::PROCESS.clone(),
     };
-    serve_within(limits, name, listener.into(), threads, make, shutdown)
+    serve_within(limits, name, listener.into(), threads, Arc::new(make), shutdown)
 }
 
 /// Limits that the connections of a port share.
@@ -299,12 +299,13 @@ struct PortLimits {
     connections: Arc<ConnectionTable>,
 }
 
+/// Serves a port. Not generic, so that the HTTP server is compiled once.
 fn serve_within(
     limits: PortLimits,
     name: &str,
     listener: Listener,
     threads: usize,
-    make: impl Fn() -> PortService + Send + Sync + 'static,
+    make: Arc<dyn Fn() -> PortService + Send + Sync>,
     shutdown: Shutdown,
 ) -> io::Result<RunningServer> {
     let address = listener.address()?;
@@ -317,7 +318,6 @@ fn serve_within(
         listener.into_acceptor()?
     };
 
-    let make = Arc::new(make);
     let supervisor = shutdown.supervisor().clone();
     let mut handles = Vec::new();
     let mut workers = Vec::new();

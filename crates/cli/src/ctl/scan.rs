@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use kiva_base::{Key, KeyRange};
 use kiva_client::KvPair;
-use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::encoding::{Encoding, EncodingArgs, PairLine, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
 use kiva_console::range::RangeArgs;
@@ -68,21 +68,6 @@ impl Serialize for KeyLine<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         serialize_bytes(&mut map, "key", self.0.as_bytes())?;
-        map.end()
-    }
-}
-
-/// JSON object of a key and its value, which is `null` if absent.
-pub(crate) struct PairLine<'a>(pub(crate) &'a Key, pub(crate) Option<&'a [u8]>);
-
-impl Serialize for PairLine<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        serialize_bytes(&mut map, "key", self.0.as_bytes())?;
-        match self.1 {
-            Some(value) => serialize_bytes(&mut map, "value", value)?,
-            None => map.serialize_entry("value", &())?,
-        }
         map.end()
     }
 }

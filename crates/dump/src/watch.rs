@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use futures_util::future::LocalBoxFuture;
 use kiva_base::Timestamp;
 use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
 use kiva_console::connection::ConnectionArgs;
-use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
+use kiva_console::encoding::{Encoding, EncodingArgs, PairLine, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, note};
 use kiva_console::range::RangeArgs;
 use serde::ser::{Serialize, SerializeMap, Serializer};
-
-use super::scan::PairLine;
 
 /// Least distance between two printed resolved timestamps without a change, in milliseconds.
 const RESOLVED_INTERVAL_MS: u64 = 1_000;
@@ -28,7 +27,7 @@ const RESOLVED_INTERVAL_MS: u64 = 1_000;
 
 Shows transactions only, no raw writes. To resume, pass the last `resolved` timestamp of the JSON
 output to --after.")]
-pub(crate) struct WatchArgs {
+pub struct WatchArgs {
     #[command(flatten)]
     range: RangeArgs,
     /// Show the commits above this timestamp [default: now]
@@ -75,7 +74,16 @@ fn parse_end(argument: &str) -> Result<WatchEnd, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(
+#[inline(never)]
+pub fn watch<'a>(
+    args: &'a WatchArgs,
+    connection: &'a ConnectionArgs,
+    out: &'a mut Output,
+) -> LocalBoxFuture<'a, Result<ExitStatus, CliError>> {
+    Box::pin(run(args, connection, out))
+}
+
+async fn run(
     args: &WatchArgs,
     connection: &ConnectionArgs,
     out: &mut Output,
