@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
 use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment, RegionId, Timestamp};
@@ -100,6 +101,27 @@ impl StorePort for StoresWithin {
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let _entered = self.runtime.enter();
         within(Some(&self.runtime), self.stores.send(store, context, command, timeout))
+    }
+
+    fn scan_changes(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: &ScanChanges,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.scan_changes(store, context, request, timeout))
+    }
+
+    fn raw_snapshot(
+        &self,
+        store: &Arc<StoreInfo>,
+        call: RawSnapshotCall,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
+        let _entered = self.runtime.enter();
+        within(Some(&self.runtime), self.stores.raw_snapshot(store, call, timeout))
     }
 
     fn digest(
