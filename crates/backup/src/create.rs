@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kiva_base::Timestamp;
 use kiva_client::{ApiVersion, RawError, RawSnapshot, RawSnapshotError};
 
@@ -41,14 +42,19 @@ pub enum BackupBase {
 
 impl BackupJob<'_> {
     /// Creates a backup. After an error or a crash there is none, and its files expire in a day.
-    pub async fn create(&self, request: &BackupRequest) -> Result<BackupSummary, BackupError> {
-        for _ in 1..SNAPSHOT_ATTEMPTS {
-            match self.create_once(request).await {
-                Err(lost @ BackupError::SnapshotLost(_)) => self.progress.retry(&lost),
-                created => return created,
+    pub fn create<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<BackupSummary, BackupError>> {
+        Box::pin(async move {
+            for _ in 1..SNAPSHOT_ATTEMPTS {
+                match self.create_once(request).await {
+                    Err(lost @ BackupError::SnapshotLost(_)) => self.progress.retry(&lost),
+                    created => return created,
+                }
             }
-        }
-        self.create_once(request).await
+            self.create_once(request).await
+        })
     }
 
     async fn create_once(&self, request: &BackupRequest) -> Result<BackupSummary, BackupError> {

@@ -20,6 +20,8 @@
 //! | `catalog` | contents of a location, and the choice of backups for a moment |
 //! | `manifest`, `data_file`, `record`, `crypto` | formats |
 //! | `storage` | folders and S3 |
+//!
+//! Long jobs return boxed futures, which are optimised with this crate even if the caller is not.
 
 mod catalog;
 mod copy;

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kiva_base::Timestamp;
 
 use crate::copy::CopyOrder;
@@ -57,27 +58,30 @@ impl LogBackup<'_> {
     }
 
     /// Writes a segment with the changes up to now. May be called again after an error.
-    pub async fn advance(&mut self) -> Result<BackupSummary, BackupError> {
-        let job = self.job;
-        let [_, barrier] = job.barrier_names(&self.series);
-        // Renews the barrier also while the location is unavailable.
-        job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
-        let after = self.empty.map_or(self.checkpoint, |empty| empty.after);
-        let window = CommitWindow { after, until: job.timestamp().await? };
-        if window.until <= self.checkpoint {
-            return Err(BackupError::Future(self.checkpoint));
-        }
-        let (kind, scope) = (BackupKind::Log, &self.scope);
-        let order = CopyOrder { kind, scope, window, unchanged_until: self.checkpoint, raw: None };
-        let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
-        job.location.commit(&manifest).await?;
-        self.checkpoint = window.until;
-        let replaced =
-            std::mem::replace(&mut self.empty, manifest.data.is_empty().then_some(window));
-        job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
-        if let Some(replaced) = replaced {
-            job.location.delete(&segment_name(&self.series, replaced)).await?;
-        }
-        Ok(manifest.summary)
+    pub fn advance(&mut self) -> LocalBoxFuture<'_, Result<BackupSummary, BackupError>> {
+        Box::pin(async move {
+            let job = self.job;
+            let [_, barrier] = job.barrier_names(&self.series);
+            // Renews the barrier also while the location is unavailable.
+            job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
+            let after = self.empty.map_or(self.checkpoint, |empty| empty.after);
+            let window = CommitWindow { after, until: job.timestamp().await? };
+            if window.until <= self.checkpoint {
+                return Err(BackupError::Future(self.checkpoint));
+            }
+            let (kind, scope) = (BackupKind::Log, &self.scope);
+            let order =
+                CopyOrder { kind, scope, window, unchanged_until: self.checkpoint, raw: None };
+            let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
+            job.location.commit(&manifest).await?;
+            self.checkpoint = window.until;
+            let replaced =
+                std::mem::replace(&mut self.empty, manifest.data.is_empty().then_some(window));
+            job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
+            if let Some(replaced) = replaced {
+                job.location.delete(&segment_name(&self.series, replaced)).await?;
+            }
+            Ok(manifest.summary)
+        })
     }
 }

@@ -12,6 +12,7 @@ mod plan;
 mod state;
 mod write;
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
 use kiva_client::Key;
@@ -58,21 +59,26 @@ impl BackupJob<'_> {
 
     /// Restores, or continues the unfinished restore of the same request. Errors after the first
     /// write are [`BackupError::Interrupted`].
-    pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreReport, BackupError> {
-        let (plan, earlier) = self.prepare(request).await?;
-        let is_resumed = earlier.is_some();
-        // A database on top stores timestamps in its values, and expects later ones to be larger.
-        if self.timestamp().await? <= plan.timestamp {
-            let scheduler = self.client().scheduler();
-            self.retry(|| scheduler.advance_timestamp(plan.timestamp)).await?;
-        }
-        let fresh = RestoreState::new(request, &plan, self.location);
-        let mut state = earlier.filter(|earlier| earlier.plan == fresh.plan).unwrap_or(fresh);
-        self.save_state(Some(&state)).await?;
-        match self.execute(&plan, &mut state).await {
-            Ok(keys) => Ok(plan.report(is_resumed, keys)),
-            Err(error) => Err(BackupError::Interrupted(Box::new(error))),
-        }
+    pub fn restore<'a>(
+        &'a self,
+        request: &'a RestoreRequest,
+    ) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
+        Box::pin(async move {
+            let (plan, earlier) = self.prepare(request).await?;
+            let is_resumed = earlier.is_some();
+            // A database on top stores timestamps in its values, and expects later ones to be larger.
+            if self.timestamp().await? <= plan.timestamp {
+                let scheduler = self.client().scheduler();
+                self.retry(|| scheduler.advance_timestamp(plan.timestamp)).await?;
+            }
+            let fresh = RestoreState::new(request, &plan, self.location);
+            let mut state = earlier.filter(|earlier| earlier.plan == fresh.plan).unwrap_or(fresh);
+            self.save_state(Some(&state)).await?;
+            match self.execute(&plan, &mut state).await {
+                Ok(keys) => Ok(plan.report(is_resumed, keys)),
+                Err(error) => Err(BackupError::Interrupted(Box::new(error))),
+            }
+        })
     }
 
     /// Returns the plan, and the state if it continues an unfinished restore.

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
 use kiva_base::Timestamp;
 
@@ -25,33 +26,35 @@ pub struct VerifyReport {
 impl BackupLocation {
     /// Verifies a backup with its bases. Without a name it is the latest backup, and the log after
     /// it is verified too.
-    pub async fn verify(
-        &self,
-        name: Option<&str>,
+    pub fn verify<'a>(
+        &'a self,
+        name: Option<&'a str>,
         concurrency: NonZeroUsize,
-        progress: &dyn BackupProgress,
-    ) -> Result<VerifyReport, BackupError> {
-        let (point, manifests) = self.load_steps(name, None).await?;
-        let timestamp = point.timestamp;
-        let mut report = VerifyReport { timestamp, files: 0, records: 0, problems: Vec::new() };
-        let mut files = Vec::new();
-        for manifest in &manifests {
-            report.add(manifest.as_ref().map(|_| 0).map_err(Clone::clone))?;
-            let Ok(manifest) = manifest else { continue };
-            let entries = manifest.data.iter().flat_map(|data| &data.files);
-            files.extend(entries.map(|entry| (manifest.summary.name(), entry)));
-        }
-        progress.begin("verifying", files.iter().map(|(_, entry)| entry.size).sum());
-        let checks = stream::iter(&files).map(async |(folder, entry)| {
-            let read = self.read_records(folder, entry).await;
-            progress.advance(entry.size, entry.size);
-            read.map(|_| entry.records)
-        });
-        let mut checks = checks.buffered(concurrency.get());
-        while let Some(checked) = checks.next().await {
-            report.add(checked)?;
-        }
-        Ok(report)
+        progress: &'a dyn BackupProgress,
+    ) -> LocalBoxFuture<'a, Result<VerifyReport, BackupError>> {
+        Box::pin(async move {
+            let (point, manifests) = self.load_steps(name, None).await?;
+            let timestamp = point.timestamp;
+            let mut report = VerifyReport { timestamp, files: 0, records: 0, problems: Vec::new() };
+            let mut files = Vec::new();
+            for manifest in &manifests {
+                report.add(manifest.as_ref().map(|_| 0).map_err(Clone::clone))?;
+                let Ok(manifest) = manifest else { continue };
+                let entries = manifest.data.iter().flat_map(|data| &data.files);
+                files.extend(entries.map(|entry| (manifest.summary.name(), entry)));
+            }
+            progress.begin("verifying", files.iter().map(|(_, entry)| entry.size).sum());
+            let checks = stream::iter(&files).map(async |(folder, entry)| {
+                let read = self.read_records(folder, entry).await;
+                progress.advance(entry.size, entry.size);
+                read.map(|_| entry.records)
+            });
+            let mut checks = checks.buffered(concurrency.get());
+            while let Some(checked) = checks.next().await {
+                report.add(checked)?;
+            }
+            Ok(report)
+        })
     }
 }
 

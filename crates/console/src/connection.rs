@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use futures_util::future::BoxFuture;
 use kiva_client::{Client, Options};
 use kiva_net::Dialer;
 
@@ -59,8 +60,10 @@ impl ConnectionArgs {
     }
 
     /// Connects to the cluster.
-    pub async fn connect(&self, options: Options) -> Result<Client, CliError> {
-        Ok(Client::connect_over(self.dialer()?, &self.schedulers, options).await?)
+    pub fn connect(&self, options: Options) -> BoxFuture<'_, Result<Client, CliError>> {
+        Box::pin(async move {
+            Ok(Client::connect_over(self.dialer()?, &self.schedulers, options).await?)
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
@@ -30,11 +31,14 @@ impl Dialer {
     }
 
     /// Connects to the address of `endpoint`.
-    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
-        match self {
-            Self::Tcp => endpoint.connect().await,
-            _ => endpoint.connect_with_connector(self.connector()).await,
-        }
+    // Boxed: as an `async fn`, the HTTP/2 client would be compiled again in every calling crate.
+    pub fn connect<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Channel, Error>> {
+        Box::pin(async move {
+            match self {
+                Self::Tcp => endpoint.connect().await,
+                _ => endpoint.connect_with_connector(self.connector()).await,
+            }
+        })
     }
 
     /// Returns a channel that connects with its first call, and again after an error.
@@ -46,18 +50,20 @@ impl Dialer {
     }
 
     /// Opens a stream of bytes to `HOST:PORT`, without a timeout.
-    pub async fn open(
-        &self,
-        address: &str,
+    pub fn open<'a>(
+        &'a self,
+        address: &'a str,
         version: HttpVersion,
-    ) -> io::Result<MaybeTlsStream<ByteStream>> {
-        match self {
-            Self::Tcp => connect_tcp(address).await.map(MaybeTlsStream::plain),
-            Self::Local(network) => {
-                Ok(MaybeTlsStream::plain(ByteStream::Local(network.connect(address).await?)))
+    ) -> BoxFuture<'a, io::Result<MaybeTlsStream<ByteStream>>> {
+        Box::pin(async move {
+            match self {
+                Self::Tcp => connect_tcp(address).await.map(MaybeTlsStream::plain),
+                Self::Local(network) => {
+                    Ok(MaybeTlsStream::plain(ByteStream::Local(network.connect(address).await?)))
+                }
+                Self::Tls(tls) => tls.open(address, version).await,
             }
-            Self::Tls(tls) => tls.open(address, version).await,
-        }
+        })
     }
 
     fn connector(

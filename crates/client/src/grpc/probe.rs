@@ -8,6 +8,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use kiva_net::{
     ByteStream, ConnectionDeadlines, Dialer, HttpVersion, MaybeTlsStream, TlsHandshakeError,
@@ -54,42 +55,47 @@ pub async fn probe_address(address: &str) -> ProbeResult {
 }
 
 /// Probes like [`probe_address`], over the connections of `dialer`.
-pub async fn probe_address_over(dialer: &Dialer, address: &str) -> ProbeResult {
-    let bare = match kiva_base::address::parse(dialer.strip_https(address)) {
-        Ok(bare) => bare,
-        Err(error) => return ProbeResult::Other(error.to_string()),
-    };
-    if let Err(error) = lookup_host(bare).await {
-        let name = bare.rsplit_once(':').map_or(bare, |(host, _)| host);
-        return ProbeResult::Nameless(format!("has the unknown host name {name}: {error}"));
-    }
-    let mut result = ProbeResult::Waiting("accepts connections but does not answer".into());
-    for path in VERSIONS {
-        let opening = dialer.open(bare, HttpVersion::Http1);
-        let stream = match timeout(ConnectionDeadlines::CLIENT.connect, opening).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                return ProbeResult::Waiting("refuses connections".into());
-            }
-            Ok(Err(error)) => {
-                let unreachable = || ProbeResult::Waiting(format!("cannot be reached: {error}"));
-                return failed_handshake(&error).unwrap_or_else(unreachable);
-            }
-            Err(_) => return ProbeResult::Waiting("does not answer; check for a firewall".into()),
+pub fn probe_address_over<'a>(dialer: &'a Dialer, address: &'a str) -> BoxFuture<'a, ProbeResult> {
+    Box::pin(async move {
+        let bare = match kiva_base::address::parse(dialer.strip_https(address)) {
+            Ok(bare) => bare,
+            Err(error) => return ProbeResult::Other(error.to_string()),
         };
-        let Ok(answer) = timeout(ANSWER_TIMEOUT, request_version(stream, path)).await else {
-            break;
-        };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(refused) => return refused,
-        };
-        result = identify_server(&answer);
-        if status(&answer) != Some(404) {
-            break;
+        if let Err(error) = lookup_host(bare).await {
+            let name = bare.rsplit_once(':').map_or(bare, |(host, _)| host);
+            return ProbeResult::Nameless(format!("has the unknown host name {name}: {error}"));
         }
-    }
-    result
+        let mut result = ProbeResult::Waiting("accepts connections but does not answer".into());
+        for path in VERSIONS {
+            let opening = dialer.open(bare, HttpVersion::Http1);
+            let stream = match timeout(ConnectionDeadlines::CLIENT.connect, opening).await {
+                Ok(Ok(stream)) => stream,
+                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                    return ProbeResult::Waiting("refuses connections".into());
+                }
+                Ok(Err(error)) => {
+                    let unreachable =
+                        || ProbeResult::Waiting(format!("cannot be reached: {error}"));
+                    return failed_handshake(&error).unwrap_or_else(unreachable);
+                }
+                Err(_) => {
+                    return ProbeResult::Waiting("does not answer; check for a firewall".into());
+                }
+            };
+            let Ok(answer) = timeout(ANSWER_TIMEOUT, request_version(stream, path)).await else {
+                break;
+            };
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(refused) => return refused,
+            };
+            result = identify_server(&answer);
+            if status(&answer) != Some(404) {
+                break;
+            }
+        }
+        result
+    })
 }
 
 fn failed_handshake(error: &io::Error) -> Option<ProbeResult> {

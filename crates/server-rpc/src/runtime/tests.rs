@@ -82,7 +82,8 @@ impl TestPort {
         let make = move || PortService::from_router(router.clone());
         let (trigger, stop) = shutdown();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap().into();
-        let address = serve_within(limits, "test", listener, 1, make, stop).unwrap().address();
+        let address =
+            serve_within(limits, "test", listener, 1, Arc::new(make), stop).unwrap().address();
         Self { address, clock, observer, _trigger: trigger }
     }
 
