@@ -8,10 +8,10 @@ Each store has a tmpfs as its disk, mounted in a user namespace. Needs Linux and
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +22,9 @@ import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "crates/launcher"))
+from launcher import Processes, reserve_ports
+
 KIVA_RULES = ROOT / "packaging/prometheus/kiva.rules.yml"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -49,57 +52,31 @@ EXPECTED = {
 }
 
 
-def free_address():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return "%s:%d" % probe.getsockname()
-
-
 def get(address, path):
     with HTTP.open(f"http://{address}{path}", timeout=30) as answer:
         return answer.read().decode()
 
 
-def wait_until(what, holds):
-    for _ in range(600):
-        with contextlib.suppress(OSError):
-            if holds():
-                return
-        time.sleep(0.5)
-    sys.exit(f"gave up waiting until {what}")
-
-
-class Cluster:
+class Cluster(Processes):
     """Processes and disks of one scenario, which end with `stack`."""
 
     def __init__(self, kiva, stack):
-        self.kiva, self.stack, self.processes = kiva, stack, {}
-        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kiva-alerts-")))
-        self.members = [free_address() for _ in range(3)]
-        self.stores = [free_address() for _ in range(3)]
-        self.statuses = [free_address() for _ in range(3)]
-        self.prometheus = free_address()
+        self.kiva, self.stack = kiva, stack
+        super().__init__(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kiva-alerts-"))))
+        self.addresses = (f"127.0.0.1:{port}" for port in itertools.count(reserve_ports()))
+        self.members = [next(self.addresses) for _ in range(3)]
+        self.stores = [next(self.addresses) for _ in range(3)]
+        self.statuses = [next(self.addresses) for _ in range(3)]
+        self.prometheus = next(self.addresses)
         self.schedulers = ["--schedulers", ",".join(self.members)]
 
     def spawn(self, name, *command):
-        with open(self.folder / f"{name}.log", "a") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-        self.processes[name] = process
+        process = self.launch(name, *command)
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
 
-    def kill(self, name):
-        process = self.processes.pop(name)
-        process.kill()
-        process.wait()
-
-    def check_running(self):
-        for name, process in self.processes.items():
-            if process.poll() is not None:
-                sys.exit(f"{name} has ended:\n" + (self.folder / f"{name}.log").read_text()[-2000:])
-
     def disk(self, name):
-        path = self.folder / name
+        path = self.directory / name
         if not path.exists():
             path.mkdir()
             subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", path], check=True)
@@ -108,7 +85,7 @@ class Cluster:
 
     def serve(self, kind, n, settings, *flags):
         name = f"{kind}-{n}"
-        config = self.folder / f"{name}.toml"
+        config = self.directory / f"{name}.toml"
         config.write_text(f"[{kind}]\n{settings}\n")
         data = self.disk(name) / "data"
         self.spawn(name, self.kiva, kind, "--config", config, "--data-dir", data, *flags)
@@ -116,10 +93,10 @@ class Cluster:
     def start_store(self, n, settings=""):
         addresses = ["--addr", self.stores[n], "--status-addr", self.statuses[n]]
         self.serve("store", n, settings, *addresses, *self.schedulers)
-        wait_until(f"store {n} is ready", lambda: get(self.statuses[n], "/readyz"))
+        self.wait_for(f"store {n} is ready", lambda: get(self.statuses[n], "/readyz"))
 
     def start(self):
-        peers = [free_address() for _ in self.members]
+        peers = [next(self.addresses) for _ in self.members]
         initial = ",".join(f"m{n}={peer}" for n, peer in enumerate(peers))
         for n, (address, peer) in enumerate(zip(self.members, peers)):
             flags = ["--name", f"m{n}", "--addr", address, "--peer-addr", peer]
@@ -133,7 +110,7 @@ class Cluster:
             operators = json.loads(get(self.members[0], "/pd/api/v1/operators"))
             return all(len(region["peers"]) == 3 for region in regions) and not operators
 
-        wait_until("all regions have three peers", is_replicated)
+        self.wait_for("all regions have three peers", is_replicated)
 
     def start_clients(self):
         for workload in (["raw-put", "--keys", "1000"], ["bank", "--pessimistic"]):
@@ -150,20 +127,19 @@ class Cluster:
                 for job, targets in jobs.items()
             ],
         }
-        (self.folder / "prometheus.yml").write_text(json.dumps(config))
+        (self.directory / "prometheus.yml").write_text(json.dumps(config))
         self.spawn(
             "prometheus",
             "prometheus",
-            f"--config.file={self.folder}/prometheus.yml",
-            f"--storage.tsdb.path={self.folder}/tsdb",
+            f"--config.file={self.directory}/prometheus.yml",
+            f"--storage.tsdb.path={self.directory}/tsdb",
             f"--web.listen-address={self.prometheus}",
         )
 
         def is_scraped():
-            self.check_running()
             return len(self.query("up == 1")) == 6
 
-        wait_until("Prometheus has scraped all servers", is_scraped)
+        self.wait_for("Prometheus has scraped all servers", is_scraped)
 
     def api(self, path):
         return json.loads(get(self.prometheus, f"/api/v1/{path}"))["data"]
@@ -213,7 +189,7 @@ def run(scenario, arguments, cluster):
     while time.monotonic() - began < 60 * minutes:
         time.sleep(5)
         if scenario == "healthy":
-            cluster.check_running()
+            cluster.check_processes()
         for name in sorted(cluster.fired() - fired):
             fired.add(name)
             remark = "" if name in expected else "  UNEXPECTED"
@@ -261,7 +237,7 @@ def main():
     parser.add_argument("--dashboard", **files, help="dashboard to try on the healthy cluster")
     parser.add_argument("--healthy-minutes", type=int, default=60, metavar="N", help="default: 60")
     arguments = parser.parse_args()
-    kiva = Path(os.environ.get("KIVA_BIN", ROOT / "target/debug/kiva"))
+    kiva = Path(os.environ.get("KIVA_BIN", ROOT / "target/debug/kiva")).resolve()
     for path in [kiva, *arguments.rules, *arguments.dashboard]:
         if not path.is_file():
             parser.error(f"{path} does not exist")

@@ -3,19 +3,18 @@
 import argparse
 import contextlib
 import json
-import os
 import pathlib
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
-import time
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "crates/launcher"))
+from launcher import Processes, reserve_ports
 
 HOST = "127.0.0.1"
 STORES = range(3)
-# A debug build on a busy machine needs minutes for the first start of TiDB.
-WAIT_SECONDS = 300
 
 
 def program(name):
@@ -27,10 +26,7 @@ def program(name):
 
 def first_port(argument: str) -> int:
     """Returns the given port, or for `auto` the first of a block reserved for this process."""
-    if argument != "auto":
-        return int(argument)
-    launcher = pathlib.Path(__file__).resolve().parents[2] / "crates/launcher/run"
-    return int(subprocess.check_output([launcher, "ports", str(os.getpid())]))
+    return reserve_ports() if argument == "auto" else int(argument)
 
 
 def argument_parser(description):
@@ -66,12 +62,13 @@ def is_listening(port):
         return probe.connect_ex((HOST, port)) == 0
 
 
-class Cluster:
+class Cluster(Processes):
     """Processes by name. Ports: two for the SQL server, two for the scheduler, two per store."""
 
     def __init__(self, arguments, directory, sql_options):
         self.kiva, self.sql_server, self.port = arguments.kiva, arguments.sql_server, arguments.port
-        self.directory, self.sql_options, self.processes = directory, sql_options, {}
+        self.sql_options = sql_options
+        super().__init__(directory)
 
     def start(self, store_config):
         (self.directory / "store.toml").write_text(f"[store]\n{store_config}")
@@ -125,28 +122,8 @@ class Cluster:
     def spawn(self, name, port, command):
         if is_listening(port):
             sys.exit(f"port {port} is in use: choose others with --port")
-        with open(self.directory / f"{name}.log", "a") as log:
-            self.processes[name] = subprocess.Popen(
-                command, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.launch(name, *command)
         self.wait_for(name, lambda: is_listening(port))
-
-    def kill(self, name):
-        process = self.processes.pop(name)
-        process.kill()
-        process.wait()
-
-    def wait_for(self, subject, condition):
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not condition():
-            self.check_processes()
-            if time.monotonic() > deadline:
-                sys.exit(f"timeout while waiting for {subject}")
-            time.sleep(0.2)
-
-    def check_processes(self):
-        for name, process in self.processes.items():
-            if process.poll() is not None:
-                sys.exit(f"{name} has exited with status {process.returncode}")
 
     def address(self, offset):
         return f"{HOST}:{self.port + offset}"
