@@ -2,14 +2,12 @@
 //!
 //! A future cannot access the network, which the simulation owns. So [`RpcCalls::call`] queues the
 //! request for the simulation to send, and waits for the reply. Either may get lost;
-//! [`with_timeout`] limits the wait.
+//! a timeout limits the wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
-
-pub use kiva_base::clock::with_timeout;
 
 use super::Host;
 
@@ -154,6 +152,8 @@ mod tests {
     use std::time::Duration;
 
     use super::super::{SimExecutor, SimRng, SimTime};
+    use kiva_base::clock::with_timeout;
+
     use super::*;
 
     /// Calls a store and stores the reply; 999 on timeout.

@@ -715,9 +715,9 @@ impl SystemUnderTest for SimCluster {
             state: Mutex::default(),
             stores: self.config.stores,
         };
-        let tso = self.tso.clone();
         if self.config.uses_transactions {
-            (Arc::new(SingleKeyTxnClient { client, tso }), Arc::new(clock))
+            let client = SingleKeyTxnClient { client: client.txn_client, transactions: 0.into() };
+            (Arc::new(client), Arc::new(clock))
         } else {
             (Arc::new(client), Arc::new(clock))
         }

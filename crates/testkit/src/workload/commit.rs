@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::Timestamp;
+use kiva_base::clock::with_timeout;
 use kiva_client::{CommitError, CommitModes, Transaction};
 
 use super::WorkloadClient;
 use crate::sim::Probability;
-use crate::sim::calls::with_timeout;
 
 /// Time after which a disconnecting caller drops the commit.
 const CANCEL_AFTER: Range<Duration> = Duration::ZERO..Duration::from_millis(40);

@@ -17,6 +17,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, Key, KeyError, KeyRange, Moment, Timestamp};
 use kiva_txn::{
     BufferBatchGet, BufferedWrite, Commit, CommitMode, FindLocks, Heartbeat, Mutation, MutationOp,
@@ -25,7 +26,6 @@ use kiva_txn::{
 
 use super::{KvClient, OpError, RETRY_PAUSE, WorkloadClient};
 use crate::check::Value;
-use crate::sim::calls::with_timeout;
 
 /// Maximum number of attempts when a lock of another transaction conflicts.
 const ATTEMPTS_MAX: usize = 10;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::BoxFuture;
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, Key, Peer, Region, RegionError};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
@@ -19,7 +20,7 @@ use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler_member::MemberScheduler;
 use super::{client_ports, large_txn};
 use crate::check::Value;
-use crate::sim::calls::{RpcCalls, with_timeout};
+use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
 use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{self, SchedulerReply};
@@ -325,7 +326,6 @@ pub(super) async fn serve(
             let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
-        RequestBody::Txn(request) => request.run(executor, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")

@@ -11,6 +11,7 @@ use kiva_api::store::{
     ScanChanges,
 };
 use kiva_base::clock::BoxFuture;
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
@@ -24,7 +25,7 @@ use super::SimCluster;
 use super::handle::ClusterHandle;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler::accepted;
-use crate::sim::calls::{CallId, RpcCalls, with_timeout};
+use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::workload::manual_large_txn::LargeTxnRequest;
 

@@ -190,12 +190,8 @@ impl SchedulerCalls for SimConnection {
     }
 
     async fn timestamp(&self) -> SchedulerCallResult<Timestamp> {
-        self.call_member(|cluster, _| match cluster.config.version_lifetime {
-            // Clients draw timestamps from the same TSO.
-            Some(_) => Ok(cluster.tso.draw(cluster.time.now(), 1)),
-            None => Ok(cluster.tso.next()),
-        })
-        .await
+        // Clients draw timestamps from the same TSO.
+        self.call_member(|cluster, _| Ok(cluster.tso.draw(cluster.time.now(), 1))).await
     }
 
     async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {

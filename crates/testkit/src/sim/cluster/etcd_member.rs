@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, StoreId};
 use kiva_etcd::pb::watch_request::RequestUnion;
 use kiva_etcd::pb::{
@@ -16,7 +17,7 @@ use kiva_raftstore::router::Router;
 use prost::Message;
 
 use super::message::{RequestBody, StoreReply, StoreRequest};
-use crate::sim::calls::{RpcCalls, with_timeout};
+use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, SimSpawner};
 use crate::workload::etcd::{EtcdCall, EtcdReply};
 

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
-use kiva_base::{EncodedKey, Key, KeyError, Peer, Region};
+use kiva_base::{EncodedKey, Key, Peer, Region};
 use kiva_kv::CommandContext;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
-use super::single_key_txn::{self, TxnReply};
 use crate::check::Value;
 use crate::sim::calls::CallId;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
@@ -66,8 +65,6 @@ pub(super) enum RequestBody {
         end: Key,
         limit: usize,
     },
-    /// Request of a single-key transaction.
-    Txn(single_key_txn::TxnRequest),
     /// Request of a large transaction, with an encoded key of its region.
     LargeTxn(EncodedKey, Box<manual_large_txn::LargeTxnRequest>),
     /// Command of the real client.
@@ -85,14 +82,13 @@ pub(super) enum RequestBody {
 }
 
 impl RequestBody {
-    /// Returns the stored key that determines the region. Single-key transactions run on one
-    /// region.
+    /// Returns the stored key that determines the region.
     pub(super) fn key(&self) -> &[u8] {
         match self {
             Self::Get(key) | Self::Put(key, _) | Self::Delete(key) => key.as_bytes(),
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
             Self::LargeTxn(key, _) => key.as_bytes(),
-            Self::Txn(_) | Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
+            Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
             Self::Etcd(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => &[],
         }
     }
@@ -100,7 +96,6 @@ impl RequestBody {
     pub(super) fn is_read(&self) -> bool {
         match self {
             Self::Get(_) | Self::Scan { .. } => true,
-            Self::Txn(step) => step.is_read(),
             Self::LargeTxn(_, step) => {
                 matches!(**step, manual_large_txn::LargeTxnRequest::ReadBack(_))
             }
@@ -116,7 +111,7 @@ impl RequestBody {
 
     /// Returns true when the request may be executed twice.
     pub(super) fn is_idempotent(&self) -> bool {
-        self.is_read() || matches!(self, Self::Txn(_) | Self::LargeTxn(..) | Self::Scheduler(_))
+        self.is_read() || matches!(self, Self::LargeTxn(..) | Self::Scheduler(_))
     }
 }
 
@@ -127,7 +122,6 @@ pub(super) enum StoreReply {
     Done,
     Swapped(CasResult),
     Pairs(Vec<(Key, Value)>),
-    Txn(Result<TxnReply, KeyError>),
     LargeTxn(manual_large_txn::LargeTxnResult),
     ClientCommand(Box<Result<kiva_client::rpc::KvReply, kiva_client::rpc::CallError>>),
     ScanChanges(Box<Result<KeyResult<ChangePage>, kiva_client::rpc::CallError>>),

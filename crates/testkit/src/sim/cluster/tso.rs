@@ -12,9 +12,6 @@ use kiva_base::{Moment, Timestamp};
 
 use crate::sim::clock::WALL_START_MS;
 
-/// Timestamps of a millisecond.
-const MS: u64 = Timestamp::new(1, 0).0;
-
 /// Allocates each timestamp once, in order. Clones refer to the same oracle.
 #[derive(Clone)]
 pub(super) struct SimTso {
@@ -28,11 +25,6 @@ impl SimTso {
     /// millisecond.
     pub(super) fn new(step: Duration) -> Self {
         Self { last: Arc::default(), step_ms: (step.as_millis() as u64).max(1) }
-    }
-
-    /// Allocates the next timestamp, one millisecond after the last, so that locks expire.
-    pub(super) fn next(&self) -> Timestamp {
-        Timestamp(self.last.fetch_add(MS, Ordering::SeqCst) + MS)
     }
 
     /// Allocates `count` timestamps, none earlier than the last clock step, and returns the last

@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kiva_base::clock::with_timeout;
 use kiva_base::{KeyRange, Timestamp};
 use kiva_client::{Feed, FeedError, FeedEvent};
 
 use super::{BankClient, init_key};
 use crate::check::feed::FeedCopy;
 use crate::sim::Probability;
-use crate::sim::calls::with_timeout;
 
 /// Buffer sizes in bytes: below one change, some transactions, and ample.
 const BUFFER_SIZES: [usize; 4] = [1, 1_000, 1 << 20, 1 << 20];
