@@ -1,10 +1,8 @@
 //! etcd's errors as gRPC results.
 
 use kiva_etcd::{EtcdError, EtcdResult};
+pub(crate) use kiva_server_rpc::grpc::Served;
 use tonic::{Response, Status};
-
-/// Result of a method.
-pub(crate) type Served<T> = Result<Response<T>, Status>;
 
 /// Converts an error, with its exact text.
 pub fn status(error: EtcdError) -> Status {

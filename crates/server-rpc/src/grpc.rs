@@ -60,6 +60,9 @@ pub async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, Status> 
     dialer.connect(&endpoint.timeout(SCHEDULER_TIMEOUT)).await.map_err(wrong)
 }
 
+/// Result of a gRPC method.
+pub type Served<T> = Result<tonic::Response<T>, Status>;
+
 /// Defines gRPC methods that call their namesakes in the service `self.0`.
 #[macro_export]
 macro_rules! delegate_methods {

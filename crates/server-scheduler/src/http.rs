@@ -28,6 +28,8 @@ mod scheduling;
 mod stores;
 mod time;
 
+pub use time::duration as parse_go_duration;
+
 use std::collections::BTreeMap;
 
 use axum::extract::{DefaultBodyLimit, Path, State};

@@ -16,7 +16,7 @@ pub use kiva_server_store::{scheduler_client, store};
 /// HTTP API of the scheduler.
 pub mod http {
     pub use kiva_server_rpc::http::{not_found, url};
-    pub use kiva_server_scheduler::http::routes;
+    pub use kiva_server_scheduler::http::{parse_go_duration, routes};
 }
 
 /// gRPC services.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::time::Duration;
 
 use kiva_console::exit::CliError;
 use yaml_rust2::{Yaml, YamlLoader};
@@ -284,26 +283,10 @@ pub(super) fn is_https(url: &str) -> bool {
 
 /// Parses a duration as Go writes it, such as `1h30m`, into milliseconds.
 pub(super) fn duration_ms(name: &str, text: &str) -> Result<u64, CliError> {
-    const UNITS: [(&str, f64); 7] = [
-        ("ns", 1e-9),
-        ("us", 1e-6),
-        ("µs", 1e-6),
-        ("ms", 1e-3),
-        ("s", 1.0),
-        ("m", 60.0),
-        ("h", 3600.0),
-    ];
-    let parse = || {
-        let (mut rest, mut seconds) = (if text == "0" { "" } else { text }, 0.0);
-        while !rest.is_empty() {
-            let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
-            let (unit, factor) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
-            seconds += number.parse::<f64>().ok()? * factor;
-            rest = &tail[unit.len()..];
-        }
-        u64::try_from(Duration::try_from_secs_f64(seconds).ok()?.as_millis()).ok()
-    };
-    parse().ok_or_else(|| invalid(name, text, "a duration such as 90s or 1h30m"))
+    let duration = kiva_server::http::parse_go_duration(if text.is_empty() { "0" } else { text });
+    duration
+        .map(|it| it.as_millis() as u64)
+        .ok_or_else(|| invalid(name, text, "a duration such as 90s or 1h30m"))
 }
 
 /// Returns the part of the help with the flags.

@@ -16,7 +16,7 @@ const UNITS: [(&str, f64); 8] = [
 
 /// Parses a duration such as `1h`, `30m0s` or `1.5s`, rounded to milliseconds. `None` if it is
 /// invalid.
-pub(super) fn duration(text: &str) -> Option<Duration> {
+pub fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }

@@ -11,6 +11,7 @@ use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::log_loss::LogReport;
 use kiva_scheduler::operator::OperatorStatus as Progress;
 use kiva_scheduler::{Error, JoinRequest, RegionOrder, RequestError, wire};
+use kiva_server_rpc::grpc::Served;
 use tonic::{Request, Response, Status};
 
 use super::scheduler::SchedulerService;
@@ -21,7 +22,7 @@ impl Cluster for SchedulerService {
     async fn get_settings(
         &self,
         request: Request<GetSettingsRequest>,
-    ) -> Result<Response<GetSettingsResponse>, Status> {
+    ) -> Served<GetSettingsResponse> {
         // A caller without a header does not know the cluster's id yet.
         if let header @ Some(_) = &request.get_ref().header {
             self.check(header)?;
@@ -32,10 +33,7 @@ impl Cluster for SchedulerService {
         }))
     }
 
-    async fn report_log(
-        &self,
-        request: Request<ReportLogRequest>,
-    ) -> Result<Response<ReportLogResponse>, Status> {
+    async fn report_log(&self, request: Request<ReportLogRequest>) -> Served<ReportLogResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let ReportLogRequest { store_id, position, is_start, log_id, .. } = request;
@@ -60,14 +58,11 @@ impl Cluster for SchedulerService {
     async fn report_version(
         &self,
         request: Request<ReportVersionRequest>,
-    ) -> Result<Response<ReportVersionResponse>, Status> {
+    ) -> Served<ReportVersionResponse> {
         self.on_version_report(request.into_inner()).map(Response::new)
     }
 
-    async fn get_upgrade(
-        &self,
-        request: Request<GetUpgradeRequest>,
-    ) -> Result<Response<UpgradeResponse>, Status> {
+    async fn get_upgrade(&self, request: Request<GetUpgradeRequest>) -> Served<UpgradeResponse> {
         self.check(&request.get_ref().header)?;
         Ok(Response::new(self.upgrade_response()))
     }
@@ -75,21 +70,21 @@ impl Cluster for SchedulerService {
     async fn change_upgrade(
         &self,
         request: Request<ChangeUpgradeRequest>,
-    ) -> Result<Response<UpgradeResponse>, Status> {
+    ) -> Served<UpgradeResponse> {
         self.on_upgrade_change(request.into_inner()).await.map(Response::new)
     }
 
     async fn drain_store(
         &self,
         request: Request<DrainStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         self.on_drain(request.into_inner()).map(Response::new)
     }
 
     async fn report_activity(
         &self,
         request: Request<ReportActivityRequest>,
-    ) -> Result<Response<ReportActivityResponse>, Status> {
+    ) -> Served<ReportActivityResponse> {
         let report = request.into_inner();
         self.check(&report.header)?;
         let (header, store) = self.respond(self.scheduler.store(report.store_id))?;
@@ -103,7 +98,7 @@ impl Cluster for SchedulerService {
     async fn report_waits(
         &self,
         request: Request<ReportWaitsRequest>,
-    ) -> Result<Response<ReportWaitsResponse>, Status> {
+    ) -> Served<ReportWaitsResponse> {
         let ReportWaitsRequest { header, store_id, waits } = request.into_inner();
         self.check(&header)?;
         let store =
@@ -117,10 +112,7 @@ impl Cluster for SchedulerService {
         }))
     }
 
-    async fn enrol(
-        &self,
-        request: Request<EnrolRequest>,
-    ) -> Result<Response<EnrolResponse>, Status> {
+    async fn enrol(&self, request: Request<EnrolRequest>) -> Served<EnrolResponse> {
         let EnrolRequest { header, member_id, name, peer_address, client_address, binary_version } =
             request.into_inner();
         // A caller without a header does not know the cluster's id yet.
@@ -143,7 +135,7 @@ impl Cluster for SchedulerService {
     async fn list_members(
         &self,
         request: Request<ListMembersRequest>,
-    ) -> Result<Response<ListMembersResponse>, Status> {
+    ) -> Served<ListMembersResponse> {
         self.check(&request.get_ref().header)?;
         let detail = |member: &kiva_scheduler::Member| {
             let is_leader = member.id == self.leader_id();
@@ -165,7 +157,7 @@ impl Cluster for SchedulerService {
     async fn remove_member(
         &self,
         request: Request<RemoveMemberRequest>,
-    ) -> Result<Response<RemoveMemberResponse>, Status> {
+    ) -> Served<RemoveMemberResponse> {
         let RemoveMemberRequest { header, member_id } = request.into_inner();
         self.check(&header)?;
         let removed = self.etcd.groups().remove(&self.scheduler, member_id).await;
@@ -176,7 +168,7 @@ impl Cluster for SchedulerService {
     async fn describe_region(
         &self,
         request: Request<DescribeRegionRequest>,
-    ) -> Result<Response<DescribeRegionResponse>, Status> {
+    ) -> Served<DescribeRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let (header, found) = self.respond(self.scheduler.region_by_id(request.region_id))?;
@@ -192,7 +184,7 @@ impl Cluster for SchedulerService {
     async fn list_regions(
         &self,
         request: Request<ListRegionsRequest>,
-    ) -> Result<Response<ListRegionsResponse>, Status> {
+    ) -> Served<ListRegionsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let order = match request.order() {
@@ -210,7 +202,7 @@ impl Cluster for SchedulerService {
     async fn describe_store(
         &self,
         request: Request<DescribeStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let (header, found) = self.respond(self.scheduler.describe_store(request.store_id))?;
@@ -221,7 +213,7 @@ impl Cluster for SchedulerService {
     async fn remove_store(
         &self,
         request: Request<RemoveStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         let RemoveStoreRequest { header, store_id, is_cancelled } = request.into_inner();
         self.check(&header)?;
         let removed = self.scheduler.remove_store(store_id, is_cancelled).await;
@@ -234,7 +226,7 @@ impl Cluster for SchedulerService {
     async fn fence_store(
         &self,
         request: Request<DescribeStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         let DescribeStoreRequest { header, store_id } = request.into_inner();
         self.check(&header)?;
         let (header, _) = self.respond(self.scheduler.fence_store(store_id).await)?;
@@ -244,7 +236,7 @@ impl Cluster for SchedulerService {
     async fn fence_log(
         &self,
         request: Request<DescribeStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         let DescribeStoreRequest { header, store_id } = request.into_inner();
         self.check(&header)?;
         let (header, _) = self.respond(self.scheduler.fence_log(store_id).await)?;
@@ -254,7 +246,7 @@ impl Cluster for SchedulerService {
     async fn is_range_served(
         &self,
         request: Request<IsRangeServedRequest>,
-    ) -> Result<Response<IsRangeServedResponse>, Status> {
+    ) -> Served<IsRangeServedResponse> {
         let IsRangeServedRequest { header, start_key, end_key } = request.into_inner();
         self.check(&header)?;
         let range = KeyRange::new(start_key, end_key);
@@ -265,7 +257,7 @@ impl Cluster for SchedulerService {
     async fn add_operator(
         &self,
         request: Request<AddOperatorRequest>,
-    ) -> Result<Response<AddOperatorResponse>, Status> {
+    ) -> Served<AddOperatorResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let started = wire::manual_operator_from_wire(&request)
@@ -282,7 +274,7 @@ impl Cluster for SchedulerService {
     async fn list_operators(
         &self,
         request: Request<ListOperatorsRequest>,
-    ) -> Result<Response<ListOperatorsResponse>, Status> {
+    ) -> Served<ListOperatorsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let mut all = self.scheduler.operators();
@@ -296,7 +288,7 @@ impl Cluster for SchedulerService {
     async fn cancel_operator(
         &self,
         request: Request<CancelOperatorRequest>,
-    ) -> Result<Response<AddOperatorResponse>, Status> {
+    ) -> Served<AddOperatorResponse> {
         let CancelOperatorRequest { header, region_id } = request.into_inner();
         self.check(&header)?;
         let (header, ended) = self.respond(self.scheduler.cancel_operator(region_id))?;
@@ -307,7 +299,7 @@ impl Cluster for SchedulerService {
     async fn list_outcomes(
         &self,
         request: Request<ListOutcomesRequest>,
-    ) -> Result<Response<ListOutcomesResponse>, Status> {
+    ) -> Served<ListOutcomesResponse> {
         let ListOutcomesRequest { header, limit } = request.into_inner();
         self.check(&header)?;
         let found = self.scheduler.operator_history((limit as usize).min(OUTCOMES_LISTED_MAX));
@@ -318,17 +310,14 @@ impl Cluster for SchedulerService {
     async fn explain_region(
         &self,
         request: Request<DescribeRegionRequest>,
-    ) -> Result<Response<ExplainRegionResponse>, Status> {
+    ) -> Served<ExplainRegionResponse> {
         let DescribeRegionRequest { header, region_id } = request.into_inner();
         self.check(&header)?;
         let (header, lines) = self.respond(self.scheduler.explain_region(region_id))?;
         Ok(Response::new(ExplainRegionResponse { header, lines: lines.unwrap_or_default() }))
     }
 
-    async fn change_ways(
-        &self,
-        request: Request<ChangeWaysRequest>,
-    ) -> Result<Response<Ways>, Status> {
+    async fn change_ways(&self, request: Request<ChangeWaysRequest>) -> Served<Ways> {
         let ChangeWaysRequest { header, change } = request.into_inner();
         self.check(&header)?;
         let changed = match change {
@@ -341,7 +330,7 @@ impl Cluster for SchedulerService {
     async fn advance_timestamp(
         &self,
         request: Request<AdvanceTimestampRequest>,
-    ) -> Result<Response<AdvanceTimestampResponse>, Status> {
+    ) -> Served<AdvanceTimestampResponse> {
         let AdvanceTimestampRequest { header, past } = request.into_inner();
         self.check(&header)?;
         let advanced = self.scheduler.advance_timestamp(kiva_base::Timestamp(past)).await;
@@ -352,7 +341,7 @@ impl Cluster for SchedulerService {
     async fn add_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,
-    ) -> Result<Response<LoadKeyspaceResponse>, Status> {
+    ) -> Served<LoadKeyspaceResponse> {
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         self.check(&header)?;
         let (header, made) = self.respond(self.scheduler.create_keyspace(&name).await)?;
@@ -363,7 +352,7 @@ impl Cluster for SchedulerService {
     async fn change_store(
         &self,
         request: Request<ChangeStoreRequest>,
-    ) -> Result<Response<DescribeStoreResponse>, Status> {
+    ) -> Served<DescribeStoreResponse> {
         let ChangeStoreRequest { header, store_id, ways } = request.into_inner();
         self.check(&header)?;
         let changed = match wire::store_settings_from_wire(&ways.unwrap_or_default()) {
@@ -391,7 +380,7 @@ impl SchedulerService {
     }
 
     /// Response with the current settings, unless the change was refused.
-    fn respond_with_config(&self, changed: Result<(), Error>) -> Result<Response<Ways>, Status> {
+    fn respond_with_config(&self, changed: Result<(), Error>) -> Served<Ways> {
         let (header, changed) = self.respond(changed)?;
         let config = changed.map(|()| {
             let policy = self.scheduler.config();

@@ -7,7 +7,8 @@ use kiva_proto::keyspacepb::{
     UpdateKeyspaceStateRequest, UpdateKeyspaceStateResponse,
 };
 use kiva_scheduler::{RequestError, wire};
-use tonic::{Request, Response, Status};
+use kiva_server_rpc::grpc::Served;
+use tonic::{Request, Response};
 
 use super::scheduler::SchedulerService;
 
@@ -16,7 +17,7 @@ impl Keyspace for SchedulerService {
     async fn load_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,
-    ) -> Result<Response<LoadKeyspaceResponse>, Status> {
+    ) -> Served<LoadKeyspaceResponse> {
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         self.check(&header)?;
         let (header, found) = self.respond(self.scheduler.keyspace(&name))?;
@@ -27,7 +28,7 @@ impl Keyspace for SchedulerService {
     async fn get_all_keyspaces(
         &self,
         request: Request<GetAllKeyspacesRequest>,
-    ) -> Result<Response<GetAllKeyspacesResponse>, Status> {
+    ) -> Served<GetAllKeyspacesResponse> {
         let GetAllKeyspacesRequest { header, start_id, limit } = request.into_inner();
         self.check(&header)?;
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
@@ -40,7 +41,7 @@ impl Keyspace for SchedulerService {
     async fn update_keyspace_state(
         &self,
         request: Request<UpdateKeyspaceStateRequest>,
-    ) -> Result<Response<UpdateKeyspaceStateResponse>, Status> {
+    ) -> Served<UpdateKeyspaceStateResponse> {
         let UpdateKeyspaceStateRequest { header, id, state } = request.into_inner();
         self.check(&header)?;
         let changed = match wire::keyspace_state_from_wire(state) {

@@ -85,6 +85,7 @@ use kiva_scheduler::{
     Error, Instruction, RegionHeartbeat, RequestError, Scheduler, StoreState, wire,
 };
 use kiva_server_etcd::EtcdHandle;
+use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_server_rpc::runtime::Shutdown;
 use tokio::sync::watch;
@@ -250,10 +251,7 @@ impl SchedulerService {
 
 #[tonic::async_trait]
 impl Pd for SchedulerService {
-    async fn get_members(
-        &self,
-        _: Request<GetMembersRequest>,
-    ) -> Result<Response<GetMembersResponse>, Status> {
+    async fn get_members(&self, _: Request<GetMembersRequest>) -> Served<GetMembersResponse> {
         let members: Vec<_> =
             self.members().iter().map(|member| self.member_to_wire(member)).collect();
         let leader =
@@ -270,7 +268,7 @@ impl Pd for SchedulerService {
     async fn get_cluster_info(
         &self,
         _: Request<GetClusterInfoRequest>,
-    ) -> Result<Response<GetClusterInfoResponse>, Status> {
+    ) -> Served<GetClusterInfoResponse> {
         Ok(Response::new(GetClusterInfoResponse {
             header: self.header(),
             service_modes: vec![ServiceMode::PdSvcMode as i32],
@@ -278,10 +276,7 @@ impl Pd for SchedulerService {
         }))
     }
 
-    async fn tso(
-        &self,
-        request: Request<Streaming<TsoRequest>>,
-    ) -> Result<Response<BoxStream<TsoResponse>>, Status> {
+    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> Served<BoxStream<TsoResponse>> {
         let requests = request.into_inner();
         Ok(Response::new(stream::timestamps(self.clone(), requests)))
     }
@@ -289,7 +284,7 @@ impl Pd for SchedulerService {
     async fn is_bootstrapped(
         &self,
         request: Request<IsBootstrappedRequest>,
-    ) -> Result<Response<IsBootstrappedResponse>, Status> {
+    ) -> Served<IsBootstrappedResponse> {
         self.check(&request.get_ref().header)?;
         Ok(Response::new(IsBootstrappedResponse {
             header: self.header(),
@@ -297,10 +292,7 @@ impl Pd for SchedulerService {
         }))
     }
 
-    async fn bootstrap(
-        &self,
-        request: Request<BootstrapRequest>,
-    ) -> Result<Response<BootstrapResponse>, Status> {
+    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Served<BootstrapResponse> {
         let BootstrapRequest { header, store, region } = request.into_inner();
         self.check(&header)?;
         let parts = || -> Result<_, RequestError> {
@@ -316,10 +308,7 @@ impl Pd for SchedulerService {
         Ok(Response::new(BootstrapResponse { header }))
     }
 
-    async fn alloc_id(
-        &self,
-        request: Request<AllocIdRequest>,
-    ) -> Result<Response<AllocIdResponse>, Status> {
+    async fn alloc_id(&self, request: Request<AllocIdRequest>) -> Served<AllocIdResponse> {
         let AllocIdRequest { header, count } = request.into_inner();
         self.check(&header)?;
         let (header, id) = self.respond(self.scheduler.ids(count).await)?;
@@ -330,10 +319,7 @@ impl Pd for SchedulerService {
         }))
     }
 
-    async fn put_store(
-        &self,
-        request: Request<PutStoreRequest>,
-    ) -> Result<Response<PutStoreResponse>, Status> {
+    async fn put_store(&self, request: Request<PutStoreRequest>) -> Served<PutStoreResponse> {
         let PutStoreRequest { header, store } = request.into_inner();
         self.check(&header)?;
         let store = store.ok_or(errors::missing("store"));
@@ -347,15 +333,12 @@ impl Pd for SchedulerService {
     async fn is_snapshot_recovering(
         &self,
         request: Request<IsSnapshotRecoveringRequest>,
-    ) -> Result<Response<IsSnapshotRecoveringResponse>, Status> {
+    ) -> Served<IsSnapshotRecoveringResponse> {
         self.check(&request.get_ref().header)?;
         Ok(Response::new(IsSnapshotRecoveringResponse { header: self.header(), marked: false }))
     }
 
-    async fn get_store(
-        &self,
-        request: Request<GetStoreRequest>,
-    ) -> Result<Response<GetStoreResponse>, Status> {
+    async fn get_store(&self, request: Request<GetStoreRequest>) -> Served<GetStoreResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let (header, view) = self.respond(self.scheduler.store(request.store_id))?;
@@ -369,7 +352,7 @@ impl Pd for SchedulerService {
     async fn get_all_stores(
         &self,
         request: Request<GetAllStoresRequest>,
-    ) -> Result<Response<GetAllStoresResponse>, Status> {
+    ) -> Served<GetAllStoresResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let mut stores = self.scheduler.stores();
@@ -385,7 +368,7 @@ impl Pd for SchedulerService {
     async fn store_heartbeat(
         &self,
         request: Request<StoreHeartbeatRequest>,
-    ) -> Result<Response<StoreHeartbeatResponse>, Status> {
+    ) -> Served<StoreHeartbeatResponse> {
         let StoreHeartbeatRequest { header, stats } = request.into_inner();
         self.check(&header)?;
         let processed = match stats {
@@ -403,7 +386,7 @@ impl Pd for SchedulerService {
     async fn report_min_resolved_ts(
         &self,
         request: Request<ReportMinResolvedTsRequest>,
-    ) -> Result<Response<ReportMinResolvedTsResponse>, Status> {
+    ) -> Served<ReportMinResolvedTsResponse> {
         let ReportMinResolvedTsRequest { header, store_id, min_resolved_ts } = request.into_inner();
         self.check(&header)?;
         let processed = self.scheduler.on_resolved_ts(store_id, Timestamp(min_resolved_ts));
@@ -414,15 +397,12 @@ impl Pd for SchedulerService {
     async fn region_heartbeat(
         &self,
         request: Request<Streaming<RegionHeartbeatRequest>>,
-    ) -> Result<Response<BoxStream<RegionHeartbeatResponse>>, Status> {
+    ) -> Served<BoxStream<RegionHeartbeatResponse>> {
         let requests = request.into_inner();
         Ok(Response::new(stream::reports(self.clone(), requests)))
     }
 
-    async fn get_region(
-        &self,
-        request: Request<GetRegionRequest>,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    async fn get_region(&self, request: Request<GetRegionRequest>) -> Served<GetRegionResponse> {
         let client_timeout = leader_streams::client_timeout(request.metadata());
         let request = request.into_inner();
         self.check(&request.header)?;
@@ -436,7 +416,7 @@ impl Pd for SchedulerService {
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> Served<GetRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let mode = mode_of_key(&request.region_key);
@@ -446,7 +426,7 @@ impl Pd for SchedulerService {
     async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> Served<GetRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         self.region(KeyMode::Txn, self.scheduler.region_by_id(request.region_id))
@@ -455,7 +435,7 @@ impl Pd for SchedulerService {
     async fn query_region(
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
-    ) -> Result<Response<BoxStream<QueryRegionResponse>>, Status> {
+    ) -> Served<BoxStream<QueryRegionResponse>> {
         let client_timeout = leader_streams::client_timeout(request.metadata());
         let answer = move |service, request| query_region::answer(service, request, client_timeout);
         Ok(Response::new(stream::answers(self.clone(), request.into_inner(), answer)))
@@ -464,7 +444,7 @@ impl Pd for SchedulerService {
     async fn scan_regions(
         &self,
         request: Request<ScanRegionsRequest>,
-    ) -> Result<Response<ScanRegionsResponse>, Status> {
+    ) -> Served<ScanRegionsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let mode = mode_of_range(&request.start_key, &request.end_key);
@@ -490,7 +470,7 @@ impl Pd for SchedulerService {
     async fn batch_scan_regions(
         &self,
         request: Request<BatchScanRegionsRequest>,
-    ) -> Result<Response<BatchScanRegionsResponse>, Status> {
+    ) -> Served<BatchScanRegionsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let mut left = limit_from_wire(request.limit);
@@ -529,7 +509,7 @@ impl Pd for SchedulerService {
     async fn ask_batch_split(
         &self,
         request: Request<AskBatchSplitRequest>,
-    ) -> Result<Response<AskBatchSplitResponse>, Status> {
+    ) -> Served<AskBatchSplitResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         Ok(Response::new(split::ids(self, request).await?))
@@ -538,7 +518,7 @@ impl Pd for SchedulerService {
     async fn report_batch_split(
         &self,
         request: Request<ReportBatchSplitRequest>,
-    ) -> Result<Response<ReportBatchSplitResponse>, Status> {
+    ) -> Served<ReportBatchSplitResponse> {
         let ReportBatchSplitRequest { header, regions } = request.into_inner();
         self.check(&header)?;
         let regions: Result<Vec<_>, _> = regions.iter().map(wire::region_from_wire).collect();
@@ -551,7 +531,7 @@ impl Pd for SchedulerService {
     async fn split_and_scatter_regions(
         &self,
         request: Request<SplitAndScatterRegionsRequest>,
-    ) -> Result<Response<SplitAndScatterRegionsResponse>, Status> {
+    ) -> Served<SplitAndScatterRegionsResponse> {
         let SplitAndScatterRegionsRequest { header, split_keys, group, .. } = request.into_inner();
         self.check(&header)?;
         let SplitRegionsResponse { header, finished_percentage, regions_id } =
@@ -567,7 +547,7 @@ impl Pd for SchedulerService {
     async fn split_regions(
         &self,
         request: Request<SplitRegionsRequest>,
-    ) -> Result<Response<SplitRegionsResponse>, Status> {
+    ) -> Served<SplitRegionsResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         Ok(Response::new(split::split_regions(self, request.split_keys).await))
@@ -576,7 +556,7 @@ impl Pd for SchedulerService {
     async fn scatter_region(
         &self,
         request: Request<ScatterRegionRequest>,
-    ) -> Result<Response<ScatterRegionResponse>, Status> {
+    ) -> Served<ScatterRegionResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let one = request.region.map_or(request.region_id, |region| region.id);
@@ -588,7 +568,7 @@ impl Pd for SchedulerService {
     async fn get_operator(
         &self,
         request: Request<GetOperatorRequest>,
-    ) -> Result<Response<GetOperatorResponse>, Status> {
+    ) -> Served<GetOperatorResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let header = self.header();
@@ -606,10 +586,7 @@ impl Pd for SchedulerService {
         }))
     }
 
-    async fn get_min_ts(
-        &self,
-        request: Request<GetMinTsRequest>,
-    ) -> Result<Response<GetMinTsResponse>, Status> {
+    async fn get_min_ts(&self, request: Request<GetMinTsRequest>) -> Served<GetMinTsResponse> {
         self.check(&request.get_ref().header)?;
         let (header, found) = self.respond(self.scheduler.timestamps(1).await)?;
         let timestamp = found.map(stream::timestamp_to_wire);
@@ -619,7 +596,7 @@ impl Pd for SchedulerService {
     async fn get_gc_state(
         &self,
         request: Request<GetGcStateRequest>,
-    ) -> Result<Response<GetGcStateResponse>, Status> {
+    ) -> Served<GetGcStateResponse> {
         let GetGcStateRequest { header, keyspace_scope, exclude_gc_barriers } =
             request.into_inner();
         self.check(&header)?;
@@ -630,7 +607,7 @@ impl Pd for SchedulerService {
     async fn get_all_keyspaces_gc_states(
         &self,
         request: Request<GetAllKeyspacesGcStatesRequest>,
-    ) -> Result<Response<GetAllKeyspacesGcStatesResponse>, Status> {
+    ) -> Served<GetAllKeyspacesGcStatesResponse> {
         let request = request.into_inner();
         self.check(&request.header)?;
         let scope = |keyspace_id| Some(KeyspaceScope { keyspace_id });
@@ -653,7 +630,7 @@ impl Pd for SchedulerService {
     async fn advance_txn_safe_point(
         &self,
         request: Request<AdvanceTxnSafePointRequest>,
-    ) -> Result<Response<AdvanceTxnSafePointResponse>, Status> {
+    ) -> Served<AdvanceTxnSafePointResponse> {
         let AdvanceTxnSafePointRequest { header, keyspace_scope, target } = request.into_inner();
         self.check(&header)?;
         let (header, advanced) = self.advance(keyspace_scope, target, true).await?;
@@ -669,7 +646,7 @@ impl Pd for SchedulerService {
     async fn advance_gc_safe_point(
         &self,
         request: Request<AdvanceGcSafePointRequest>,
-    ) -> Result<Response<AdvanceGcSafePointResponse>, Status> {
+    ) -> Served<AdvanceGcSafePointResponse> {
         let AdvanceGcSafePointRequest { header, keyspace_scope, target } = request.into_inner();
         self.check(&header)?;
         let (header, advanced) = self.advance(keyspace_scope, target, false).await?;
@@ -684,7 +661,7 @@ impl Pd for SchedulerService {
     async fn set_global_gc_barrier(
         &self,
         request: Request<SetGlobalGcBarrierRequest>,
-    ) -> Result<Response<SetGlobalGcBarrierResponse>, Status> {
+    ) -> Served<SetGlobalGcBarrierResponse> {
         let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
         let at = Timestamp(request.barrier_ts);
@@ -697,7 +674,7 @@ impl Pd for SchedulerService {
     async fn delete_global_gc_barrier(
         &self,
         request: Request<DeleteGlobalGcBarrierRequest>,
-    ) -> Result<Response<DeleteGlobalGcBarrierResponse>, Status> {
+    ) -> Served<DeleteGlobalGcBarrierResponse> {
         let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
         let deleted = self.scheduler.delete_gc_barrier(&name).await;
@@ -709,7 +686,7 @@ impl Pd for SchedulerService {
     async fn get_gc_safe_point_v2(
         &self,
         request: Request<GetGcSafePointV2Request>,
-    ) -> Result<Response<GetGcSafePointV2Response>, Status> {
+    ) -> Served<GetGcSafePointV2Response> {
         self.check(&request.get_ref().header)?;
         let (header, safe_point) = self.respond(self.scheduler.safe_point().await)?;
         let safe_point = safe_point.unwrap_or_default().0;
@@ -719,7 +696,7 @@ impl Pd for SchedulerService {
     async fn update_gc_safe_point_v2(
         &self,
         request: Request<UpdateGcSafePointV2Request>,
-    ) -> Result<Response<UpdateGcSafePointV2Response>, Status> {
+    ) -> Served<UpdateGcSafePointV2Response> {
         let UpdateGcSafePointV2Request { header, keyspace_id, safe_point } = request.into_inner();
         self.check(&header)?;
         let (header, safe_point) = match gc::check_all(keyspace_id) {
@@ -733,7 +710,7 @@ impl Pd for SchedulerService {
     async fn update_service_safe_point_v2(
         &self,
         request: Request<UpdateServiceSafePointV2Request>,
-    ) -> Result<Response<UpdateServiceSafePointV2Response>, Status> {
+    ) -> Served<UpdateServiceSafePointV2Response> {
         let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
         let may = if &request.service_id[..] == GC_WORKER {
@@ -762,7 +739,7 @@ impl Pd for SchedulerService {
     async fn set_gc_barrier(
         &self,
         request: Request<SetGcBarrierRequest>,
-    ) -> Result<Response<SetGcBarrierResponse>, Status> {
+    ) -> Served<SetGcBarrierResponse> {
         let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
         let at = Timestamp(request.barrier_ts);
@@ -774,7 +751,7 @@ impl Pd for SchedulerService {
     async fn delete_gc_barrier(
         &self,
         request: Request<DeleteGcBarrierRequest>,
-    ) -> Result<Response<DeleteGcBarrierResponse>, Status> {
+    ) -> Served<DeleteGcBarrierResponse> {
         let (request, name) = gc::with_name(request, |it| &it.barrier_id);
         self.check(&request.header)?;
         let deleted = self.scheduler.delete_gc_barrier(&name).await;
@@ -786,7 +763,7 @@ impl Pd for SchedulerService {
     async fn get_gc_safe_point(
         &self,
         request: Request<GetGcSafePointRequest>,
-    ) -> Result<Response<GetGcSafePointResponse>, Status> {
+    ) -> Served<GetGcSafePointResponse> {
         self.check(&request.get_ref().header)?;
         let (header, safe_point) = self.respond(self.scheduler.safe_point().await)?;
         let safe_point = safe_point.unwrap_or_default().0;
@@ -796,7 +773,7 @@ impl Pd for SchedulerService {
     async fn set_external_timestamp(
         &self,
         request: Request<SetExternalTimestampRequest>,
-    ) -> Result<Response<SetExternalTimestampResponse>, Status> {
+    ) -> Served<SetExternalTimestampResponse> {
         let SetExternalTimestampRequest { header, timestamp } = request.into_inner();
         self.check(&header)?;
         let set = self.scheduler.set_external_ts(Timestamp(timestamp)).await;
@@ -807,7 +784,7 @@ impl Pd for SchedulerService {
     async fn get_external_timestamp(
         &self,
         request: Request<GetExternalTimestampRequest>,
-    ) -> Result<Response<GetExternalTimestampResponse>, Status> {
+    ) -> Served<GetExternalTimestampResponse> {
         self.check(&request.get_ref().header)?;
         let (header, found) = self.respond(self.scheduler.external_ts().await)?;
         let timestamp = found.unwrap_or_default().0;
@@ -817,7 +794,7 @@ impl Pd for SchedulerService {
     async fn get_cluster_config(
         &self,
         request: Request<GetClusterConfigRequest>,
-    ) -> Result<Response<GetClusterConfigResponse>, Status> {
+    ) -> Served<GetClusterConfigResponse> {
         self.check(&request.get_ref().header)?;
         let id = self.scheduler.cluster_id().get();
         let max_peer_count = self.scheduler.replicas();
@@ -828,28 +805,28 @@ impl Pd for SchedulerService {
     async fn store_global_config(
         &self,
         request: Request<StoreGlobalConfigRequest>,
-    ) -> Result<Response<StoreGlobalConfigResponse>, Status> {
+    ) -> Served<StoreGlobalConfigResponse> {
         Ok(Response::new(global_config::store(self, request.into_inner()).await?))
     }
 
     async fn load_global_config(
         &self,
         request: Request<LoadGlobalConfigRequest>,
-    ) -> Result<Response<LoadGlobalConfigResponse>, Status> {
+    ) -> Served<LoadGlobalConfigResponse> {
         Ok(Response::new(global_config::load(self, request.into_inner()).await?))
     }
 
     async fn watch_global_config(
         &self,
         request: Request<WatchGlobalConfigRequest>,
-    ) -> Result<Response<BoxStream<WatchGlobalConfigResponse>>, Status> {
+    ) -> Served<BoxStream<WatchGlobalConfigResponse>> {
         Ok(Response::new(global_config::watch(self, request.into_inner()).await?))
     }
 
     async fn update_gc_safe_point(
         &self,
         request: Request<UpdateGcSafePointRequest>,
-    ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
+    ) -> Served<UpdateGcSafePointResponse> {
         let UpdateGcSafePointRequest { header, safe_point } = request.into_inner();
         self.check(&header)?;
         let (header, safe_point) = self.advance_both(safe_point).await?;
@@ -860,7 +837,7 @@ impl Pd for SchedulerService {
     async fn update_service_gc_safe_point(
         &self,
         request: Request<UpdateServiceGcSafePointRequest>,
-    ) -> Result<Response<UpdateServiceGcSafePointResponse>, Status> {
+    ) -> Served<UpdateServiceGcSafePointResponse> {
         let (_, sender, request) = request.into_parts();
         self.check(&request.header)?;
         let safe_point = Timestamp(request.safe_point);

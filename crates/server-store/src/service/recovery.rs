@@ -10,6 +10,7 @@ use kiva_raftstore::meta::encode_region;
 use kiva_raftstore::recovery::{Rebuild, ReplicaState};
 use kiva_raftstore::router::Router;
 use kiva_scheduler::wire;
+use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::runtime::blocking;
 use kiva_server_transport::network::LocalStore;
 use tonic::{Request, Response, Status};
@@ -41,7 +42,7 @@ impl Recovery for RecoveryService {
     async fn list_replicas(
         &self,
         request: Request<ListReplicasRequest>,
-    ) -> Result<Response<ListReplicasResponse>, Status> {
+    ) -> Served<ListReplicasResponse> {
         self.check(request.into_inner().target)?;
         let router = self.router.clone();
         let states = blocking(move || router.replica_states()).await;
@@ -49,10 +50,7 @@ impl Recovery for RecoveryService {
         Ok(Response::new(ListReplicasResponse { replicas: states.iter().map(encode).collect() }))
     }
 
-    async fn rebuild(
-        &self,
-        request: Request<RebuildRequest>,
-    ) -> Result<Response<RebuildResponse>, Status> {
+    async fn rebuild(&self, request: Request<RebuildRequest>) -> Served<RebuildResponse> {
         let RebuildRequest { target, source_id, source_epoch, regions } = request.into_inner();
         self.check(target)?;
         let epoch = wire::epoch_from_wire(source_epoch.unwrap_or_default());

@@ -9,6 +9,7 @@ use kiva_proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use kiva_proto::tinykvpb::*;
 use kiva_proto::{coprocessor, kvrpcpb};
 use kiva_server_rpc::delegate_methods;
+use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use tonic::{Request, Response, Status};
 
@@ -41,7 +42,7 @@ impl TinyKv for TinyKvStore {
     async fn kv_prewrite(
         &self,
         request: Request<PrewriteRequest>,
-    ) -> Result<Response<kvrpcpb::PrewriteResponse>, Status> {
+    ) -> Served<kvrpcpb::PrewriteResponse> {
         let (metadata, extensions, request) = request.into_parts();
         match prewrite_request(request) {
             Ok(request) => {
@@ -58,15 +59,12 @@ impl TinyKv for TinyKvStore {
     async fn kv_check_txn_status(
         &self,
         request: Request<CheckTxnStatusRequest>,
-    ) -> Result<Response<CheckTxnStatusResponse>, Status> {
+    ) -> Served<CheckTxnStatusResponse> {
         let response = self.0.kv_check_txn_status(request.map(status_request)).await?;
         status_response(response.into_inner()).map(Response::new)
     }
 
-    async fn raw_scan(
-        &self,
-        request: Request<RawScanRequest>,
-    ) -> Result<Response<RawScanResponse>, Status> {
+    async fn raw_scan(&self, request: Request<RawScanRequest>) -> Served<RawScanResponse> {
         Ok(self.0.raw_scan(request.map(scan_request)).await?.map(scan_response))
     }
 }

@@ -14,6 +14,7 @@ use kiva_etcd::{EtcdError, EtcdMember, EtcdResult};
 use kiva_proto::meta_storagepb::meta_storage_server::MetaStorage;
 use kiva_proto::meta_storagepb::*;
 use kiva_server_etcd::status;
+use kiva_server_rpc::grpc::Served;
 use tokio::time::timeout;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
@@ -111,7 +112,7 @@ impl SchedulerService {
 
 #[tonic::async_trait]
 impl MetaStorage for SchedulerService {
-    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+    async fn get(&self, request: Request<GetRequest>) -> Served<GetResponse> {
         let GetRequest { header, key, range_end, limit, revision } = request.into_inner();
         self.storage_check(header)?;
         if key == CONTROLLER_KEY {
@@ -133,7 +134,7 @@ impl MetaStorage for SchedulerService {
         }))
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> Served<PutResponse> {
         let PutRequest { header, key, value, lease, prev_kv } = request.into_inner();
         self.storage_check(header)?;
         let member = self.pairs().await?;
@@ -155,10 +156,7 @@ impl MetaStorage for SchedulerService {
         }))
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteRequest>,
-    ) -> Result<Response<DeleteResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteRequest>) -> Served<DeleteResponse> {
         let DeleteRequest { header, key, range_end, prev_kv } = request.into_inner();
         self.storage_check(header)?;
         let member = self.pairs().await?;
@@ -177,10 +175,7 @@ impl MetaStorage for SchedulerService {
         }))
     }
 
-    async fn watch(
-        &self,
-        request: Request<WatchRequest>,
-    ) -> Result<Response<BoxStream<WatchResponse>>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Served<BoxStream<WatchResponse>> {
         let WatchRequest { header, key, range_end, start_revision, prev_kv } = request.into_inner();
         self.storage_check(header)?;
         let watch = etcd::WatchCreateRequest {

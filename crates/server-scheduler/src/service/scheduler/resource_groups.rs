@@ -17,6 +17,7 @@ use kiva_proto::resource_manager::resource_manager_server::ResourceManager;
 use kiva_proto::resource_manager::*;
 use kiva_scheduler::quota::{self, TokenRequest};
 use kiva_server_etcd::status;
+use kiva_server_rpc::grpc::Served;
 use prost::Message;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -212,7 +213,7 @@ impl ResourceManager for SchedulerService {
     async fn list_resource_groups(
         &self,
         request: Request<ListResourceGroupsRequest>,
-    ) -> Result<Response<ListResourceGroupsResponse>, Status> {
+    ) -> Served<ListResourceGroupsResponse> {
         let ListResourceGroupsRequest { keyspace_id, with_ru_stats } = request.into_inner();
         let mut groups = self.read_groups(prefix(key(keyspace_id, ""))).await?;
         if let Err(place) = groups.binary_search_by(|group| group.name.as_str().cmp(DEFAULT)) {
@@ -227,7 +228,7 @@ impl ResourceManager for SchedulerService {
     async fn get_resource_group(
         &self,
         request: Request<GetResourceGroupRequest>,
-    ) -> Result<Response<GetResourceGroupResponse>, Status> {
+    ) -> Served<GetResourceGroupResponse> {
         let GetResourceGroupRequest { resource_group_name: name, keyspace_id, with_ru_stats } =
             request.into_inner();
         let mut group = self.find_group(keyspace_id, &name).await?;
@@ -241,14 +242,14 @@ impl ResourceManager for SchedulerService {
     async fn add_resource_group(
         &self,
         request: Request<PutResourceGroupRequest>,
-    ) -> Result<Response<PutResourceGroupResponse>, Status> {
+    ) -> Served<PutResourceGroupResponse> {
         self.put_group(request.into_inner().group.unwrap_or_default()).await.map(Response::new)
     }
 
     async fn modify_resource_group(
         &self,
         request: Request<PutResourceGroupRequest>,
-    ) -> Result<Response<PutResourceGroupResponse>, Status> {
+    ) -> Served<PutResourceGroupResponse> {
         let group = request.into_inner().group.unwrap_or_default();
         if self.find_group(group.keyspace_id, &group.name).await?.is_none() {
             let error = Some(not_found(&group.name));
@@ -261,7 +262,7 @@ impl ResourceManager for SchedulerService {
     async fn delete_resource_group(
         &self,
         request: Request<DeleteResourceGroupRequest>,
-    ) -> Result<Response<DeleteResourceGroupResponse>, Status> {
+    ) -> Served<DeleteResourceGroupResponse> {
         let DeleteResourceGroupRequest { resource_group_name: name, keyspace_id } =
             request.into_inner();
         let mut response = DeleteResourceGroupResponse::default();
@@ -280,7 +281,7 @@ impl ResourceManager for SchedulerService {
     async fn acquire_token_buckets(
         &self,
         request: Request<Streaming<TokenBucketsRequest>>,
-    ) -> Result<Response<BoxStream<TokenBucketsResponse>>, Status> {
+    ) -> Served<BoxStream<TokenBucketsResponse>> {
         Ok(Response::new(stream::answers(self.clone(), request.into_inner(), Self::grant)))
     }
 }

@@ -14,6 +14,7 @@ use kiva_proto::import_sstpb::import_sst_server::{ImportSst, ImportSstServer};
 use kiva_proto::import_sstpb::write_request::Chunk;
 use kiva_proto::import_sstpb::{self as proto, *};
 use kiva_proto::{codec, errorpb, kvrpcpb};
+use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_txn::{Duplicate, FindDuplicates};
 use prost::Message;
@@ -43,14 +44,11 @@ impl ImportSst for ImportService {
     async fn switch_mode(
         &self,
         _request: Request<SwitchModeRequest>,
-    ) -> Result<Response<SwitchModeResponse>, Status> {
+    ) -> Served<SwitchModeResponse> {
         Ok(Response::new(SwitchModeResponse {}))
     }
 
-    async fn write(
-        &self,
-        request: Request<Streaming<WriteRequest>>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn write(&self, request: Request<Streaming<WriteRequest>>) -> Served<WriteResponse> {
         let mut requests = request.into_inner();
         let Some(Chunk::Meta(meta)) = self.next_chunk(&mut requests).await? else {
             return Err(Status::invalid_argument("an upload begins with `meta`"));
@@ -69,18 +67,12 @@ impl ImportSst for ImportService {
         }))
     }
 
-    async fn ingest(
-        &self,
-        request: Request<IngestRequest>,
-    ) -> Result<Response<IngestResponse>, Status> {
+    async fn ingest(&self, request: Request<IngestRequest>) -> Served<IngestResponse> {
         let IngestRequest { context, sst } = request.into_inner();
         self.ingest_all(context, vec![sst.unwrap_or_default()]).await.map(Response::new)
     }
 
-    async fn multi_ingest(
-        &self,
-        request: Request<MultiIngestRequest>,
-    ) -> Result<Response<IngestResponse>, Status> {
+    async fn multi_ingest(&self, request: Request<MultiIngestRequest>) -> Served<IngestResponse> {
         let MultiIngestRequest { context, ssts } = request.into_inner();
         self.ingest_all(context, ssts).await.map(Response::new)
     }
@@ -88,7 +80,7 @@ impl ImportSst for ImportService {
     async fn duplicate_detect(
         &self,
         request: Request<DuplicateDetectRequest>,
-    ) -> Result<Response<BoxStream<DuplicateDetectResponse>>, Status> {
+    ) -> Served<BoxStream<DuplicateDetectResponse>> {
         let DuplicateDetectRequest { context, start_key, end_key, key_only, min_commit_ts } =
             request.into_inner();
         self.methods.check_cluster(&context)?;
