@@ -96,12 +96,14 @@ impl LeaderLoop {
                 self.lead(replica, observer).await?;
                 reported = None;
             } else {
+                // Reported again with other peers: after a crash the members reappear from the log.
+                let epoch = status.as_ref().map(|status| status.region.epoch);
                 let leader = status.and_then(|status| status.leader).map(|it| it.store);
-                if reported != Some(leader) {
+                if reported != Some((leader, epoch)) {
                     observer.on_leader_change(
                         leader.map_or(SchedulerLeader::Unknown, SchedulerLeader::Remote),
                     );
-                    reported = Some(leader);
+                    reported = Some((leader, epoch));
                 }
             }
             self.clock.sleep(LEADERSHIP_POLL_INTERVAL).await;
