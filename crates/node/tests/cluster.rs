@@ -112,7 +112,10 @@ fn change_feeds_and_raw_snapshots_are_served() {
         let feed = client.watch(KeyRange::ALL).after(txn.start_ts());
         txn.put("k", "v");
         txn.commit().await.expect("a commit");
-        let event = feed.start().await.expect("a feed").next().await.expect("an event");
+        let mut feed = feed.start().await.expect("a feed");
+        let event = feed.next().await.expect("an event");
+        assert!(matches!(event, Some(FeedEvent::Resolved(_))), "{event:?}");
+        let event = feed.next().await.expect("an event");
         assert!(matches!(event, Some(FeedEvent::Commit(_))), "{event:?}");
         client.raw_snapshot().await.expect("a snapshot").release().await;
     });
