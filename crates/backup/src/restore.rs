@@ -66,7 +66,8 @@ impl BackupJob<'_> {
         Box::pin(async move {
             let (plan, earlier) = self.prepare(request).await?;
             let is_resumed = earlier.is_some();
-            // A database on top stores timestamps in its values, and expects later ones to be larger.
+            // A database on top stores timestamps in its values, and expects later ones to be
+            // larger.
             if self.timestamp().await? <= plan.timestamp {
                 let scheduler = self.client().scheduler();
                 self.retry(|| scheduler.advance_timestamp(plan.timestamp)).await?;

@@ -1,7 +1,7 @@
 //! Protocols of a scheduler member, in the order of its life.
 //!
 //! [`MemberBootstrap`] gives it an identity. Then the [`MemberAgent`] leads or reports to the
-//! leader, and [`MemberGroups`] keeps the peers of its two Raft groups in line with the member list.
+//! leader, and [`MemberGroups`] keeps the peers of both Raft groups in line with the member list.
 
 mod agent;
 mod bootstrap;
