@@ -3,7 +3,7 @@
 //! Start-up order:
 //!
 //! 1. open the engine, load the member's id, and answer probes and members that discover this one
-//! 2. without an id, join or bootstrap a cluster ([`bootstrap`])
+//! 2. without an id, join or bootstrap a cluster (`kiva_control::member`)
 //! 3. open the replica of the scheduler's region, and take part in its Raft group
 //! 4. serve requests while this member leads, otherwise forward them to the leader
 //!    ([`crate::leader_proxy`])
