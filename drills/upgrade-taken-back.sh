@@ -10,25 +10,22 @@ old="${KIVA_OLD_BIN:?set it to an older binary of Kiva}"
 # Old binaries have neither /readyz nor a status, so this check stands in for both.
 can_spare_a_node() { wait_for "cluster that can spare a node" ctl upgrade check; }
 has_replicas() { ! ctl upgrade check | grep 'region majority.*warning'; }
-has_said_ready() { (($(grep -c '^ready' "$dir/$1.log") > $2)); }
 
 # Restarts the member or the store N with a binary.
 restart() {
-    local kind="$1" n="$2" binary="$3" starts
+    local kind="$1" n="$2" binary="$3"
     can_spare_a_node
     [[ $kind == member ]] || ctl store drain "$(store_id "$n")"
     stop "$kind-$n"
-    starts="$(grep -c '^ready' "$dir/$kind-$n.log")"
     kiva="$binary" "start_$kind" "$n"
-    wait_for "$kind $n" has_said_ready "$kind-$n" "$starts"
+    wait_for "$kind $n" ready "$kind-$n"
 }
 
 step "Start three members and three stores with the old binary"
 members=3
-all="member-1=$(peer_address 1),member-2=$(peer_address 2),member-3=$(peer_address 3)"
-for n in 1 2 3; do kiva="$old" start_member $n --initial-cluster "$all"; done
+for n in 1 2 3; do kiva="$old" start_member $n --initial-cluster "$(initial_cluster)"; done
 for n in 1 2 3; do kiva="$old" start_store $n; done
-for n in 1 2 3; do wait_for "store $n" has_said_ready store-$n 0; done
+for n in 1 2 3; do wait_for "store $n" ready store-$n; done
 can_spare_a_node
 wait_for "replicas" has_replicas
 

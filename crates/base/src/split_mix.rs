@@ -8,7 +8,13 @@ pub const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 #[inline]
 pub fn next(state: &mut u64) -> u64 {
     *state = state.wrapping_add(STEP);
-    let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mix(*state)
+}
+
+/// Scrambles the bits of a number.
+#[inline]
+pub fn mix(number: u64) -> u64 {
+    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
 }

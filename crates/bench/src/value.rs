@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
+use kiva_base::split_mix::{self, mix};
 
 /// Allowed value sizes in bytes: at least a header, and small enough for several values in a scan
 /// page.
@@ -23,8 +24,7 @@ impl Random {
 
     /// Returns the next number.
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        mix(self.0)
+        split_mix::next(&mut self.0)
     }
 
     /// Returns a number below `bound`, which must not be zero. The distribution is uniform, up to
@@ -32,12 +32,6 @@ impl Random {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
-}
-
-fn mix(mut number: u64) -> u64 {
-    number = (number ^ (number >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    number = (number ^ (number >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    number ^ (number >> 31)
 }
 
 /// Set of keys.

@@ -12,6 +12,7 @@
 //! A protocol that never ends is stopped by dropping its future.
 
 pub mod agent;
+mod cluster_version;
 pub mod error;
 pub mod failover;
 pub mod gc;

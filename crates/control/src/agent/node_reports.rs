@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use futures_channel::oneshot;
 use kiva_api::placement::VersionReport;
 use kiva_base::ClusterVersion;
-use kiva_raftstore::meta::raise_cluster_version;
 use kiva_scheduler::limits::VERSION_REPORT_INTERVAL;
 use kiva_scheduler::node_report::NodeReport;
 
 use super::StoreAgent;
+use crate::cluster_version;
 use crate::port::NodeVerdict;
 
 impl StoreAgent {
@@ -47,9 +47,7 @@ impl StoreAgent {
     /// Makes the version durable before anything is written that needs it.
     async fn raise_version(&self, version: ClusterVersion) {
         let engine = self.executor.router().engine().clone();
-        let (done, saved) = oneshot::channel();
-        self.pool.run(Box::new(move || drop(done.send(raise_cluster_version(&*engine, version)))));
-        match saved.await {
+        match cluster_version::raise(&*self.pool, engine, version).await {
             Ok(Ok(version)) => {
                 self.executor.raise_cluster_version(version);
                 tracing::info!(%version, "raised the cluster version");

@@ -4,13 +4,12 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_channel::oneshot;
 use futures_util::{FutureExt, select_biased};
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterVersion, StoreId};
 use kiva_kv::BlockingPool;
-use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
+use kiva_raftstore::meta::StoreIdent;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, VERSION_REPORT_INTERVAL};
 use kiva_scheduler::machine_monitor::MachineMonitor;
@@ -21,6 +20,7 @@ use kiva_scheduler::{Instruction, ScheduleConfig, Scheduler};
 use super::bootstrap::{MemberBootstrap, MemberError};
 use super::groups::MemberGroups;
 use super::port::EnrolError;
+use crate::cluster_version;
 use crate::signal::Signal;
 
 /// Cluster-wide settings in the configuration file of this member.
@@ -185,9 +185,7 @@ impl MemberAgent {
         if version <= saved {
             return Ok(saved);
         }
-        let (done, raised) = oneshot::channel();
-        self.pool.run(Box::new(move || drop(done.send(raise_cluster_version(&*engine, version)))));
-        Ok(raised.await.unwrap_or(Ok(saved))?)
+        Ok(cluster_version::raise(&*self.pool, engine, version).await.unwrap_or(Ok(saved))?)
     }
 
     /// Returns the client addresses of the other members as applied here, the leader's first.

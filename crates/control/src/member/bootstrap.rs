@@ -93,7 +93,8 @@ pub struct Bootstrapped {
 /// Member whose replicas are not open yet.
 #[derive(Clone)]
 pub struct MemberBootstrap {
-    pub(super) config: MemberConfig,
+    /// Name, addresses and requested settings.
+    pub config: MemberConfig,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calls: Arc<dyn MemberCalls>,

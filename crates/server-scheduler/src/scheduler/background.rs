@@ -18,7 +18,6 @@ use crate::leader_proxy::LeaderRoute;
 pub(super) struct MemberTask {
     pub(super) agent: MemberAgent,
     pub(super) dialer: Dialer,
-    pub(super) client_address: String,
     pub(super) port: MemberPort,
     pub(super) etcd: EtcdHandle,
     /// Keeps the port for other members open until the work ends.
@@ -35,6 +34,9 @@ impl MemberTask {
                 Err(MemberError::Refused(reason)) => {
                     tracing::error!(reason, "removed from the scheduler group: stopping");
                 }
+                Err(MemberError::Meta(error)) => {
+                    tracing::error!(%error, "cannot follow the cluster version: stopping");
+                }
                 Err(error) => tracing::error!(%error, "cannot read scheduler records: stopping"),
             }
         };
@@ -48,7 +50,8 @@ impl MemberTask {
             if self.etcd.config.is_standalone() {
                 pending().await
             } else {
-                gc::run(self.port.scheduler(), &self.etcd, self.dialer, self.client_address).await
+                let address = self.agent.member.config.client_address.clone();
+                gc::run(self.port.scheduler(), &self.etcd, self.dialer, address).await
             }
         };
         let ends: [BoxFuture<'_, ()>; 6] = [

@@ -62,7 +62,6 @@ use crate::service::discovery::DiscoveryService;
 /// Settings and handles that all steps share.
 pub(super) struct MemberStart<'a> {
     config: &'a SchedulerConfig,
-    member_config: MemberConfig,
     member: MemberBootstrap,
     dialer: Dialer,
     clock: Arc<dyn Clock>,
@@ -126,24 +125,9 @@ impl<'a> MemberStart<'a> {
         let monitor = etcd.monitor.clone();
         let calls =
             GrpcMemberCalls::new(dialer.clone(), config.name.clone(), config.etcd.is_standalone());
-        let member = MemberBootstrap::new(
-            member_config.clone(),
-            engine.clone(),
-            clock.clone(),
-            Arc::new(calls),
-        )?;
-        Ok(Self {
-            config,
-            etcd,
-            member_config,
-            member,
-            dialer,
-            clock,
-            engine,
-            users,
-            stop,
-            monitor,
-        })
+        let member =
+            MemberBootstrap::new(member_config, engine.clone(), clock.clone(), Arc::new(calls))?;
+        Ok(Self { config, etcd, member, dialer, clock, engine, users, stop, monitor })
     }
 
     /// Answers other members that discover this one.
@@ -151,7 +135,7 @@ impl<'a> MemberStart<'a> {
         &self,
         listener: Listener,
     ) -> Result<MemberMeeting, SchedulerStartError> {
-        let MemberConfig { name, client_address, .. } = &self.member_config;
+        let MemberConfig { name, client_address, .. } = &self.member.config;
         let discovery = DiscoveryService::new(name, client_address, self.member.cluster());
         let routes = Routes::new(discovery.clone().into_server());
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
@@ -179,7 +163,7 @@ impl<'a> MemberStart<'a> {
         clients: SocketAddr,
         peers: SocketAddr,
     ) {
-        let MemberConfig { client_address, peer_address, .. } = &self.member_config;
+        let MemberConfig { client_address, peer_address, .. } = &self.member.config;
         let check = |advertised: &String, bound, flag| {
             let address =
                 AdvertisedAddress { advertised: advertised.clone(), bound, flag, server: None };
@@ -240,7 +224,7 @@ impl<'a> MemberStart<'a> {
             clock,
             transport: TransportOptions {
                 dialer: self.dialer.clone(),
-                address: Some(self.member_config.peer_address.clone()),
+                address: Some(self.member.config.peer_address.clone()),
                 supervisor: self.stop.supervisor().clone(),
                 ..TransportOptions::new(random_seed())
             },
@@ -252,7 +236,7 @@ impl<'a> MemberStart<'a> {
         let place = EtcdPlace {
             ident,
             name: self.config.name.clone(),
-            scheduler_address: self.member_config.client_address.clone(),
+            scheduler_address: self.member.config.client_address.clone(),
             path: self.config.data_dir.join(ETCD_FOLDER),
             scheduler: replicas.router.clone(),
             addresses,
@@ -365,7 +349,6 @@ impl<'a> MemberStart<'a> {
                 pool: Arc::new(RuntimePool),
             },
             dialer: self.dialer,
-            client_address: self.member_config.client_address,
             port,
             peer_route,
             etcd: self.etcd,

@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::map::SeededState;
-use kiva_base::split_mix;
+use kiva_base::split_mix::{self, mix};
 
 /// Random number generator: SplitMix64 (Steele, Lea, Flood: "Fast Splittable Pseudorandom Number
 /// Generators", OOPSLA 2014). Not for secrets.
@@ -100,10 +100,6 @@ impl SimRng {
     pub fn happens(&mut self, probability: Probability) -> bool {
         self.number(0..u64::from(Probability::WHOLE)) < u64::from(probability.per_million)
     }
-}
-
-fn mix(state: u64) -> u64 {
-    split_mix::next(&mut state.wrapping_sub(split_mix::STEP))
 }
 
 fn micros(duration: Duration) -> u64 {
