@@ -2,7 +2,10 @@
 # The leading scheduler member is lost with its disk, and is replaced.
 source "$(dirname "$0")/lib.sh"
 
+can_lose_a_member() { [[ "$(status_text)" == *"and 1 scheduler member."* ]]; }
+
 start_cluster 3 3
+wait_for "third voter" can_lose_a_member
 write_data
 
 step "Lose the leading member"
@@ -20,7 +23,6 @@ show "$(member_address "$page_of")" 'etcd_server_(has|is)_leader'
 step "Start an empty member of the same name"
 start_clock
 start_member "$lost" --join "$(member_address "$page_of")"
-can_lose_a_member() { [[ "$(status_text)" == *"and 1 scheduler member."* ]]; }
 wait_for "third voter" can_lose_a_member
 healthy_again
 show "$(member_address "$lost")" 'etcd_server_(has|is)_leader'
