@@ -101,7 +101,7 @@ async fn a_store_whose_stream_has_ended_is_judged_by_its_reports_and_its_port() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_task_fails_the_member() {
-    let TestScheduler { running, trigger, .. } = TestScheduler::new().await;
+    let TestScheduler { running, trigger, _dir, .. } = TestScheduler::new().await;
     runtime::spawn(running.monitor().supervisor().task("a task", async { panic!("a bug") }));
     running.failed().await;
     trigger.request();
