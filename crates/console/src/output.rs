@@ -66,8 +66,11 @@ impl Output {
         if self.json { self.object(object) } else { self.line(&line()) }
     }
 
-    /// Writes a table, with a bold header on a terminal.
+    /// Writes a table, with a bold header on a terminal. JSON output has no tables.
     pub fn table(&mut self, table: &Table) -> io::Result<()> {
+        if self.json {
+            return Ok(());
+        }
         for (position, line) in table.lines().enumerate() {
             if position == 0 && self.is_coloured {
                 self.line(&format!("\x1b[1m{line}\x1b[0m"))?

@@ -300,9 +300,7 @@ fn list_users(policy: &AuthPolicy, out: &mut Output) -> Result<ExitStatus, CliEr
             table.row([printable(user), printable(&Vec::from_iter(roles.clone()).join(", "))])
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }
 

@@ -58,9 +58,7 @@ fn show_settings(settings: &[SettingInfo], out: &mut Output) -> Result<ExitStatu
         let shown = |value: &String| if value.is_empty() { "-".to_owned() } else { value.clone() };
         table.row([name.clone(), shown(value), shown(initial), about.clone()]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }
 
@@ -109,8 +107,6 @@ pub(crate) async fn run_tasks(
             table.row([name.clone(), state.to_owned(), thousands(*running), about.clone()]);
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }

@@ -75,9 +75,7 @@ pub(crate) async fn run(
             named.collect::<Vec<_>>().join(", "),
         ]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }
 

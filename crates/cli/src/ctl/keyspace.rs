@@ -44,8 +44,6 @@ pub(crate) async fn run(
             table.row([keyspace.id.to_string(), keyspace.name.clone(), state.to_owned()]);
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }

@@ -90,8 +90,6 @@ fn show(members: &[MemberDetail], out: &mut Output) -> Result<(), CliError> {
             ]);
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(())
 }

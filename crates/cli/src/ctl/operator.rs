@@ -120,9 +120,7 @@ fn show_outcomes(outcomes: &[FinishedOperator], out: &mut Output) -> Result<(), 
             steps(operator),
         ]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(())
 }
 
@@ -148,9 +146,7 @@ pub(super) fn show(operators: &[OperatorInfo], out: &mut Output) -> Result<(), C
             steps(operator),
         ]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(())
 }
 

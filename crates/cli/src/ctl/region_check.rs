@@ -40,9 +40,7 @@ pub(super) async fn run(
             table.row(row(&comparison, answer));
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     if !different.is_empty() {
         let regions = different.join(", ");
         return Err(CliError::refused(format!("replicas differ: region {regions}")).with_hint(

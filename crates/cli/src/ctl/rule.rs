@@ -185,9 +185,7 @@ fn show(rules: &[RuleSpec], encoding: Encoding, out: &mut Output) -> Result<Exit
             rule.constraints.join(", "),
         ]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }
 

@@ -40,8 +40,6 @@ pub(crate) async fn run(
             table.row([ts.0, physical_ms, logical].map(|number| number.to_string()));
         }
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     Ok(ExitStatus::Done)
 }

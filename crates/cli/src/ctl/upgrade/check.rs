@@ -46,9 +46,7 @@ pub(super) async fn run(
         }
         table.row([(*name).to_owned(), result.to_owned(), fault.clone().unwrap_or_default()]);
     }
-    if !out.is_json() {
-        out.table(&table)?;
-    }
+    out.table(&table)?;
     if results.iter().any(|result| result.is_required && result.fault.is_some()) {
         return Err(CliError::refused("the cluster cannot spare a node now").with_hint(
             "start the nodes that are down, wait for them to catch up, and check again",
