@@ -23,8 +23,7 @@ use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{Process, ProcessCluster, Signal};
 use serde_json::Value;
 
-use crate::dist;
-use crate::servers;
+use crate::{dist, servers};
 
 const VALUE_SIZE: u64 = 4_096;
 const ACCOUNTS: u64 = 1_000;

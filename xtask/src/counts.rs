@@ -15,21 +15,19 @@
 
 mod lines;
 
-use std::fmt;
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{fmt, fs};
 
 use anyhow::{Context, Result, ensure};
 use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::Process;
 use serde_json::Value;
 
-use crate::servers;
-use crate::{ci, dist};
+use crate::{ci, dist, servers};
 
 /// Tolerated excess of an instruction count over its limit: compilers differ.
 const TOLERANCE: f64 = 0.02;

@@ -15,8 +15,7 @@ use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 
-use crate::servers;
-use crate::{compat, dist};
+use crate::{compat, dist, servers};
 
 /// Milliseconds after which the peers on a silent store are replaced: the least there is.
 const DOWN_MS: u32 = 15_000;

@@ -18,8 +18,7 @@ use anyhow::{Context, Result};
 use clap::builder::RangedU64ValueParser;
 use kiva_launcher::{Process, ProcessCluster, READY, START_TIMEOUT};
 
-use crate::dist;
-use crate::servers;
+use crate::{dist, servers};
 
 /// Rows of the table: workload, wire, clients. etcd has one wire; its figures stand beside both.
 const ROWS: [(&str, &str, u32); 14] = [

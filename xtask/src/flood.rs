@@ -10,8 +10,7 @@ use std::path::Path;
 use anyhow::{Result, bail, ensure};
 use kiva_launcher::LaunchedNode::Store;
 
-use crate::dist;
-use crate::servers;
+use crate::{dist, servers};
 
 /// Number of clients; together they write half a gigabyte at a time.
 const CLIENTS: &str = "512";

@@ -1,11 +1,10 @@
 //! Servers that are measured, each a process of its own.
 
-use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use kiva_launcher::LaunchedNode::{Member, Store};

@@ -64,9 +64,8 @@ mod tests;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use kiva_base::{Epoch, PeerId, RegionId};

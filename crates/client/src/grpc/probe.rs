@@ -8,8 +8,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use kiva_net::{
     ByteStream, ConnectionDeadlines, Dialer, HttpVersion, MaybeTlsStream, TlsHandshakeError,
 };

@@ -2,13 +2,11 @@
 
 use kiva_backup::BackupError;
 use kiva_client::FeedError;
-use kiva_net::IssueError;
-use kiva_net::TlsFileError;
+use kiva_net::{IssueError, TlsFileError};
 use kiva_node::{ClusterOpenError, OwnedSetting};
 use kiva_server::config::ServerConfigError;
 use kiva_server::inspect::InspectError;
-use kiva_server::recovery::SchedulerRecoveryError;
-use kiva_server::recovery::StoreRecoveryError;
+use kiva_server::recovery::{SchedulerRecoveryError, StoreRecoveryError};
 use kiva_server::scheduler::SchedulerStartError;
 use kiva_server::scheduler_client::SchedulerClientError;
 use kiva_server::store::StoreStartError;

@@ -18,9 +18,8 @@
 //! Assertions are about the value before the transaction. The first prewrite of the key has checked
 //! them.
 
-use kiva_base::EncodedKey;
-use kiva_base::Timestamp;
 use kiva_base::error::{KeyError, LockKind};
+use kiva_base::{EncodedKey, Timestamp};
 
 use super::{KeyCheck, Mutation, MutationOp, PrewriteChecker};
 use crate::lock::Lock;

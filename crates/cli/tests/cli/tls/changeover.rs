@@ -1,8 +1,7 @@
 //! Changes of mode and of certificates while clients write.
 
-use std::fs;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use kiva_client::{Client, Options};
 use kiva_net::{Dialer, HttpVersion};

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
-use kiva_base::clock::BoxFuture;
-use kiva_base::clock::with_timeout;
+use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, Key, Peer, Region, RegionError};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;

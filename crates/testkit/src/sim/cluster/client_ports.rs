@@ -10,8 +10,7 @@ use kiva_api::store::{
     ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
     ScanChanges,
 };
-use kiva_base::clock::BoxFuture;
-use kiva_base::clock::with_timeout;
+use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,

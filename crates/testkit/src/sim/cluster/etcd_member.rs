@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::clock::BoxFuture;
-use kiva_base::clock::with_timeout;
+use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, ClusterId, StoreId};
 use kiva_etcd::pb::watch_request::RequestUnion;
 use kiva_etcd::pb::{
