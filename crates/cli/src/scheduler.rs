@@ -78,14 +78,7 @@ impl SchedulerArgs {
             api_version: self.api_version.map(ApiVersionArg::to_setting).or(file.api_version),
             initial_cluster: self.initial_cluster.or(file.initial_cluster),
             join: self.join.or(file.join),
-            replicas: file.replicas,
-            tick_ms: file.tick_ms,
-            store_down_ms: file.store_down_ms,
-            location_labels: file.location_labels,
-            upgrade_delay_ms: file.upgrade_delay_ms,
-            quorum_reads: file.quorum_reads,
-            reported_version: file.reported_version,
-            etcd: file.etcd,
+            ..file
         };
         let security = self.security.merge(security)?;
         if security.mode()?.is_some() {

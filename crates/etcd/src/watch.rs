@@ -87,7 +87,7 @@ impl WatchStream {
             id: member.hub.add_stream(),
             member,
             watches: BTreeMap::new(),
-            index: RangeIndex::new(),
+            index: RangeIndex::default(),
             unsynced: BTreeSet::new(),
             next_watch: 0,
             outbox: VecDeque::new(),

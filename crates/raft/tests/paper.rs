@@ -121,8 +121,7 @@ fn section_5_1_a_later_term_is_adopted_in_every_role() {
 /// Covers 2A-log-old-messages.
 #[test]
 fn section_5_1_a_request_of_a_stale_term_changes_nothing() {
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.elect(2);
     group.elect(1);
     group.forge(2, 3, 2, append(2, at(2, 2), &[2, 2, 2], 5));
@@ -141,8 +140,7 @@ fn section_5_1_a_request_of_a_stale_term_changes_nothing() {
 /// Covers 2A-elect-heartbeat-bcast, 2A-elect-beat-roles.
 #[test]
 fn section_5_2_only_the_leader_sends_heartbeats() {
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.lost.insert("Append".into());
     group.propose(1, "x").expect("node 1 leads");
     group.ready(1);
@@ -430,8 +428,7 @@ fn section_5_3_an_entry_commits_when_a_majority_has_it() {
         (5, &[2, 3, 4], true),
         (5, &[2, 3, 4, 5], true),
     ] {
-        let mut group = Group::of(count, plain);
-        group.elect(1);
+        let mut group = Group::led(count, plain);
         group.propose(1, "x").expect("node 1 leads");
         (2..=count).filter(|node| !acceptors.contains(node)).for_each(|node| group.isolate(node));
         group.stabilise();
@@ -615,8 +612,7 @@ fn section_5_4_2_only_entries_of_the_current_term_are_committed_by_counting() {
 /// §5.4.2, figure 8, by whole nodes. Covers 2A-log-noop-commits.
 #[test]
 fn section_5_4_2_entries_of_an_older_term_commit_with_the_next_leaders_first() {
-    let mut group = Group::of(5, plain);
-    group.elect(1);
+    let mut group = Group::led(5, plain);
     (3..=5).for_each(|node| group.isolate(node));
     group.propose(1, "x").expect("node 1 leads");
     group.propose(1, "y").expect("node 1 leads");
@@ -676,8 +672,7 @@ fn section_5_2_candidates_return_to_the_leader_of_their_term() {
     assert_eq!((group.role(1), group.term(1), group.commit(1)), (RoleName::Follower, 1, 2));
     assert_eq!(group.terms(1), group.terms(3));
 
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.isolate(1);
     group.peer(2).node().campaign().expect("a voter campaigns");
     group.campaign(3);
@@ -695,8 +690,7 @@ fn section_5_2_candidates_return_to_the_leader_of_their_term() {
     assert!((1..=3).all(|node| group.role(node) == RoleName::Follower && group.term(node) == 2));
     assert_eq!((group.terms(1), group.terms(2), group.terms(3)), (vec![1], vec![1], vec![]));
 
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.isolate(3);
     group.campaign(3);
     group.heal();
@@ -714,8 +708,7 @@ fn section_5_2_candidates_return_to_the_leader_of_their_term() {
 #[test]
 fn section_5_3_a_heartbeat_commits_only_up_to_the_matched_index() {
     for (own, theirs) in [(1, 1), (5, 1), (1, 3), (5, 3), (5, 10)] {
-        let mut group = Group::of(3, plain);
-        group.elect(1);
+        let mut group = Group::led(3, plain);
         group.isolate(1);
         for _ in 0..own {
             group.propose(1, "lost").expect("node 1 is still leader");
@@ -754,8 +747,7 @@ fn section_5_3_a_proposal_needs_a_leader() {
     assert_eq!(group.propose(1, "x"), refused);
     assert_eq!((group.terms(1), group.term(1)), (vec![], 1));
 
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.propose(1, "x").expect("node 1 leads");
     group.stabilise();
     group.elect(2);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, ManualClock, Moment, RaftTerm, Region, RegionId, StoreId, fixtures,
+    ClusterId, Epoch, KeyRange, ManualClock, Moment, RaftTerm, Region, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
@@ -45,12 +45,9 @@ fn bound(number: u64) -> Vec<u8> {
 
 fn report(number: u64, conf_ver: u64) -> RegionHeartbeat {
     let peer = |place: u64| fixtures::voter(4 * number + place + 2, (number + place) % STORES + 1);
-    let region = Region {
-        id: RegionId::new(4 * number + 1).unwrap(),
-        range: KeyRange::new(bound(number), bound(number + 1)).unwrap(),
-        epoch: Epoch { conf_ver, version: 2 },
-        peers: (0..3).map(peer).collect(),
-    };
+    let epoch = Epoch { conf_ver, version: 2 };
+    let peers = (0..3).map(peer).collect();
+    let region = fixtures::region(4 * number + 1, bound(number), bound(number + 1), epoch, peers);
     let (leader, size_bytes) = (Some(peer(0)), 96 << 20);
     RegionHeartbeat {
         leader,

@@ -4,6 +4,7 @@
 
 // A program of its own, because it counts the panics of the whole process.
 #[path = "services/cluster/mod.rs"]
+#[allow(dead_code, reason = "the tests of the services use the rest")]
 mod cluster;
 
 use std::panic;

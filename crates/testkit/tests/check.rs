@@ -105,7 +105,6 @@ fn shape() -> impl Strategy<Value = HistoryShape> {
             clients,
             operations,
             unknown_percent,
-            refused_percent: 5,
             has_unique_values,
         },
     )
@@ -142,14 +141,7 @@ proptest! {
         has_unique_values: bool,
         changes in 0..3_usize,
     ) {
-        let (clients, refused_percent) = (3, 5);
-        let shape = HistoryShape {
-            clients,
-            operations,
-            unknown_percent,
-            refused_percent,
-            has_unique_values,
-        };
+        let shape = HistoryShape { clients: 3, operations, unknown_percent, has_unique_values };
         let mut rng = SimRng::from_seed(seed);
         let mut history = history(&mut rng, &shape);
         for _ in 0..changes {
@@ -172,13 +164,8 @@ fn print(history: &[RecordedOp]) -> String {
 /// another moment.
 #[test]
 fn most_changed_replies_are_detected() {
-    let shape = HistoryShape {
-        clients: 4,
-        operations: 60,
-        unknown_percent: 5,
-        refused_percent: 5,
-        has_unique_values: true,
-    };
+    let shape =
+        HistoryShape { clients: 4, operations: 60, unknown_percent: 5, has_unique_values: true };
     let mut detected = 0;
     for seed in 0..200 {
         let mut rng = SimRng::from_seed(seed);
@@ -196,7 +183,6 @@ fn unknown_outcomes_create_few_configurations() {
         clients: 8,
         operations: 4_000,
         unknown_percent: 33,
-        refused_percent: 5,
         has_unique_values: true,
     };
     for seed in 0..5 {
@@ -215,7 +201,6 @@ fn the_search_gives_up_when_it_is_too_expensive() {
         clients: 8,
         operations: 4_000,
         unknown_percent: 33,
-        refused_percent: 5,
         has_unique_values: false,
     };
     let history = history(&mut SimRng::from_seed(1), &shape);

@@ -3,7 +3,7 @@
 use kiva_base::{Key, LockInfo, Timestamp};
 
 /// Request for the state of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CheckStatus {
     /// Primary key of the transaction.
     pub primary: Key,

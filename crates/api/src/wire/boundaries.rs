@@ -70,17 +70,12 @@ pub fn has_keys_of(mode: KeyMode, region: &Region) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::{Epoch, Key, KeyRange, RegionId};
+    use kiva_base::{Epoch, Key, fixtures};
 
     use super::*;
 
     fn region(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Region {
-        Region {
-            id: RegionId::new(2).unwrap(),
-            range: KeyRange::new(start, end).unwrap(),
-            epoch: Epoch::FIRST,
-            peers: Vec::new(),
-        }
+        fixtures::region(2, start.into(), end.into(), Epoch::FIRST, Vec::new())
     }
 
     #[test]

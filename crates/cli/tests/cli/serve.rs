@@ -1,8 +1,7 @@
 //! Server commands: ready lines, ports, signals and configuration.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
 
 use rustix::process::Signal;
@@ -212,10 +211,7 @@ fn scheduler_and_store_run_as_separate_processes() {
 
     // The status page uses HTTP.
     let status = stores["status_address"].as_str().expect("the address is a string");
-    let mut stream = TcpStream::connect(status).expect("an open pipe");
-    stream.write_all(b"GET /status HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();
-    let mut page = String::new();
-    stream.read_to_string(&mut page).unwrap();
+    let page = crate::status::get(status, "/status");
     assert!(page.starts_with("HTTP/1.1 200") && page.contains("store_id"), "{page}");
 
     // Clients have to use the API version of the cluster.

@@ -26,8 +26,8 @@ fn has_message(status: &Value, name: &str) -> bool {
 }
 
 /// Returns the head and the body of a response.
-fn get(scheduler: &Server, path: &str) -> String {
-    let mut stream = TcpStream::connect(&scheduler.address).expect("a connection");
+pub(crate) fn get(address: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect("a connection");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .expect("a request");
     let mut response = String::new();
@@ -46,7 +46,7 @@ fn the_status_follows_the_loss_of_stores() {
     status_when(&scheduler, |it| it["health"] == "healthy");
     let summary = "Healthy. It can lose 1 store, but no scheduler member.";
     assert!(scheduler.ctl(&["status"]).done().starts_with(summary));
-    let page = get(&scheduler, "/");
+    let page = get(&scheduler.address, "/");
     assert!(page.contains(&format!("<h1>{summary}</h1>")), "{page}");
     assert!(page.contains("content-security-policy: default-src 'none'"), "{page}");
     assert!(stores.iter().all(|store| page.contains(&store.address)), "{page}");
@@ -85,11 +85,11 @@ fn a_follower_serves_the_page_with_and_without_a_leader() {
     let leader = dir.scheduler("one");
     let follower = dir.scheduler_with("two", &["--join", &leader.address]);
     status_when(&follower, |it| it["members"][1]["state"] == "follower");
-    assert!(get(&follower, "/").contains("no store has joined yet"));
+    assert!(get(&follower.address, "/").contains("no store has joined yet"));
 
     let (dead, alive) = (leader.address.clone(), &follower.address);
     leader.kill();
-    let page = get(&follower, "/");
+    let page = get(&follower.address, "/");
     assert!(page.starts_with("HTTP/1.1 200") && page.contains("has no leader"), "{page}");
     let result = kiva(&["ctl", "status", "--schedulers", &format!("{dead},{alive}")]);
     assert!(result.stdout.contains("An election needs 2 of the 2 members"), "{result:?}");

@@ -62,6 +62,7 @@ struct Shared {
 /// - An id is in `pending` or its command in `queue`, never both.
 /// - `pending` has at most [`BATCH_IN_FLIGHT_MAX`] ids, and `queue` as many commands.
 /// - Only the [`BatchSender`] of the current `generation` takes commands from `queue`.
+#[derive(Default)]
 struct State {
     queue: VecDeque<QueuedCommand>,
     pending: BTreeMap<u64, PendingCommand>,
@@ -105,17 +106,7 @@ impl BatchStream {
         clock: Arc<dyn Clock>,
         spawn: &dyn Spawn,
     ) -> Self {
-        let shared = Arc::new(Shared {
-            state: Mutex::new(State {
-                queue: VecDeque::new(),
-                pending: BTreeMap::new(),
-                next_id: 0,
-                generation: 0,
-                idle_sender: None,
-                is_closed: false,
-            }),
-            has_commands: Notify::new(),
-        });
+        let shared = Arc::new(Shared { state: Mutex::default(), has_commands: Notify::new() });
         spawn.spawn(Box::pin(run(shared.clone(), client, clock)));
         Self { shared }
     }

@@ -17,7 +17,7 @@ fn range(start: &'static str, end: &'static str) -> KeyRange {
     KeyRange::new(start, end).unwrap()
 }
 
-fn keys(pairs: &[KvPair]) -> String {
+pub(crate) fn keys(pairs: &[KvPair]) -> String {
     pairs.iter().map(|pair| pair.key.escaped()).collect::<Vec<_>>().join(" ")
 }
 

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use kiva_base::{Key, KeyRange, RegionError};
-use kiva_client::{Client, CommitError, KvPair};
+use kiva_client::{Client, CommitError};
 
+use crate::raw::keys;
 use crate::world::{Fault, World, commit_puts};
-
-fn keys(pairs: &[KvPair]) -> String {
-    pairs.iter().map(|pair| pair.key.escaped()).collect::<Vec<_>>().join(" ")
-}
 
 /// Commits these keys, each with itself as value.
 fn commit(world: &World, client: &Client, keys: &[&'static str]) {

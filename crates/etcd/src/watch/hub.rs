@@ -30,6 +30,7 @@ pub(crate) struct WatchHub {
 }
 
 /// Invariant: `ring` has every watched event from revision `ring_start` to `revision`.
+#[derive(Default)]
 struct HubState {
     sequence: u64,
     revision: i64,
@@ -81,13 +82,8 @@ impl WatchHub {
         let state = HubState {
             sequence: stored.sequence,
             revision: stored.revision,
-            ring: VecDeque::new(),
             ring_start: stored.revision + 1,
-            ring_size: 0,
-            interests: RangeIndex::new(),
-            streams: BTreeMap::new(),
-            last_stream: 0,
-            waiting: Vec::new(),
+            ..HubState::default()
         };
         Self { state: Mutex::new(state), ring_size_max, flaws }
     }

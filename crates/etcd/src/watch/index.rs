@@ -9,6 +9,7 @@ use kiva_base::KeyRange;
 ///
 /// A range is filed under the prefix that all its keys share. A key is looked up under each of its
 /// prefixes with a length in use, so single keys and prefixes cost a few lookups, however many.
+#[derive(Default)]
 pub(super) struct RangeIndex<T> {
     by_length: BTreeMap<usize, RangesByPrefix<T>>,
 }
@@ -17,10 +18,6 @@ pub(super) struct RangeIndex<T> {
 type RangesByPrefix<T> = BTreeMap<Bytes, BTreeMap<(Bytes, Bytes), T>>;
 
 impl<T: Default> RangeIndex<T> {
-    pub(super) fn new() -> Self {
-        Self { by_length: BTreeMap::new() }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.by_length.is_empty()
     }
@@ -78,7 +75,7 @@ mod tests {
             .flat_map(|start| keys.map(|end| KeyRange::new(*start, end)))
             .flatten()
             .collect();
-        let mut index = RangeIndex::<usize>::new();
+        let mut index = RangeIndex::<usize>::default();
         for (number, range) in ranges.iter().enumerate() {
             index.update(range, |value| {
                 *value = number;

@@ -128,10 +128,8 @@ fn check(store: &Store) -> Result<KeyResult<TxnStatus>, Error> {
         lock_ts: START,
         caller_start_ts: START.next(),
         current_ts: START.next(),
-        rollback_if_not_exist: false,
-        force_sync_commit: false,
-        resolving_pessimistic_lock: false,
         verify_is_primary: true,
+        ..CheckStatus::default()
     };
     block_on(store.executor.check_status(&store.ctx, command))
 }

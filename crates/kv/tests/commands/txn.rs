@@ -51,9 +51,8 @@ fn status(primary: &'static str, lock_ts: u64) -> CheckStatus {
         caller_start_ts: Timestamp(0),
         current_ts: Timestamp::new(u64::MAX >> 18, 0),
         rollback_if_not_exist: true,
-        force_sync_commit: false,
-        resolving_pessimistic_lock: false,
         verify_is_primary: true,
+        ..CheckStatus::default()
     }
 }
 

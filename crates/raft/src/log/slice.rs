@@ -108,20 +108,7 @@ impl LogSlice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Payload;
-
-    fn id(term: u64, index: u64) -> EntryId {
-        EntryId::new(Term(term), Index(index))
-    }
-
-    fn run(ids: &[(u64, u64)]) -> Entries {
-        let entry = |&(term, index): &(u64, u64)| Entry {
-            index: Index(index),
-            term: Term(term),
-            payload: Payload::Empty,
-        };
-        ids.iter().map(entry).collect()
-    }
+    use crate::log::tests::{id, run};
 
     #[test]
     fn a_gap_a_falling_term_and_a_term_beyond_the_leader_are_refused() {

@@ -4,11 +4,11 @@ use super::*;
 use crate::membership::Membership;
 use crate::storage::MemoryLogStore;
 
-fn id(term: u64, index: u64) -> EntryId {
+pub(super) fn id(term: u64, index: u64) -> EntryId {
     EntryId::new(Term(term), Index(index))
 }
 
-fn run(ids: &[(u64, u64)]) -> Entries {
+pub(super) fn run(ids: &[(u64, u64)]) -> Entries {
     let entry = |&(term, index): &(u64, u64)| Entry {
         index: Index(index),
         term: Term(term),

@@ -96,8 +96,7 @@ fn section_7_a_slow_follower_gets_a_snapshot() {
 /// responding to read-only requests". Covers OPT-ri-basic, OPT-ri-new-leader, OPT-ri-batch.
 #[test]
 fn section_8_reads_wait_for_a_heartbeat_round() {
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.propose(1, "x").expect("node 1 leads");
     group.stabilise();
     let before = group.sent.len();
@@ -143,8 +142,7 @@ fn section_8_reads_wait_for_a_heartbeat_round() {
 /// §8: a deposed leader refuses all pending reads, however many. Covers OPT-ri-memory.
 #[test]
 fn section_8_a_deposed_leader_refuses_pending_reads() {
-    let mut group = Group::of(3, plain);
-    group.elect(1);
+    let mut group = Group::led(3, plain);
     group.isolate(1);
     for number in 0..10_000 {
         group.peer(1).node().read_index(format!("r{number}").into()).expect("it leads");
@@ -164,8 +162,7 @@ fn section_8_a_deposed_leader_refuses_pending_reads() {
 /// §5.3, with several appends. Covers 2A-log-max-size.
 #[test]
 fn section_5_3_appends_are_limited_and_the_follower_catches_up() {
-    let mut group = Group::of(3, |_| ());
-    group.elect(1);
+    let mut group = Group::led(3, |_| ());
     group.isolate(3);
     for _ in 0..1_000 {
         group.peer(1).node().propose(vec![0; 10 * 1024].into()).expect("node 1 leads");
@@ -309,8 +306,7 @@ fn ids(numbers: &[u64]) -> Vec<kiva_raft::NodeId> {
 /// 3A-transfer-up-to-date, 3A-transfer-slow-follower, OPT-cq-transfer.
 #[test]
 fn thesis_section_3_10_leadership_is_transferred_without_a_timeout() {
-    let mut group = Group::of(3, |_| ());
-    group.elect(1);
+    let mut group = Group::led(3, |_| ());
     group.isolate(2);
     group.propose(1, "x").expect("node 1 leads");
     group.stabilise();

@@ -58,6 +58,13 @@ impl Group {
         group
     }
 
+    /// Like [`Self::of`], with node 1 as the leader.
+    pub(crate) fn led(count: u64, adjust: impl Fn(&mut Config)) -> Self {
+        let mut group = Self::of(count, adjust);
+        group.elect(1);
+        group
+    }
+
     /// Adds a node with its log.
     pub(crate) fn add(&mut self, config: Config, store: MemoryLogStore) {
         let node = config.id;

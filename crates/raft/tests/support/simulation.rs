@@ -48,9 +48,10 @@ impl Default for Plan {
 }
 
 /// Workload of a run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Workload {
     /// Mixed requests.
+    #[default]
     Plain,
     /// Reads, mostly with leases. Leaders are partitioned or slow, and other nodes campaign as
     /// early as possible.
@@ -63,6 +64,7 @@ pub(crate) enum Workload {
 pub(super) fn ignore<T, E>(_: Result<T, E>) {}
 
 /// Seeded random numbers (SplitMix64).
+#[derive(Default)]
 pub(crate) struct SeededRng(u64);
 
 impl SeededRng {
@@ -127,6 +129,7 @@ pub(crate) struct Summary {
 }
 
 /// A simulated group.
+#[derive(Default)]
 pub(crate) struct Simulation {
     pub(super) workload: Workload,
     has_leases: bool,
@@ -196,26 +199,13 @@ impl Simulation {
         let mut simulation = Self {
             workload,
             has_leases: matches!(config.reads, ReadMode::Lease { .. }),
-            now: 0,
-            sequence: 0,
-            queue: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            periods: BTreeMap::new(),
-            starts: BTreeMap::new(),
-            broken_links: BTreeSet::new(),
-            slow: BTreeSet::new(),
-            delayed_inbound: BTreeSet::new(),
-            paused: BTreeMap::new(),
-            checker: Checker::default(),
-            has_faults_stopped: false,
             loss: rng.pick(&[0, 2, 10, 25]),
             repeats: rng.pick(&[0, 5, 20]),
             delay: rng.pick(&[5, 30, 150, 400]),
             disk: rng.pick(&[1, 20, 100, 600]),
-            names: 0,
-            summary: Summary::default(),
             is_traced: trace,
             rng,
+            ..Self::default()
         };
         for number in 1..=count + spares {
             let store = match (start, number <= count) {

@@ -32,12 +32,9 @@ impl World {
         for number in 1..=count {
             let key = |number: u64| number.to_be_bytes().to_vec();
             let peer = |store| fixtures::voter(10_000 * store + number, store);
-            let region = Region {
-                id: RegionId::new(number).unwrap(),
-                range: KeyRange::new(key(number), key(number + 1)).unwrap(),
-                epoch: Epoch::FIRST,
-                peers: (1..=peers).map(peer).collect(),
-            };
+            let peers = (1..=peers).map(peer).collect();
+            let region =
+                fixtures::region(number, key(number), key(number + 1), Epoch::FIRST, peers);
             let leader = Some(peer(1));
             let report =
                 RegionHeartbeat { term: RaftTerm(6), leader, ..RegionHeartbeat::new(region) };

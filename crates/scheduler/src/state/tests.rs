@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::{Epoch, Region, fixtures};
+use kiva_base::{Epoch, fixtures};
 use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
 
@@ -40,12 +40,9 @@ fn member(is_gone: bool) -> Member {
 }
 
 fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> RegionHeartbeat {
-    RegionHeartbeat::new(Region {
-        id: RegionId::new(id).unwrap(),
-        range: KeyRange::new(start, end).unwrap(),
-        epoch: Epoch { conf_ver: 1, version },
-        peers: vec![fixtures::voter(id + 1, 1)],
-    })
+    let epoch = Epoch { conf_ver: 1, version };
+    let peers = vec![fixtures::voter(id + 1, 1)];
+    RegionHeartbeat::new(fixtures::region(id, start, end, epoch, peers))
 }
 
 /// Applies commands in memory and on an engine, and loads the state from the engine.

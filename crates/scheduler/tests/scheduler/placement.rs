@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kiva_base::{
-    Epoch, KeyRange, ManualClock, Moment, Peer, PeerRole, RaftTerm, Region, RegionId, StoreId,
-    fixtures,
+    Epoch, KeyRange, ManualClock, Moment, Peer, PeerRole, RaftTerm, Region, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::log_loss::LogReport;
@@ -86,12 +85,9 @@ impl TestCluster {
         for number in 1..=REGIONS {
             let bound = |n: u64| if n.is_multiple_of(REGIONS) { Vec::new() } else { vec![n as u8] };
             let peer = |n: u64| fixtures::voter(10 * number + n, n);
-            let region = Region {
-                id: RegionId::new(number).unwrap(),
-                range: KeyRange::new(bound(number - 1), bound(number)).unwrap(),
-                epoch: Epoch { conf_ver: 1, version: 2 },
-                peers: vec![peer(1), peer(2), peer(3)],
-            };
+            let epoch = Epoch { conf_ver: 1, version: 2 };
+            let peers = vec![peer(1), peer(2), peer(3)];
+            let region = fixtures::region(number, bound(number - 1), bound(number), epoch, peers);
             let leader = Some(peer(1));
             let report =
                 RegionHeartbeat { leader, term: RaftTerm(6), ..RegionHeartbeat::new(region) };

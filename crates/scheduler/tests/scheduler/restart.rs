@@ -74,12 +74,9 @@ fn region(
     end: &'static str,
     version: u64,
 ) -> RegionHeartbeat {
-    RegionHeartbeat::new(Region {
-        id: RegionId::new(id).unwrap(),
-        range: KeyRange::new(start, end).unwrap(),
-        epoch: Epoch { conf_ver: 1, version },
-        peers: vec![fixtures::voter(peer, store)],
-    })
+    let epoch = Epoch { conf_ver: 1, version };
+    let peers = vec![fixtures::voter(peer, store)];
+    RegionHeartbeat::new(fixtures::region(id, start, end, epoch, peers))
 }
 
 #[derive(Debug, Clone)]

@@ -26,7 +26,7 @@ use tower::Service;
 use crate::cluster::{Cluster, get, put};
 
 /// Frame of commands, with their positions as ids.
-fn frame(commands: impl IntoIterator<Item = Command>) -> BatchCommandsRequest {
+pub(crate) fn frame(commands: impl IntoIterator<Item = Command>) -> BatchCommandsRequest {
     let requests: Vec<_> =
         commands.into_iter().map(|command| BatchRequest { cmd: Some(command) }).collect();
     BatchCommandsRequest { request_ids: (0..requests.len() as u64).collect(), requests }

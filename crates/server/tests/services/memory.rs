@@ -24,6 +24,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 use tower::Service;
 
+use crate::clients::frame;
 use crate::cluster::{Cluster, get, put};
 
 /// Waits for a connection to be ready, and creates a request for it.
@@ -58,13 +59,6 @@ async fn fill(cluster: &Cluster, other: &RawPutRequest) -> (Box<dyn Any>, errorp
         }
         assert!(started.len() < 40, "more than the 64 MiB that writes may take");
     }
-}
-
-/// Frame of commands, with their positions as ids.
-fn frame(commands: impl IntoIterator<Item = Command>) -> BatchCommandsRequest {
-    let requests: Vec<_> =
-        commands.into_iter().map(|command| BatchRequest { cmd: Some(command) }).collect();
-    BatchCommandsRequest { request_ids: (0..requests.len() as u64).collect(), requests }
 }
 
 /// Large requests are refused, or wait, before they fill the memory together.

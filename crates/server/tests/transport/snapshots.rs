@@ -55,6 +55,12 @@ fn ended(region: u64, to: u64, arrived: bool) -> Feedback {
     Feedback::SnapshotSent { region, to, arrived }
 }
 
+/// Starts stores 1 and 2. The second receives snapshots on `disk`.
+fn start_pair(address_book: &AddressBook, disk: Arc<dyn Disk>) -> (Node, Node) {
+    let one = Node::start(1, address_book, NodeSetup::new(address_book));
+    (one, Node::start(2, address_book, NodeSetup { disk, ..NodeSetup::new(address_book) }))
+}
+
 fn names(disk: &dyn Disk) -> Vec<String> {
     disk.list().unwrap().iter().map(|name| name.as_str().to_owned()).collect()
 }
@@ -66,14 +72,12 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
     let address_book = AddressBook::default();
     let gate = Gate::default();
     let before = gate.clone();
-    let mut setup = NodeSetup::new(&address_book);
-    setup.disk = Arc::new(WatchedDisk::new(move |write| {
+    let disk = Arc::new(WatchedDisk::new(move |write| {
         if write == 3 {
             before.pass()
         }
     }));
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
-    let mut two = Node::start(2, &address_book, setup);
+    let (mut one, mut two) = start_pair(&address_book, disk);
     let view = GeneratedView::new(500, MIB / 10);
 
     let sent = snapshot(4, 17, 2, &view);
@@ -101,11 +105,8 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
 #[test]
 fn a_snapshot_that_breaks_half_way_leaves_nothing_and_may_be_sent_again() {
     let address_book = AddressBook::default();
-    let mut setup = NodeSetup::new(&address_book);
     let disk = Arc::new(MemoryDisk::new());
-    setup.disk = disk.clone();
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
-    let mut two = Node::start(2, &address_book, setup);
+    let (mut one, mut two) = start_pair(&address_book, disk.clone());
     let broken = || Err(EngineError::Malformed("a block"));
     let view = GeneratedView::new(100, MIB / 10).with(60, broken);
     one.transport.send_snapshot(store(2), snapshot(4, 17, 2, &view));
@@ -129,11 +130,8 @@ fn a_snapshot_that_breaks_half_way_leaves_nothing_and_may_be_sent_again() {
 #[test]
 fn every_failure_is_reported() {
     let address_book = AddressBook::default();
-    let mut setup = NodeSetup::new(&address_book);
     let disk = Arc::new(MemoryDisk::new());
-    setup.disk = disk.clone();
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
-    let mut two = Node::start(2, &address_book, setup);
+    let (mut one, mut two) = start_pair(&address_book, disk.clone());
     let view = GeneratedView::new(10, MIB / 10);
     for operation in [DiskOperation::Write, DiskOperation::Sync, DiskOperation::SyncDirectory] {
         disk.fail_next(operation);
@@ -153,11 +151,8 @@ fn every_failure_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_waits_until_the_receiver_has_room() {
     let address_book = AddressBook::default();
-    let mut setup = NodeSetup::new(&address_book);
     let disk = MemoryDisk::new();
-    setup.disk = Arc::new(disk.clone());
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
-    let mut two = Node::start(2, &address_book, setup);
+    let (mut one, mut two) = start_pair(&address_book, Arc::new(disk.clone()));
     let view = GeneratedView::new(100, MIB / 10);
     let sent = snapshot(4, 17, 2, &view);
     // The snapshot needs 10 MiB twice: as a file, and in the engine.
@@ -179,10 +174,8 @@ fn of_two_senders_for_one_region_one_is_refused() {
     let (before_pair, first_write) = (gate.clone(), Gate::default());
     first_write.open();
     let on_write = first_write.clone();
-    let mut setup = NodeSetup::new(&address_book);
-    setup.disk = Arc::new(WatchedDisk::new(move |_| on_write.pass()));
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
-    let mut two = Node::start(2, &address_book, setup);
+    let disk = Arc::new(WatchedDisk::new(move |_| on_write.pass()));
+    let (mut one, mut two) = start_pair(&address_book, disk);
     let mut three = Node::start(3, &address_book, NodeSetup::new(&address_book));
     let slow = GeneratedView::new(100, MIB / 10).with(60, move || {
         before_pair.pass();

@@ -40,57 +40,50 @@ impl Case {
     /// Time after which a silent store counts as down.
     pub const STORE_DOWN: Duration = Duration::from_secs(60);
 
+    /// First case, from which the others take their defaults.
+    const JOIN: Self = Self {
+        name: "join",
+        description: "an empty store joins three others",
+        stores: 3,
+        regions: 300,
+        region_mib: 96,
+        bandwidth_mib: 100,
+        spreads_by_zone: false,
+        event: CaseEvent::StoresJoin(1),
+    };
+
     /// All test cases.
     pub const ALL: [Self; 6] = [
-        Self {
-            name: "join",
-            description: "an empty store joins three others",
-            stores: 3,
-            regions: 300,
-            region_mib: 96,
-            bandwidth_mib: 100,
-            spreads_by_zone: false,
-            event: CaseEvent::StoresJoin(1),
-        },
+        Self::JOIN,
         Self {
             name: "death",
             description: "one of six stores fails",
             stores: 6,
-            regions: 300,
-            region_mib: 96,
-            bandwidth_mib: 100,
-            spreads_by_zone: false,
             event: CaseEvent::StoreFailure(1),
+            ..Self::JOIN
         },
         Self {
             name: "zone",
             description: "one of three zones fails, with two stores",
             stores: 6,
-            regions: 300,
-            region_mib: 96,
-            bandwidth_mib: 100,
             spreads_by_zone: true,
             event: CaseEvent::StoreFailure(2),
+            ..Self::JOIN
         },
         Self {
             name: "hot",
             description: "one of four stores leads all regions that are read",
             stores: 4,
             regions: 40,
-            region_mib: 96,
-            bandwidth_mib: 100,
-            spreads_by_zone: false,
             event: CaseEvent::ReadHotspot(10_000),
+            ..Self::JOIN
         },
         Self {
             name: "sick",
             description: "the disk of one of four stores is slow for a minute",
             stores: 4,
-            regions: 300,
-            region_mib: 96,
-            bandwidth_mib: 100,
-            spreads_by_zone: false,
             event: CaseEvent::SlowDisk(60),
+            ..Self::JOIN
         },
         Self {
             name: "large",

@@ -14,15 +14,14 @@ use std::time::Duration;
 
 use kiva_base::{
     Clock, ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm,
-    Region, RegionId, RegionLoad, StoreId,
+    Region, RegionId, RegionLoad, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::operator::Action;
 use kiva_scheduler::regions::DownPeer;
 use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreState,
-    StoreStats,
+    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreStats,
 };
 
 use super::{Case, CaseEvent, execute_instruction};
@@ -181,14 +180,9 @@ fn store_id(number: u64) -> StoreId {
 fn store(number: u64) -> Store {
     let zone = ["c", "a", "b"][(number % 3) as usize];
     Store {
-        id: store_id(number),
-        address: format!("store-{number}:1"),
-        peer_address: String::new(),
-        status_address: String::new(),
-        state: StoreState::Up,
         labels: vec![("zone".to_owned(), zone.to_owned())],
         version: "8.5.0".to_owned(),
-        start_timestamp: 0,
+        ..Store::new(store_id(number), format!("store-{number}:1"))
     }
 }
 
@@ -219,13 +213,10 @@ impl PlacementModel {
                 store: store_id((number + replica) % case.stores + 1),
                 role: PeerRole::Voter,
             };
-            Region {
-                id: RegionId::new(1_000 + number * (REPLICAS + 1)).expect("not zero"),
-                range: KeyRange::new(bound(number), bound(number + 1))
-                    .expect("start and end are in order"),
-                epoch: Epoch { conf_ver: 3, version: 2 },
-                peers: (0..REPLICAS).map(peer).collect(),
-            }
+            let epoch = Epoch { conf_ver: 3, version: 2 };
+            let peers = (0..REPLICAS).map(peer).collect();
+            let id = 1_000 + number * (REPLICAS + 1);
+            fixtures::region(id, bound(number), bound(number + 1), epoch, peers)
         };
         let first = region(0);
         let peers = vec![first.peers[0]];

@@ -199,13 +199,8 @@ impl ManualLargeTxn {
                 lock_ttl_ms: self.ttl_ms(),
                 txn_size: u64::MAX,
                 min_commit_ts: self.start_ts.next(),
-                assertion_level: Default::default(),
-                skip_constraint_check: false,
-                for_update_ts: Timestamp::ZERO,
-                pessimistic_actions: Vec::new(),
-                expected_for_update: Default::default(),
                 mode: CommitMode::Large { generation: self.generation },
-                max_commit_ts: Timestamp::ZERO,
+                ..Prewrite::default()
             };
             match self.request(LargeTxnRequest::Flush(part)).await {
                 Ok(Ok(_)) => {

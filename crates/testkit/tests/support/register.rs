@@ -7,6 +7,9 @@ use kiva_base::{Key, Moment};
 use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome, RecordedOp, Value};
 use kiva_testkit::sim::{Probability, SimRng};
 
+/// Percentage of operations that are refused.
+const REFUSED_PERCENT: u64 = 5;
+
 /// Parameters of a history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HistoryShape {
@@ -15,7 +18,6 @@ pub(crate) struct HistoryShape {
     /// Percentage of operations without a reply. Half of them take effect, some long after all
     /// clients have given up on them.
     pub(crate) unknown_percent: u64,
-    pub(crate) refused_percent: u64,
     /// True when no value is written twice.
     pub(crate) has_unique_values: bool,
 }
@@ -94,7 +96,7 @@ pub(crate) fn history(rng: &mut SimRng, shape: &HistoryShape) -> Vec<RecordedOp>
 fn random_outcome(rng: &mut SimRng, shape: &HistoryShape) -> Option<OpOutcome> {
     match rng.number(0..100) {
         draw if draw < shape.unknown_percent => Some(OpOutcome::Unknown),
-        draw if draw < shape.unknown_percent + shape.refused_percent => Some(OpOutcome::Refused),
+        draw if draw < shape.unknown_percent + REFUSED_PERCENT => Some(OpOutcome::Refused),
         _ => None,
     }
 }

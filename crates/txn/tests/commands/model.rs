@@ -746,9 +746,8 @@ fn check_status_of(step: &Step) -> CheckStatus {
         caller_start_ts: *caller,
         current_ts: *now,
         rollback_if_not_exist: *rolls_back,
-        force_sync_commit: false,
-        resolving_pessimistic_lock: false,
         verify_is_primary: true,
+        ..CheckStatus::default()
     }
 }
 

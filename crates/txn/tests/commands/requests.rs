@@ -53,10 +53,8 @@ fn a_status_check_raises_max_ts_to_the_largest_timestamp_it_names() {
             lock_ts: Timestamp(lock_ts),
             caller_start_ts: Timestamp(caller_start_ts),
             current_ts: Timestamp(current_ts),
-            rollback_if_not_exist: false,
-            force_sync_commit: false,
-            resolving_pessimistic_lock: false,
             verify_is_primary: true,
+            ..CheckStatus::default()
         }
         .max_ts()
     };

@@ -1,5 +1,4 @@
 //! In-memory store with a manual clock.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;

@@ -55,9 +55,7 @@ fn status_of(lock_ts: Timestamp) -> CheckStatus {
         caller_start_ts: NOW,
         current_ts: Timestamp::MAX,
         rollback_if_not_exist: true,
-        force_sync_commit: false,
-        resolving_pessimistic_lock: false,
-        verify_is_primary: false,
+        ..CheckStatus::default()
     }
 }
 

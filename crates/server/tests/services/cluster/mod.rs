@@ -2,7 +2,6 @@
 //!
 //! Tests that use it run on two threads: a clean stop closes every connection gracefully, and the
 //! clients need a thread to respond while the test waits for it.
-#![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};

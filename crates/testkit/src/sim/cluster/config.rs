@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, StoreId};
+use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, StoreId, fixtures};
 use kiva_engine::Size;
 use kiva_kv::ApiVersion;
 use kiva_raftstore::options::Options;
@@ -132,12 +132,8 @@ impl SimConfig {
                 store: *store,
                 role: PeerRole::Voter,
             };
-            Region {
-                id: RegionId::new(REGION.get() + number as u64).expect("not zero"),
-                range: KeyRange::new(start, end).expect("split keys are in order"),
-                epoch: Epoch::FIRST,
-                peers: stores.iter().map(peer).collect(),
-            }
+            let peers = stores.iter().map(peer).collect();
+            fixtures::region(REGION.get() + number as u64, start, end, Epoch::FIRST, peers)
         };
         starts.zip(ends).enumerate().map(region).collect()
     }

@@ -78,17 +78,13 @@ impl KeyCoverage {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::Epoch;
+    use kiva_base::{Epoch, fixtures};
 
     use super::*;
 
     fn region(id: u64, version: u64, start: &'static str, end: &'static str) -> Region {
-        Region {
-            id: RegionId::new(id).expect("not zero"),
-            range: KeyRange::new(start, end).expect("start and end are in order"),
-            epoch: Epoch { conf_ver: 1, version },
-            peers: Vec::new(),
-        }
+        let epoch = Epoch { conf_ver: 1, version };
+        fixtures::region(id, start, end, epoch, Vec::new())
     }
 
     fn violation(steps: &[&[Region]]) -> Option<String> {
