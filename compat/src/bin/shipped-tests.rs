@@ -148,7 +148,9 @@ fn package_directory(metadata: &Value) -> Result<PathBuf> {
 
 /// Generates the project that runs the package's tests, and returns the path of its manifest.
 fn write_project(here: &Path, package: &Path, project: &Path) -> Result<PathBuf> {
-    let manifest_text = fs::read_to_string(here.join("Cargo.toml"))?;
+    // The generated project is in another directory.
+    let manifest_text = fs::read_to_string(here.join("Cargo.toml"))?
+        .replace("path = \"../", &format!("path = \"{}/../", here.display()));
     let mut manifest = String::from(
         "# Written by `shipped-tests`; changes are lost.\n\
          [workspace]\n\n\
