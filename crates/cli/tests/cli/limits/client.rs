@@ -103,7 +103,8 @@ impl GreedyClient {
     }
 
     /// Sends `count` requests on one connection, none of which ends after its `bytes`. Returns the
-    /// first refusal once all but `admitted` have one.
+    /// refusal of the earliest request once all but `admitted` have one. Later ones may be reset
+    /// sooner, if they were sent before the server's limit of streams was known.
     pub(super) async fn unfinished(
         &mut self,
         port: CappedPort,
@@ -114,12 +115,13 @@ impl GreedyClient {
         let (channel, bytes) = (self.connect(port).await, Bytes::from(bytes));
         self.started = Instant::now();
         let mut calls = FuturesUnordered::new();
-        for _ in 0..count {
+        for number in 0..count {
             let chunks = stream::iter([Ok::<_, Status>(bytes.clone())]).chain(stream::pending());
-            calls.push(start(&channel, request(Body::from_stream(chunks))).await.then(refusal));
+            let call = start(&channel, request(Body::from_stream(chunks))).await;
+            calls.push(call.then(refusal).map(move |refusal| (number, refusal)));
         }
         let refusals = calls.by_ref().take(count - admitted);
-        let first = refusals.collect::<Vec<_>>().await.swap_remove(0);
+        let (_, first) = refusals.collect::<Vec<_>>().await.into_iter().min().unwrap();
         self.keep((calls, channel));
         first
     }
