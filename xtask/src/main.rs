@@ -18,6 +18,7 @@ mod limits;
 mod package;
 mod scale;
 mod servers;
+mod sustained;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -50,6 +51,8 @@ enum Task {
     Counts(counts::Plan),
     /// Measure memory, processor, restart, elections and writes with many regions (Linux)
     Scale(scale::Plan),
+    /// Overwrite more data than fits in memory, beside RocksDB, and plot each second (Linux)
+    Sustained(sustained::Plan),
     /// Measure a store's peak memory while 512 clients send large values (Linux)
     Flood(flood::Plan),
     /// Exceed every limit under a memory cap, and print the refusals (Linux)
@@ -79,6 +82,7 @@ impl Task {
             Self::Figures(plan) => figures::run(root, &plan),
             Self::Counts(plan) => counts::run(root, &plan),
             Self::Scale(plan) => scale::run(root, &plan),
+            Self::Sustained(plan) => sustained::run(root, &plan),
             Self::Flood(plan) => flood::run(root, &plan),
             Self::Limits(plan) => limits::run(root, &plan),
             Self::Endure(plan) => endure::run(root, &plan),

@@ -1,0 +1,44 @@
+//! Line chart of rates over seconds, as SVG.
+
+/// Okabe and Ito's colours, which readers with a colour deficiency can tell apart.
+const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
+
+/// Draws named curves with a value per second.
+pub(super) fn svg(title: &str, curves: &[(String, Vec<f64>)]) -> String {
+    let (x_step, x_max) = scale(curves.iter().map(|(_, rates)| rates.len() as f64));
+    let (y_step, y_max) = scale(curves.iter().flat_map(|(_, rates)| rates).copied());
+    let (x, y) = (|at: f64| 70.0 + 600.0 * at / x_max, |at: f64| 330.0 - 290.0 * at / y_max);
+    let ticks = |step: f64, max: f64| (0..=(max / step) as u32).map(move |it| f64::from(it) * step);
+    let mut body = text(70.0, 22.0, "font-weight='bold'", title);
+    for tick in ticks(y_step, y_max) {
+        body += &format!("<path d='M70 {:.0}h600' stroke='#ddd'/>\n", y(tick));
+        body += &text(62.0, y(tick) + 4.0, "text-anchor='end'", &tick.to_string());
+    }
+    for tick in ticks(x_step, x_max) {
+        body += &text(x(tick), 348.0, "text-anchor='middle'", &format!("{tick} s"));
+    }
+    for (number, ((name, rates), colour)) in curves.iter().zip(COLOURS.iter().cycle()).enumerate() {
+        let point =
+            |(second, rate): (u32, &f64)| format!("{:.0},{:.0} ", x(second.into()), y(*rate));
+        let points: String = (1..).zip(rates).map(point).collect();
+        body += &format!("<polyline points='{points}' fill='none' stroke='{colour}'/>\n");
+        body += &text(684.0, 44.0 + 20.0 * number as f64, &format!("fill='{colour}'"), name);
+    }
+    format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 900 360' font-family='sans-serif' \
+         font-size='13' stroke-width='1.5'>\n<path d='M0 0h900v360H0' fill='#fff'/>\n{body}</svg>\n"
+    )
+}
+
+/// Returns a round step between ticks, and the end of an axis for these values.
+fn scale(values: impl Iterator<Item = f64>) -> (f64, f64) {
+    let max = values.fold(1.0, f64::max);
+    let mut steps = (0..18).flat_map(|power| [1.0, 2.0, 5.0].map(|it| it * 10_f64.powi(power)));
+    let step = steps.find(|step| 8.0 * step >= max).unwrap_or(max);
+    (step, (max / step).ceil() * step)
+}
+
+fn text(x: f64, y: f64, attribute: &str, content: &str) -> String {
+    let content = content.replace('&', "&amp;").replace('<', "&lt;");
+    format!("<text x='{x:.0}' y='{y:.0}' {attribute}>{content}</text>\n")
+}
