@@ -19,7 +19,7 @@ impl ClusterVersion {
     /// Last version whose binaries neither record nor report a version.
     pub const UNRECORDED: Self = Self(2);
     /// Version of this binary, and of a cluster that it creates.
-    pub const CURRENT: Self = Self(3);
+    pub const CURRENT: Self = Self(4);
 
     /// Reads the number of a message, where zero means that the sender is too old to have one.
     pub fn new(number: u32) -> Option<Self> {
@@ -65,6 +65,8 @@ pub enum Feature {
     VersionedDirectories,
     /// Enforcement of users and roles, which an earlier binary would ignore.
     Users,
+    /// Format 4 of the engine: its own tables, blob files and a manifest log.
+    ValueSeparation,
 }
 
 impl Feature {
@@ -79,6 +81,7 @@ impl Feature {
         Self::RuleGroups,
         Self::VersionedDirectories,
         Self::Users,
+        Self::ValueSeparation,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -102,6 +105,7 @@ impl Feature {
             Self::RuleGroups => (2, "rule-groups"),
             Self::VersionedDirectories => (3, "versioned-directories"),
             Self::Users => (3, "users"),
+            Self::ValueSeparation => (4, "value-separation"),
         };
         (ClusterVersion(since), name)
     }

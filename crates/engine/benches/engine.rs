@@ -111,10 +111,12 @@ fn engines(c: &mut Criterion) {
     bench(c, "memory", &memory);
     let directory = tempfile::tempdir().expect("makes a directory");
     let tree = TreeEngine::open(directory.path(), Options::default()).expect("opens");
+    tree.upgrade_format().expect("upgrades");
     fill(&tree);
     bench(c, "tree, memtable", &tree);
     let directory = tempfile::tempdir().expect("makes a directory");
     let tree = TreeEngine::open(directory.path(), Options::default()).expect("opens");
+    tree.upgrade_format().expect("upgrades");
     fill(&tree);
     tree.compact().expect("compacts");
     bench(c, "tree, tables", &tree);

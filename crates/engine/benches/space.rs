@@ -32,6 +32,7 @@ fn main() {
     let directory = tempfile::tempdir().expect("makes a directory");
     let options = Options { memtable_bytes: MEMTABLE, ..Options::default() };
     let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    engine.upgrade_format().expect("upgrades");
     let mut load =
         Load { engine, versions: vec![0; keys as usize], state: 1, old: VecDeque::new() };
     for first in (0..keys).step_by(BATCH as usize) {

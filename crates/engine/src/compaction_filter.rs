@@ -19,6 +19,12 @@ pub enum FilterDecision {
 pub trait CompactionFilterFactory: Send + Sync {
     /// Creates the filter of a compaction that starts now.
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter>;
+
+    /// Returns how many bytes at the start of a family's values the filters need. Of a separated
+    /// value they get only these. `None` means whole values, which then are not separated.
+    fn header_len(&self, _cf: Cf) -> Option<usize> {
+        None
+    }
 }
 
 /// Filter of one compaction. Pairs are passed in ascending order of family and key.

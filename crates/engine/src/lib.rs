@@ -39,14 +39,16 @@
 pub mod batch;
 pub mod cf;
 pub mod compaction_filter;
+pub mod flow_control;
+mod ingestion;
 pub mod limits;
 pub mod memory;
+mod non_blocking;
 mod size;
-mod sorted_items;
+pub mod stats;
 pub mod tree;
 
 use std::io;
-use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -56,7 +58,9 @@ use kiva_base::KeyRange;
 pub use batch::{BatchStats, HEADROOM, Op, WriteBatch, ops_of};
 pub use cf::Cf;
 pub use compaction_filter::{CompactionFilter, CompactionFilterFactory, FilterDecision};
+pub use ingestion::Ingestion;
 pub use kiva_base::Order;
+pub use non_blocking::without_disk_reads;
 pub use size::Size;
 
 /// Ordered local key-value storage with column families.
@@ -64,6 +68,11 @@ pub trait Engine: Send + Sync {
     /// Takes a snapshot of all families, which sees whole batches only. Cheap enough for one per
     /// request.
     fn snapshot(&self) -> Arc<dyn EngineSnapshot>;
+
+    /// Takes a snapshot of what a crash would leave at least; `None` if the engine cannot tell.
+    fn durable_snapshot(&self) -> Option<Arc<dyn EngineSnapshot>> {
+        None
+    }
 
     /// Applies a batch atomically. The batch is visible on return and not yet durable. After an
     /// error the outcome is unknown and the engine rejects all further writes.
@@ -80,15 +89,13 @@ pub trait Engine: Send + Sync {
         Ok(0)
     }
 
-    /// Pauses compactions that can wait, until the returned guard is dropped. For long reads of one
-    /// snapshot: the snapshot keeps the inputs of every compaction, which would occupy the disk
-    /// twice.
-    fn pause_compactions(&self) -> Box<dyn Send> {
-        Box::new(())
+    /// Switches to the newest format, durably. Older binaries cannot open the directory afterwards.
+    fn upgrade_format(&self) -> Result<(), EngineError> {
+        Ok(())
     }
 
-    /// Applies puts and deletes over all families, in key order, atomically. Durable on return.
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError>;
+    /// Starts an ingestion, which has no effect until it is committed.
+    fn begin_ingestion(&self) -> Box<dyn Ingestion>;
 
     /// Estimates the size of a range from the metadata of the tables, without reading them. Off by
     /// up to a table per level, and without the memtables.
@@ -98,10 +105,15 @@ pub trait Engine: Send + Sync {
     /// reports a failure in the background.
     fn health(&self) -> Health;
 
-    /// Bytes per second that writers should not exceed while compactions are behind. Those that
-    /// keep to it rarely meet [`Health::Slowdown`], during which no Raft entry is applied.
-    fn delayed_write_rate(&self) -> Option<NonZeroU64> {
-        None
+    /// How far flushes and compactions are behind: from 0, not at all, to 1, where a write stall is
+    /// near. The input of [`flow_control`]. Costs next to nothing.
+    fn write_pressure(&self) -> f64 {
+        0.0
+    }
+
+    /// Returns the statistics, without waiting for the disk.
+    fn stats(&self) -> stats::EngineStats {
+        stats::EngineStats::default()
     }
 }
 
@@ -126,23 +138,11 @@ pub trait Iter: Send {
     /// Returns the next key and value; `None` at the end, and on every later call. An error ends
     /// the iteration.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError>;
-}
 
-/// Input of [`Engine::ingest`]: strictly ascending by family, then by key.
-pub trait SortedItems {
-    /// Returns the next item; `None` at the end.
-    fn next(&mut self) -> Result<Option<SortedItem>, EngineError>;
-}
-
-/// One put or delete of an ingestion.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SortedItem {
-    /// The column family.
-    pub cf: Cf,
-    /// The key.
-    pub key: Bytes,
-    /// The new value; `None` deletes the key.
-    pub value: Option<Bytes>,
+    /// Like [`Self::next`], with only the size of the value, which may save reading it.
+    fn next_key(&mut self) -> Result<Option<(Bytes, usize)>, EngineError> {
+        Ok(self.next()?.map(|(key, value)| (key, value.len())))
+    }
 }
 
 /// State of an engine with regard to writes.

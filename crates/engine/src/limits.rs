@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-/// Largest key in bytes, without the family byte: the LSM library counts in 16 bits.
+/// Largest key in bytes, without the family byte: memtables and blocks count in 16 bits.
 pub const KEY_SIZE_MAX: usize = 64 * 1024 - 2;
 
 /// Largest value in bytes. Bounds the memory allocated while one record is decoded.
 pub const VALUE_SIZE_MAX: usize = 64 * 1024 * 1024;
+
+/// Largest frame of a file: a block that ends with the largest pair.
+pub const FRAME_SIZE_MAX: usize = VALUE_SIZE_MAX + 1024 * 1024;
 
 /// Default memtable size: about one output table of a compaction.
 pub const MEMTABLE_BYTES: u64 = 64 * 1024 * 1024;
@@ -17,55 +20,118 @@ pub const MEMTABLE_BYTES_PER_FILTER_WORD: u64 = 512;
 /// Largest Bloom filter of a memtable, in words of 64 bits: 16 MiB.
 pub const MEMTABLE_FILTER_WORDS_MAX: u64 = 2 * 1024 * 1024;
 
-/// Target size of a table: a compaction starts its next output table here.
+/// Sealed memtables at which the engine reports a slowdown. Writes block when the active one is
+/// full, too.
+pub const SEALED_MEMTABLES_MAX: u64 = 3;
+
+/// Size at which a data block ends: a page, the least that a disk reads.
+pub const BLOCK_SIZE: usize = 4096;
+
+/// Data blocks that share an index and a filter, which then are about as large as one of them.
+pub const PARTITION_BLOCKS: usize = 64;
+
+/// Bits per key in the filter of a table: one false positive in a hundred.
+pub const FILTER_BITS_PER_KEY: usize = 10;
+
+/// Most frames written between two attempts to compress data that does not compress.
+pub const COMPRESSION_BACKOFF_MAX: u32 = 16;
+
+/// Default size of a table in a large tree.
 pub const TABLE_BYTES_TARGET: u64 = 64 * 1024 * 1024;
 
-/// Smallest target size of a table. Small trees have smaller tables, so that a compaction rewrites
-/// only a part of the tree, but not so small that there are thousands.
-pub const TABLE_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// Largest new table in the legacy format, which is built in memory.
+pub const LEGACY_TABLE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Number of tables in the last level of a medium-sized tree. A compaction takes one table from
-/// above and those it overlaps, and needs their space twice: with few tables that is a large part
-/// of the tree. This many files can stay open.
+/// A table also ends when its pairs have this many times its target size before compression and
+/// separation. Bounds the work of one garbage collection.
+pub const TABLE_DATA_FACTOR: u64 = 8;
+
+/// Number of tables in a medium-sized tree. A compaction needs the space of its tables twice: with
+/// few tables that is a large part of the tree.
 pub const LAST_LEVEL_TABLES: u64 = 200;
 
-/// Fewest output tables of an L0 compaction, so that each overlaps only a part of the next level.
-pub const L0_OUTPUT_TABLES_MIN: u64 = 8;
+/// Tables of the next level that a new table may overlap. Bounds the size of its compaction.
+pub const OVERLAPPING_TABLES_MAX: usize = 10;
 
-/// Smallest output table of an L0 compaction: about a thousand tombstones.
-pub const L0_OUTPUT_TABLE_BYTES_MIN: u64 = 64 * 1024;
+/// Smallest value in a blob file. For smaller ones a read per value costs scans too much.
+pub const BLOB_SIZE_MIN: usize = 1024;
 
-/// Size of the last level relative to the level above. Entries that replace or delete data of the
-/// last level wait there, and bringing one of them down rewrites this many pairs.
-pub const LAST_LEVEL_RATIO: u64 = 7;
+/// Large values stay inline while a job has less of them than 1/256 of a table.
+pub const BLOB_FILE_SHARE_MIN: u64 = 256;
 
-/// The same ratio for the levels above, whose entries take space, too.
-pub const LEVEL_RATIO: u64 = 4;
+/// Blob files that a table may refer to before its next compaction gathers their values.
+pub const BLOB_REFERENCES_MAX: usize = 512;
 
-/// L0 is compacted when it reaches 1/25 of the last level.
-pub const L0_BYTES_SHARE: u64 = 25;
+/// Share of garbage in all files above which it is collected. Less costs more copying: under
+/// uniform overwrites, this share costs between one and two bytes per byte.
+pub const GARBAGE_SHARE_TARGET: f64 = 0.23;
 
-/// Compactions run in parallel when the levels above the last one reach 1/4 of its size: a single
-/// compaction does not keep up. The target sizes of these levels add up to a little less.
-pub const PARALLEL_COMPACTION_SHARE: u64 = 4;
+/// Share of garbage at which its collection runs at full speed.
+pub const GARBAGE_SHARE_URGENT: f64 = 0.33;
 
-/// Number of L0 tables that triggers a compaction, however small they are: each read may look into
-/// all of them.
-pub const L0_TABLES_TRIGGER: usize = 8;
+/// Share of garbage that may stay when space is reclaimed on request.
+pub const GARBAGE_SHARE_RECLAIM: f64 = 0.1;
 
-/// L0 size below which a compaction waits for more tables. An L0 compaction rewrites everything
-/// below its keys, so a store that flushes a few scattered keys now and then would otherwise
-/// rewrite a whole level for them.
-pub const L0_BYTES_SMALL: u64 = 16 * 1024 * 1024;
+/// One pass of garbage collection takes up to 1/8 of all files.
+pub const GC_BATCH_SHARE: u64 = 8;
 
-const _: () = assert!(L0_TABLES_TRIGGER < L0_RUNS_SLOWDOWN);
+/// Most files considered for one pass of garbage collection. Bounds the cost of a pick.
+pub const GC_BATCH_FILES_MAX: usize = 4096;
 
-/// Writes stall until L0 is compacted when it reaches 1/4 of the disk space available to a
-/// compaction. Free space may shrink meanwhile, and the compaction still has to fit.
-pub const L0_FREE_SPACE_SHARE: u64 = 4;
+/// Rewrites after which reclaiming returns, so that its caller gets control back within seconds.
+pub const RECLAIM_REWRITES_MAX: usize = 32;
 
-/// A tree has many tombstones when they are 1/4 of its pairs. Compacting them away rewrites at most
-/// this many pairs per tombstone.
+/// Size of a level relative to the one above. All upper levels add a seventh to the last one.
+pub const LEVEL_RATIO: u64 = 8;
+
+/// Tables of a level that are compared for the next compaction.
+pub const PICK_CANDIDATES: usize = 64;
+
+/// L0 becomes a new level instead of being merged with more than this many times its size.
+pub const L0_OVERLAP_FACTOR: u64 = 4;
+
+/// L0 runs that trigger a compaction, however small they are: a scan reads all of them.
+pub const L0_RUNS_TRIGGER: usize = 4;
+
+/// L0 runs at which their compaction precedes all others, and ingestions wait.
+pub const L0_RUNS_URGENT: usize = 8;
+
+/// L0 runs at which the engine reports [`Health::Slowdown`](crate::Health::Slowdown).
+pub const L0_RUNS_SLOWDOWN: usize = 24;
+
+/// L0 runs at which flushes block.
+pub const L0_RUNS_STOP: usize = 28;
+
+/// The same while no compaction fits on the disk. The legacy manifest counts runs in one byte.
+pub const L0_RUNS_MAX: usize = 200;
+
+const _: () = assert!(L0_RUNS_TRIGGER < L0_RUNS_URGENT && L0_RUNS_URGENT < L0_RUNS_SLOWDOWN);
+const _: () = assert!(L0_RUNS_SLOWDOWN < L0_RUNS_STOP && L0_RUNS_STOP < L0_RUNS_MAX);
+
+/// Compaction debt causes full write pressure at half of the last level, but not below this many
+/// memtables: one compaction of L0 adds several.
+pub const DEBT_MEMTABLES_MIN: u64 = 32;
+
+/// Write pressure at which compactions run at full speed.
+pub const PRESSURE_URGENT: f64 = 0.2;
+
+/// Work of a compaction between two pauses: a few milliseconds.
+pub const PACING_STEP_BYTES: usize = 1024 * 1024;
+
+/// Pause of a compaction without any urgency, relative to its work.
+pub const PACING_PAUSE_FACTOR: f64 = 3.0;
+
+/// Longest pause of a compaction, so that it notices urgency soon.
+pub const PACING_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Running compactions may write 1/3 of the free space. Flushes and the Raft log need the rest.
+pub const COMPACTION_SPACE_SHARE: u64 = 3;
+
+/// Delay before a compaction is retried that did not fit on the disk.
+pub const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A family has many tombstones when they are 1/4 of its entries. Compacting them away rewrites at
+/// most this many pairs per tombstone.
 pub const TOMBSTONES_SHARE: u64 = 4;
 
 /// Tombstones that justify a compaction. A scan passes fewer within a millisecond, although they
@@ -76,54 +142,38 @@ pub const TOMBSTONES_MIN: u64 = 10_000;
 /// compactions.
 pub const TOMBSTONES_HIDDEN_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
-/// Most tables of the next level that the LSM library compacts with one table.
-pub const OVERLAPPING_TABLES_MAX: u64 = 50;
+/// Bytes of a new file that are handed to the disk at once.
+pub const WRITE_BUFFER_BYTES: usize = 512 * 1024;
 
-/// Every n-th tombstone is looked up to estimate the hidden part of a table.
-pub const TOMBSTONES_SAMPLE_STEP: usize = 16;
+/// Default for the unsynced bytes of a new file, behind which a sync of the Raft log may wait.
+pub const BYTES_PER_SYNC: u64 = 4 * 1024 * 1024;
 
-/// Most tables replaced at once by a copy of their live data. Flushes and compactions wait
-/// meanwhile: about a second for tables of full size.
-pub const SPARSE_TABLES_MAX: usize = 8;
+/// One scan fills at most 1/8 of the block cache.
+pub const SCAN_CACHE_SHARE: u64 = 8;
 
-/// Most sparse compactions per call, so that the caller gets control back after some seconds.
-pub const SPARSE_COMPACTIONS_MAX: usize = 8;
+/// Cache misses of a scan before it reads ahead: more than a point read has.
+pub const READAHEAD_TRIGGER: u64 = 8;
 
-/// Free space at which the largest compaction fits, so regular compactions free the rest.
-pub const FREE_BYTES_AMPLE: u64 = 2 * OVERLAPPING_TABLES_MAX * TABLE_BYTES_TARGET;
+/// Largest readahead in one file.
+pub const READAHEAD_BYTES_MAX: usize = 256 * 1024;
 
-/// Delay before a compaction is retried that did not fit on the disk. With a single thread, flushes
-/// wait as long.
-pub const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Skipped bytes up to which reads count as sequential: copying them costs less than a call.
+pub const READAHEAD_GAP_MAX: u64 = 8 * 1024;
 
-/// L0 runs at which the engine reports [`Health::Slowdown`](crate::Health::Slowdown): more than
-/// wait for a compaction under light load, and far from a write stall.
-pub const L0_RUNS_SLOWDOWN: usize = 12;
+/// Memory of one scan for readahead in all files.
+pub const READAHEAD_MEMORY: usize = 4 * 1024 * 1024;
 
-/// Delayed write rates in bytes per second, for the last numbers of L0 runs before a slowdown. With
-/// memtables of 32 MiB they give compactions 20 seconds.
-pub const DELAYED_WRITE_RATES: [u64; 3] = [24 << 20, 8 << 20, 2 << 20];
-
-const _: () = assert!(L0_TABLES_TRIGGER + DELAYED_WRITE_RATES.len() < L0_RUNS_SLOWDOWN);
+/// Copies of the state that every read touches.
+pub const THREAD_SHARDS: usize = 32;
 
 /// Interval at which obsolete memtables and tables are checked for their last reader.
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Sealed memtables at which the engine reports a slowdown: one more, and writes stall.
-pub const SEALED_MEMTABLES_SLOWDOWN: usize = 2;
+/// Size below which a manifest is not replaced. A larger one is when it has grown fourfold.
+pub const MANIFEST_BYTES_MIN: u64 = 256 * 1024;
 
-/// L0 runs at which writes and flushes stall. Every read may have to look into each run, and the
-/// manifest of the LSM library counts them in one byte.
-pub const L0_RUNS_STOP: usize = 28;
-
-/// Sealed memtables at which writes stall. With the active one they are the memory that an engine
-/// uses besides its cache.
-pub const SEALED_MEMTABLES_STOP: usize = 3;
-
-const _: () = assert!(L0_RUNS_SLOWDOWN < L0_RUNS_STOP && L0_RUNS_STOP < u8::MAX as usize);
-const _: () = assert!(SEALED_MEMTABLES_SLOWDOWN < SEALED_MEMTABLES_STOP);
-
-/// Tables up to this size are verified as a whole when an engine is opened; of larger ones
-/// everything but the data blocks. So small tables open at the speed of the disk, and large ones at
-/// once.
+/// Files up to this size are verified as a whole when an engine is opened.
 pub const TABLE_BYTES_FULL_CHECK: u64 = 1024 * 1024;
+
+/// Most bytes of such files that are verified, the newest first: a fraction of a second.
+pub const STARTUP_CHECK_BYTES: u64 = 32 * 1024 * 1024;

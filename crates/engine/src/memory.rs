@@ -26,10 +26,10 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use bytes::Bytes;
 use kiva_base::KeyRange;
 
-use crate::sorted_items::CheckedItems;
+use crate::ingestion::AscendingKeys;
 use crate::{
-    Cf, CompactionFilterFactory, Engine, EngineError, EngineSnapshot, FilterDecision, Health, Iter,
-    Op, Order, Size, SortedItems, WriteBatch,
+    Cf, CompactionFilterFactory, Engine, EngineError, EngineSnapshot, FilterDecision, Health,
+    Ingestion, Iter, Op, Order, Size, WriteBatch,
 };
 
 /// Engine without a disk, which can crash on demand. A clone is another handle to the same engine.
@@ -63,6 +63,8 @@ struct State {
     poison: Option<String>,
     fail_write: Option<FailedWrite>,
     fail_flush: bool,
+    write_pressure: f64,
+    is_cache_cold: bool,
 }
 
 /// Oldest first; `None` is a delete.
@@ -138,6 +140,16 @@ impl MemoryEngine {
         self.shared.write().fail_flush = true;
     }
 
+    /// Sets the result of [`Engine::write_pressure`].
+    pub fn set_write_pressure(&self, pressure: f64) {
+        self.shared.write().write_pressure = pressure;
+    }
+
+    /// Makes all gets count as [disk reads](crate::without_disk_reads), or none.
+    pub fn set_cache_cold(&self, is_cold: bool) {
+        self.shared.write().is_cache_cold = is_cold;
+    }
+
     /// Passes every current pair to the filter, and deletes those it removes. Snapshots keep them.
     /// All earlier writes are durable afterwards, because a compaction works on tables.
     pub fn compact(&self) -> Result<(), EngineError> {
@@ -166,15 +178,23 @@ impl MemoryEngine {
         let state = self.shared.read();
         state.families.iter().flat_map(BTreeMap::values).map(Vec::len).sum()
     }
+
+    fn snapshot_at(&self, batch: fn(&State) -> u64) -> Arc<dyn EngineSnapshot> {
+        let mut state = self.shared.write();
+        let number = batch(&state);
+        *state.snapshots.entry(number).or_default() += 1;
+        drop(state);
+        Arc::new(MemorySnapshot(Arc::new(PinnedBatch { shared: Arc::clone(&self.shared), number })))
+    }
 }
 
 impl Engine for MemoryEngine {
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        let mut state = self.shared.write();
-        let number = state.visible;
-        *state.snapshots.entry(number).or_default() += 1;
-        drop(state);
-        Arc::new(MemorySnapshot(Arc::new(PinnedBatch { shared: Arc::clone(&self.shared), number })))
+        self.snapshot_at(|state| state.visible)
+    }
+
+    fn durable_snapshot(&self) -> Option<Arc<dyn EngineSnapshot>> {
+        Some(self.snapshot_at(|state| state.durable))
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
@@ -193,20 +213,9 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        let mut batch = WriteBatch::new();
-        let mut items = CheckedItems::new(items);
-        while let Some(item) = items.next()? {
-            match item.value {
-                Some(value) => batch.put(item.cf, &item.key, &value),
-                None => batch.delete(item.cf, &item.key),
-            }
-        }
-        let mut state = self.shared.write();
-        state.commit(&batch)?;
-        state.durable = state.visible;
-        state.drop_old_versions();
-        Ok(())
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        let (keys, pairs) = Default::default();
+        Box::new(MemoryIngestion { shared: self.shared.clone(), keys, pairs })
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
@@ -219,11 +228,43 @@ impl Engine for MemoryEngine {
             .fold(Size::default(), |all, pair| all.plus(Size { bytes: pair as u64, keys: 1 }))
     }
 
+    fn write_pressure(&self) -> f64 {
+        self.shared.read().write_pressure
+    }
+
     fn health(&self) -> Health {
         match self.shared.read().poison {
             Some(_) => Health::Poisoned,
             None => Health::Good,
         }
+    }
+}
+
+struct MemoryIngestion {
+    shared: Arc<Shared>,
+    keys: AscendingKeys,
+    pairs: WriteBatch,
+}
+
+impl Ingestion for MemoryIngestion {
+    fn add(&mut self, cf: Cf, key: &[u8], value: Option<&[u8]>) -> Result<(), EngineError> {
+        self.keys.check(cf, key, value)?;
+        match value {
+            Some(value) => self.pairs.put(cf, key, value),
+            None => self.pairs.delete(cf, key),
+        }
+        Ok(())
+    }
+
+    fn commit(self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<(), EngineError> {
+        let mut batch = WriteBatch::new();
+        replaced.iter().for_each(|(cf, range)| batch.delete_range(*cf, range));
+        batch.append(&self.pairs);
+        let mut state = self.shared.write();
+        state.commit(&batch)?;
+        state.durable = state.visible;
+        state.drop_old_versions();
+        Ok(())
     }
 }
 
@@ -394,6 +435,9 @@ impl EngineSnapshot for MemorySnapshot {
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let state = self.0.shared.read();
+        if state.is_cache_cold {
+            crate::non_blocking::check_disk_read()?;
+        }
         let versions = state.families[cf.index()].get(key);
         Ok(versions.and_then(|versions| value_at(versions, self.0.number).cloned()))
     }

@@ -23,7 +23,9 @@ fn open(directory: &Path) -> TreeEngine {
         memtable_bytes: 1024 * 1024,
         ..Options::default()
     };
-    TreeEngine::open(directory, options).expect("opens")
+    let engine = TreeEngine::open(directory, options).expect("opens");
+    engine.upgrade_format().expect("upgrades");
+    engine
 }
 
 /// Counts the numbers present from 0 on, equally in every family and with complete values.

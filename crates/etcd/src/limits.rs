@@ -37,8 +37,6 @@ pub const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 pub const CHUNK_SIZE: usize = 64 * 1024;
 /// Bytes up to which a list is read on the thread of its connection: some dozen keys.
 pub const SHORT_LIST_SIZE: usize = 16 * 1024;
-/// Shortest pause of delayed writes: the resolution of timers.
-pub const WRITE_DELAY_MIN: Duration = Duration::from_millis(1);
 /// Memory of the ring of recent events. Watches that are further behind read the engine.
 pub const RING_SIZE: usize = 16 * 1024 * 1024;
 /// Bytes of events that a watch stream takes at a time, unless one revision has more.

@@ -19,12 +19,13 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use kiva_base::RaftTerm;
 use kiva_engine::WriteBatch;
+use kiva_engine::flow_control::WriteThrottle;
 use kiva_raftstore::proposal::ProposalError;
 
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE, WRITE_DELAY_MIN};
+use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE};
 use crate::member::{EtcdMember, REGION};
 use crate::pb::{AuthState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
@@ -38,8 +39,7 @@ struct Sequencer<'a> {
     term: RaftTerm,
     auth: AuthState,
     last_lease: i64,
-    /// Delay that writes have incurred and not yet waited for.
-    owed: Duration,
+    throttle: WriteThrottle,
 }
 
 /// Executes the commands of a member's queue while it leads, and refuses them otherwise.
@@ -94,8 +94,13 @@ impl<'a> Sequencer<'a> {
         let term = member.replica(false)?.term();
         // Ids rise with the time, so that a late renewal meets no later lease.
         let last_lease = (member.clock.wall_ms() << 20) as i64 & i64::MAX;
-        let mut sequencer =
-            Self { member, term, auth: AuthState::default(), last_lease, owed: Duration::ZERO };
+        let mut sequencer = Self {
+            member,
+            term,
+            auth: AuthState::default(),
+            last_lease,
+            throttle: WriteThrottle::default(),
+        };
         // The barrier follows all earlier proposals, also those with an unknown outcome.
         let mut barrier = WriteBatch::new();
         barrier.delete(META, b"barrier");
@@ -151,12 +156,11 @@ impl<'a> Sequencer<'a> {
         for entry in draft.into_entries(self.member.options.entry_size) {
             let entry = entry?;
             // Backpressure: many short delays instead of a write stall of seconds.
-            if let Some(rate) = self.member.router.engine().delayed_write_rate() {
-                let micros = entry.size() as u64 * 1_000_000 / rate;
-                self.owed += Duration::from_micros(micros);
-                if self.owed >= WRITE_DELAY_MIN {
-                    self.member.clock.sleep(std::mem::take(&mut self.owed)).await;
-                }
+            let (clock, pressure) =
+                (&self.member.clock, self.member.router.engine().write_pressure());
+            let delay = self.throttle.admit(entry.size(), pressure, clock.now(), Duration::MAX);
+            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                clock.sleep(delay).await;
             }
             self.propose(entry).await?;
         }

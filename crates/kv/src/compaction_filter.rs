@@ -43,6 +43,11 @@ impl GcCompactionFilter {
 }
 
 impl CompactionFilterFactory for GcCompactionFilter {
+    fn header_len(&self, cf: Cf) -> Option<usize> {
+        // The header of a raw value has its kind and its expiry.
+        (cf != Cf::Write).then_some(if self.api.has_ttl() { 1 + size_of::<u64>() } else { 0 })
+    }
+
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {
         let (api, now_s) = (self.api, self.clock.wall_ms() / 1_000);
         let watermark = self.gc_watermark().as_ref().map(|watermark| watermark.get());

@@ -7,6 +7,7 @@
 //! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
 //! for the metrics and the slow query log.
 
+mod flow_control;
 mod lock;
 mod raw_snapshot;
 
@@ -21,13 +22,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::TryFutureExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::WaitFor;
 use kiva_base::{
     Clock, ClusterVersion, Key, KeyRange, Moment, Region, RegionError, Timestamp, codec, error,
 };
-use kiva_engine::WriteBatch;
+use kiva_engine::{WriteBatch, without_disk_reads};
 use kiva_raftstore::load::Access;
 use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::{ReadView, Replica, Router};
@@ -50,7 +51,7 @@ use crate::error::{Error, Failure};
 use crate::flashback;
 use crate::future_ts::TimestampSource;
 use crate::latch::{LatchGuard, LatchScope, Latches};
-use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX};
+use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX, FLOW_CONTROL_WAIT_MAX};
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
@@ -97,6 +98,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     pool: Arc<dyn BlockingPool>,
     admission: Admission,
+    flow_control: flow_control::FlowControl,
     slow_log: SlowQueryLog,
     /// Number of proposed batches.
     proposed: AtomicU64,
@@ -118,7 +120,14 @@ pub struct ExecutorStats {
     pub slow: u64,
     /// Commands that proposed a log entry since the start.
     pub proposed: u64,
+    /// Limit of flow control in bytes per second, while there is one.
+    pub write_limit: Option<u64>,
+    /// Sum of the delays by flow control since the start.
+    pub write_delay: Duration,
 }
+
+/// Write command with its decision.
+type Decided<C> = (C, Outcome<<C as Command>::Reply>);
 
 /// Snapshot for a write command, with the latches that protect it until the batch is applied.
 struct LatchedView {
@@ -150,6 +159,7 @@ impl Executor {
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             replicates_sql_locks: options.replicates_sql_locks,
             raw_snapshots: Arc::default(),
+            flow_control: Default::default(),
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
@@ -211,7 +221,12 @@ impl Executor {
     /// Returns the statistics for the status page.
     pub fn stats(&self) -> ExecutorStats {
         let Shared { admission, slow_log: slow, proposed, .. } = &*self.shared;
+        let pressure = self.router().engine().write_pressure();
+        let (write_limit, write_delay) =
+            self.shared.flow_control.stats(pressure, self.clock().now());
         ExecutorStats {
+            write_limit,
+            write_delay,
             in_flight: admission.in_flight(),
             rejected: admission.refused(),
             slow: slow.count(),
@@ -319,22 +334,22 @@ impl Executor {
         };
         view.snapshot = overlay::overlay_locks(view.snapshot, locks);
         self.shared.check_deadline(ctx)?;
-        if command.is_long() {
-            let reading = self.read_blocking(ctx, view, rules, command, admitted, &mut timer);
-            return Box::pin(reading).await;
+        if !command.is_long() {
+            timer.enter_stage(CommandStage::Execute);
+            let view = self.shared.region_view(&view, rules);
+            if let Some(reply) = without_disk_reads(|| command.read(&view)).transpose()? {
+                let stats = C::stats(&reply);
+                view.check_response_size(stats)?;
+                self.shared.report_locks::<C>(&reply, stats);
+                timer.set_stats(stats);
+                return Ok(reply);
+            }
         }
-        timer.enter_stage(CommandStage::Execute);
-        let view = self.shared.region_view(&view, rules);
-        let reply = command.read(&view)?;
-        let stats = C::stats(&reply);
-        view.check_response_size(stats)?;
-        self.shared.report_locks::<C>(&reply, stats);
-        timer.set_stats(stats);
-        Ok(reply)
+        Box::pin(self.read_blocking(ctx, view, rules, command, admitted, &mut timer)).await
     }
 
-    /// Executes a long read on the pool, until it ends, its deadline passes, or the client
-    /// disconnects.
+    /// Executes a read that is long or needs the disk on the pool, until it ends, its deadline
+    /// passes, or the client disconnects.
     async fn read_blocking<C: ReadCommand>(
         &self,
         ctx: &CommandContext,
@@ -381,14 +396,20 @@ impl Executor {
     ) -> Result<C::Reply, Error> {
         let _admitted = self.shared.admission.admit(command.class(), command.size())?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        if let Some(delay) = self.shared.throttle(ctx, command.size())? {
+            delay.await;
+        }
         if let Some(start_ts) = command.calculates_commit_ts() {
             let written = self.write_with_calculated_ts(ctx, command, start_ts, &mut timer);
             return Box::pin(written).await;
         }
         let LatchedView { replica, view, latches } =
             self.shared.latch_and_view(ctx, &command, &mut timer).await?;
-        let Outcome { batch, reply } =
-            decide(&command, self.shared.region_view(&view, &ctx.rules))?;
+        let Outcome { batch, reply } = match self.try_decide(ctx, &command, &view, Timestamp::ZERO)
+        {
+            Some(outcome) => outcome?,
+            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?.1,
+        };
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
         let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? else {
@@ -402,7 +423,7 @@ impl Executor {
     async fn write_with_calculated_ts<C: WriteCommand>(
         &self,
         ctx: &CommandContext,
-        command: C,
+        mut command: C,
         start_ts: Timestamp,
         timer: &mut CommandTimer<'_>,
     ) -> Result<C::Reply, Error> {
@@ -424,11 +445,13 @@ impl Executor {
             let keys = command.latches(self.api());
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
             let min_commit_ts = registration.min_commit_ts();
-            let decision_view = RegionView {
-                max_ts: min_commit_ts.prev(),
-                ..self.shared.region_view(&view, &ctx.rules)
-            };
-            let Outcome { batch, reply } = decide(&command, decision_view)?;
+            let max_ts = min_commit_ts.prev();
+            let (batch, reply);
+            (command, Outcome { batch, reply }) =
+                match self.try_decide(ctx, &command, &view, max_ts) {
+                    Some(outcome) => (command, outcome?),
+                    None => self.decide_blocking(ctx, command, &view, max_ts).await?,
+                };
             C::visit_locks(&reply, &mut |lock| manager.on_lock_met(lock));
             self.shared.check_batch(&view, &batch)?;
             if batch.is_empty() {
@@ -446,6 +469,34 @@ impl Executor {
             };
             manager.max_ts().raise(read_ts);
         }
+    }
+
+    /// Runs the decision of a write on this thread; `None` if it needs the disk.
+    fn try_decide<C: WriteCommand>(
+        &self,
+        ctx: &CommandContext,
+        command: &C,
+        view: &ReadView,
+        max_ts: Timestamp,
+    ) -> Option<Result<Outcome<C::Reply>, Error>> {
+        let view = RegionView { max_ts, ..self.shared.region_view(view, &ctx.rules) };
+        without_disk_reads(|| decide(command, view))
+    }
+
+    /// Runs the decision of a write on the pool, and returns the command with it.
+    fn decide_blocking<C: WriteCommand>(
+        &self,
+        ctx: &CommandContext,
+        command: C,
+        view: &ReadView,
+        max_ts: Timestamp,
+    ) -> BoxFuture<'_, Result<Decided<C>, Error>> {
+        let (shared, view, rules) = (self.shared.clone(), view.clone(), ctx.rules.clone());
+        let deciding = self.run_blocking(move || {
+            let view = RegionView { max_ts, ..shared.region_view(&view, &rules) };
+            decide(&command, view).map(|outcome| (command, outcome))
+        });
+        Box::pin(async { deciding.await? })
     }
 
     /// Deletes a range in batches, each with exclusive latches and a log entry of its own. Batches
@@ -554,6 +605,21 @@ impl Shared {
             Ok(())
         })?;
         Ok(replica)
+    }
+
+    /// Returns the delay of a write by flow control. Commits, rollbacks and deletes have no size.
+    fn throttle(
+        &self,
+        ctx: &CommandContext,
+        size: usize,
+    ) -> Result<Option<BoxFuture<'static, ()>>, RegionError> {
+        if size == 0 {
+            return Ok(None);
+        }
+        let (now, pressure) = (self.clock.now(), self.router.engine().write_pressure());
+        let until = ctx.deadline.into_iter().fold(now + FLOW_CONTROL_WAIT_MAX, Ord::min);
+        let delay = self.flow_control.admit(size + PAIR_MEMORY, pressure, now, until)?;
+        Ok((!delay.is_zero()).then(|| self.clock.sleep(delay)))
     }
 
     /// Acquires the latches of a write command, and then takes the snapshot.

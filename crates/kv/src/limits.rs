@@ -43,6 +43,10 @@ pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// is unavailable.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Longest delay of a write by flow control. Beyond it the write is refused as not executed, and
+/// the client backs off: it must not time out with an unknown outcome.
+pub const FLOW_CONTROL_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// Largest distance in milliseconds between a timestamp and the newest known one of the scheduler.
 /// A store with active regions receives one every second or two, and a store with hibernated
 /// regions requests one when they wake up.

@@ -20,7 +20,7 @@ use kiva_base::{
     Clock, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
 };
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 use kiva_raftlog::Log;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::StoreMsg;
@@ -55,8 +55,8 @@ impl Engine for Forgetful {
         Ok(())
     }
 
-    fn ingest(&self, _: &mut dyn SortedItems) -> Result<(), EngineError> {
-        Ok(())
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        kiva_engine::memory::MemoryEngine::new().begin_ingestion()
     }
 
     fn approximate_size(&self, _: Cf, _: &KeyRange) -> Size {

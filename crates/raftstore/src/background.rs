@@ -41,8 +41,6 @@ impl BackgroundTask {
                 let EntryView { index, view, vanished_ms } = entry_view;
                 let mut judge = expiry_filter(vanished_ms);
                 let judge = judge.as_mut().map(|judge| &mut **judge as &mut dyn DigestFilter);
-                // The view keeps the compacted tables alive anyway.
-                let _held = engine.pause_compactions();
                 let found = compute_digest(&*view, region, judge, should_continue);
                 Ok(match found {
                     Ok(Some(found)) => {

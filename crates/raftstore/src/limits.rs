@@ -88,7 +88,10 @@ pub const APPLY_BATCH_MAX: usize = 1024 * 1024;
 
 /// Bytes of entries applied between checks of the engine's health. Less than the engine accepts
 /// between its first warning and a write stall: a memtable.
-pub const APPLY_HEALTH_CHECK_BYTES: usize = 16 * 1024 * 1024;
+pub const APPLY_HEALTH_CHECK_BYTES: usize = 4 * 1024 * 1024;
+
+/// Time after which an iteration stops applying a backlog, so that its loop misses no tick.
+pub const APPLY_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// Number of ticks that a loop makes up for after a pause. Twice the shortest election timeout: all
 /// timeouts have fired by then, and every lease has expired.
@@ -188,8 +191,8 @@ pub const FLUSH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// time.
 pub const DISK_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Growth of the log after which the engine is flushed, in bytes. The size of a segment: the unit
-/// in which the log is freed.
+/// Growth of the log, beyond two memtables, after which the engine is flushed if it has not done so
+/// itself. The size of a segment: the unit in which the log is freed.
 pub const FLUSH_LOG_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Sync latency from which a second concurrent sync is delayed, so that more writes can share it.

@@ -6,10 +6,11 @@
 //! which is written in the same batch. So it is enough to read all apply states, flush, and compact
 //! the log according to them.
 
+use kiva_base::RegionId;
 use kiva_engine::{Engine, EngineError};
 use kiva_raftlog::{Log, LogWriteError};
 
-use crate::meta::{self, MetaError};
+use crate::meta::{self, ApplyState, MetaError};
 
 /// Error of log GC. All of them are final.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,27 @@ pub enum LogGcError {
 pub fn flush_and_compact(engine: &dyn Engine, log: &Log) -> Result<(), LogGcError> {
     let seen = meta::load_apply_states(&*engine.snapshot())?;
     engine.flush()?;
-    for (region, state) in seen {
+    compact(log, seen)
+}
+
+/// Compacts the log as far as the engine's own flushes allow. That keeps its memtables full.
+pub fn compact_flushed(engine: &dyn Engine, log: &Log) -> Result<(), LogGcError> {
+    let Some(durable) = engine.durable_snapshot() else { return flush_and_compact(engine, log) };
+    let mut states = meta::load_apply_states(&*durable)?;
+    drop(durable);
+    // A peer may have been destroyed since the flush.
+    let current = meta::load_apply_states(&*engine.snapshot())?;
+    states.retain(|region, old| {
+        current.get(region).is_some_and(|now| now.truncated.index >= old.truncated.index)
+    });
+    compact(log, states)
+}
+
+fn compact(
+    log: &Log,
+    durable: impl IntoIterator<Item = (RegionId, ApplyState)>,
+) -> Result<(), LogGcError> {
+    for (region, state) in durable {
         log.compact(region, state.truncated.index);
     }
     while log.gc()?.is_some() {}

@@ -123,6 +123,13 @@ impl RegionRanges {
         (start == key).then_some(*region)
     }
 
+    /// Returns the first end of a range after `key`; `None` if there is none, or it is unbounded.
+    pub(crate) fn end_after(&self, key: &[u8]) -> Option<Bytes> {
+        let (table, from) = (self.lock(), Bound::Excluded((false, Bytes::copy_from_slice(key))));
+        let ((is_unbounded, end), _) = table.by_end.range((from, Bound::Unbounded)).next()?;
+        (!is_unbounded).then(|| end.clone())
+    }
+
     /// Returns all ranges in key order, for invariant checks.
     pub(crate) fn all(&self) -> Vec<(KeyRange, RegionId)> {
         let table = self.lock();

@@ -71,6 +71,7 @@ pub struct Replica {
 }
 
 /// A snapshot with its region and term.
+#[derive(Clone)]
 pub struct ReadView {
     /// The data.
     pub snapshot: Arc<dyn EngineSnapshot>,
@@ -276,6 +277,13 @@ impl Router {
     /// tests.
     pub fn ranges(&self) -> Vec<(KeyRange, RegionId)> {
         self.shared.regions.ranges.all()
+    }
+
+    /// Returns a function that finds the end of the first local region at or after a key. It does
+    /// not keep the store alive.
+    pub fn region_ends(&self) -> kiva_engine::tree::RegionEnds {
+        let ranges = self.shared.regions.ranges.clone();
+        Arc::new(move |key| ranges.end_after(key))
     }
 
     /// Returns the status of a local peer, if there is one.

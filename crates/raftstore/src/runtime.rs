@@ -25,15 +25,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kiva_base::{Clock, Moment};
-use kiva_engine::{Engine, EngineError};
+use kiva_engine::{Engine, EngineError, Health};
 use kiva_raftlog::limits::SYNCS_MAX;
 use kiva_raftlog::{Log, LogWriteError};
 
 use crate::apply::ApplyLoop;
 use crate::apply::queue::{ApplyQueue, EngineWork};
 use crate::limits::{
-    DIGEST_BYTES_PER_SECOND, DISK_SPACE_CHECK_INTERVAL, FLUSH_CHECK_INTERVAL, FLUSH_INTERVAL,
-    FLUSH_LOG_BYTES, SHUTDOWN_GRACE,
+    APPLY_TIME_MAX, DIGEST_BYTES_PER_SECOND, DISK_SPACE_CHECK_INTERVAL, FLUSH_CHECK_INTERVAL,
+    FLUSH_INTERVAL, FLUSH_LOG_BYTES, SHUTDOWN_GRACE,
 };
 use crate::log_gc;
 use crate::mailbox::{Mailbox, route_result};
@@ -358,7 +358,9 @@ impl LoopDriver {
         let out = self.parts.store.end();
         self.carry_out(out, workers, clock)?;
         self.track_apply_stall(now);
-        let has_more = !self.messages.is_empty() || !self.parts.mailbox.is_empty();
+        let has_more = !self.messages.is_empty()
+            || !self.parts.mailbox.is_empty()
+            || !self.apply_queue.is_empty() && self.engine.health() != Health::Slowdown;
         let is_over = self.stopping.is_some_and(|end| now >= end || self.parts.store.is_idle());
         let next_tick = self.parts.store.next_tick();
         Some(IterationEnd { messages, next_tick, has_more, is_last: is_over && !has_more })
@@ -414,7 +416,10 @@ impl LoopDriver {
     /// iteration retries, at the latest with the next tick. Returns `None` if the engine has
     /// failed.
     fn run_engine_work(&mut self, clock: &dyn Clock) -> Option<()> {
-        while let Some(work) = self.apply_queue.next(self.engine.health()) {
+        let mut spent = Duration::ZERO;
+        while spent < APPLY_TIME_MAX
+            && let Some(work) = self.apply_queue.next(self.engine.health())
+        {
             match work {
                 EngineWork::Apply(messages) => {
                     let began = clock.now();
@@ -426,7 +431,9 @@ impl LoopDriver {
                             return None;
                         }
                     }
-                    self.parts.store.timings().apply.record_duration(clock.now().since(began));
+                    let took = clock.now().since(began);
+                    self.parts.store.timings().apply.record_duration(took);
+                    spent += took;
                 }
                 // If the thread has ended, the whole store stops.
                 EngineWork::Task(task) => {
@@ -524,18 +531,23 @@ fn watch_disk_space(log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
 fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
     let mut waited = Duration::ZERO;
     let (mut flushed, mut previous) = (log.position(), log.position());
-    let mut searched = None;
+    let (mut forced, mut flushes, mut searched) = (flushed, 0, None);
     loop {
         let is_over =
             !matches!(stopped.recv_timeout(FLUSH_CHECK_INTERVAL), Err(RecvTimeoutError::Timeout));
         waited += FLUSH_CHECK_INTERVAL;
         let now = log.position();
         let grown = now.0.saturating_sub(flushed.0);
-        let is_due = grown >= FLUSH_LOG_BYTES || (waited >= FLUSH_INTERVAL && grown > 0);
+        let stats = engine.stats();
+        let has_flushed = std::mem::replace(&mut flushes, stats.flushes) < stats.flushes;
+        let is_due = grown >= FLUSH_LOG_BYTES + 2 * stats.flush_trigger_bytes && !has_flushed
+            || waited >= FLUSH_INTERVAL && now > forced;
         let done = if is_due || is_over {
-            waited = Duration::ZERO;
-            flushed = now;
+            (waited, flushed, forced) = (Duration::ZERO, now, now);
             log_gc::flush_and_compact(engine, log)
+        } else if has_flushed && grown >= FLUSH_LOG_BYTES / 2 {
+            flushed = now;
+            log_gc::compact_flushed(engine, log)
         } else {
             Ok(())
         };

@@ -12,6 +12,9 @@
 //! [`SnapshotMeta`], the last the [`SnapshotTotals`]. The bytes are the same on the wire and in a
 //! file (`docs/formats.md`).
 //!
+//! A large snapshot is [staged](SnapshotDir::with_staging): it becomes tables of the engine as it
+//! arrives, and is written only once. If a crash precedes its installation, it is sent again.
+//!
 //! Invariants:
 //!
 //! - The sender holds one chunk and one pair in memory, and pins its engine snapshot. It writes

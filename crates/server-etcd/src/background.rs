@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
-use futures_util::future::join5;
+use futures_util::future::{join, join5};
 use kiva_control::limits::ETCD_LEADERLESS_MAX;
-use kiva_engine::limits::FREE_BYTES_AMPLE;
 use kiva_engine::{Engine, EngineError};
 use kiva_etcd::limits::TICK;
 use kiva_server_rpc::runtime::blocking;
 use tokio::time::sleep;
 
 use crate::host::{EtcdGroup, EtcdHost};
-use crate::limits::{ETCD_FULL_COMPACTION_BYTES_MAX, ETCD_RECLAIM_BYTES_MIN};
+use crate::limits::{
+    ETCD_FULL_COMPACTION_BYTES_MAX, ETCD_FULL_COMPACTION_RESERVE, ETCD_RECLAIM_BYTES_MIN,
+};
 
 /// Runs until it is dropped.
 pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
@@ -23,7 +24,8 @@ pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
     };
     let compact = groups.compact(host.config.retention_ms, host.config.retention_revisions);
     let leader = track_leader(host, group);
-    join5(publish, groups.follow_member_list(), leader, compact, reclaim_space(group)).await;
+    let engine = join(upgrade_format(group), reclaim_space(group));
+    join5(publish, groups.follow_member_list(), leader, compact, engine).await;
 }
 
 impl EtcdGroup {
@@ -32,7 +34,7 @@ impl EtcdGroup {
         let size = self.member.local_view().map_or(i64::MAX, |view| view.state.size);
         // A full compaction holds up all others, and must not run out of space.
         let is_small = size <= ETCD_FULL_COMPACTION_BYTES_MAX
-            && self.free_bytes() > 2 * size.unsigned_abs() + FREE_BYTES_AMPLE;
+            && self.free_bytes() > 2 * size.unsigned_abs() + ETCD_FULL_COMPACTION_RESERVE;
         let engine = self.engine.clone();
         blocking(move || {
             while engine.reclaim_space()? > 0 {}
@@ -45,6 +47,17 @@ impl EtcdGroup {
     pub(crate) fn free_bytes(&self) -> u64 {
         let disk = rustix::fs::statvfs(&self.place.path);
         disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+}
+
+/// Switches the engine to its new format once the cluster version allows that.
+async fn upgrade_format(group: &EtcdGroup) {
+    while !group.place.allows_new_format() {
+        sleep(TICK).await;
+    }
+    let engine = group.engine.clone();
+    if let Err(error) = blocking(move || engine.upgrade_format()).await {
+        tracing::warn!(%error, "etcd's data keeps its old format until the next start");
     }
 }
 

@@ -22,3 +22,6 @@ pub const ETCD_RECLAIM_BYTES_MIN: i64 = 16 * 1024 * 1024;
 
 /// Most bytes of etcd's data that are rewritten to reclaim space: a matter of seconds.
 pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
+
+/// Disk space that such a rewrite leaves to the log and to flushes.
+pub const ETCD_FULL_COMPACTION_RESERVE: u64 = 6 << 30;

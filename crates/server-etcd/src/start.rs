@@ -224,6 +224,13 @@ impl RunningEtcd {
 }
 
 impl EtcdPlace {
+    /// Returns true if the member's directory has a cluster version with the engine's new format.
+    pub(crate) fn allows_new_format(&self) -> bool {
+        let saved =
+            kiva_raftstore::meta::load_cluster_version(&*self.scheduler.engine().snapshot());
+        saved.is_ok_and(|version| version.allows(Feature::ValueSeparation))
+    }
+
     fn open(
         &self,
         config: &EtcdConfig,
@@ -281,10 +288,15 @@ impl EtcdPlace {
         let options = tree::Options {
             cache_bytes: config.cache_bytes,
             memtable_bytes: ETCD_MEMTABLE_BYTES,
-            bytes_per_sync: Some(ETCD_BYTES_PER_SYNC),
+            bytes_per_sync: ETCD_BYTES_PER_SYNC,
+            threads: tree::Options::threads_for(cores()),
+            open_files: kiva_server_rpc::resources::engine_open_files(),
             ..Default::default()
         };
         let engine = TreeEngine::open(&path, options)?;
+        if self.allows_new_format() {
+            engine.upgrade_format()?;
+        }
         if load_ident(&*engine.snapshot())?.is_some() {
             return Ok(Arc::new(engine));
         }

@@ -125,6 +125,11 @@ pub(crate) fn client_connections_max() -> usize {
     usize::try_from(open_files_max() / 8 * 3).unwrap_or(usize::MAX).min(CONNECTIONS_MAX)
 }
 
+/// Returns the number of files that an engine may keep open. A process may have several engines.
+pub fn engine_open_files() -> usize {
+    (open_files_max() / 16).clamp(256, 65_536) as usize
+}
+
 fn open_files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

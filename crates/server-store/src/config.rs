@@ -54,11 +54,12 @@ pub struct StoreConfig {
     /// of the cgroup's limit, or else a quarter of the machine's memory; for a cluster in one
     /// process 1 GiB at most. On a dedicated machine assign most of its memory.
     pub memory_bytes: u64,
-    /// Size of the block cache. Default: half of the memory budget, where at least 96 MiB of the
-    /// budget remain for the rest. Frequently read data should fit.
+    /// Size of the block cache. Default: about half of the memory budget, where at least 96 MiB of
+    /// the budget remain for the rest. Frequently read data should fit.
     pub cache_bytes: Option<u64>,
-    /// Size at which a memtable is flushed to a table. Default: a sixty-fourth of the memory
-    /// budget. Larger memtables make fewer tables and longer restarts.
+    /// Size at which a memtable is flushed to a table. Default: 1/32 of the memory budget, up to
+    /// 256 MiB; 1/64 of a budget below 512 MiB, or beside `cache-bytes`. Larger memtables make
+    /// fewer tables and longer restarts.
     pub memtable_bytes: Option<u64>,
     /// Size in bytes above which a region is split. Default 384 MiB.
     pub region_max_bytes: u64,
@@ -298,12 +299,13 @@ mod tests {
 
     #[test]
     fn the_parts_are_less_than_the_whole() {
-        for budget in [128 << 20, 192 << 20, 1 << 30, 64 << 30] {
+        for mebibytes in [[128, 32, 2], [192, 96, 3], [1024, 448, 32], [65_536, 32_768, 256]] {
+            let budget = mebibytes[0] << 20;
             let config = StoreConfig { memory_bytes: budget, ..good() };
             let MemoryBudget { cache, memtable, writes, requests, long_reads, recent_commits } =
                 config.memory().unwrap();
             assert!(cache + STORE_WORKING_BYTES <= budget);
-            assert!(cache == budget / 2 || budget < 2 * STORE_WORKING_BYTES);
+            assert_eq!([budget, cache, memtable], mebibytes.map(|it| it << 20));
             let data = cache + 4 * memtable;
             assert!(
                 data + 2 * writes + 3 * requests + long_reads + long_reads / 2 <= budget / 32 * 31

@@ -75,6 +75,9 @@ pub const STORE_WORKING_BYTES: u64 = 96 * 1024 * 1024;
 /// Smallest block cache in bytes: a few blocks per core.
 pub const STORE_CACHE_BYTES_MIN: u64 = 1024 * 1024;
 
+/// Largest memtable without a setting. A restart after a crash replays up to four of them.
+pub const STORE_MEMTABLE_BYTES_DEFAULT_MAX: u64 = 256 * 1024 * 1024;
+
 /// Smallest memtable in bytes: smaller ones make more tables than compaction can handle.
 pub const STORE_MEMTABLE_BYTES_MIN: u64 = 1024 * 1024;
 

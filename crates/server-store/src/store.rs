@@ -9,6 +9,7 @@
 //! 5. serve, then send heartbeats
 
 mod config_json;
+mod engine_metrics;
 mod health;
 mod metrics;
 mod runtime;

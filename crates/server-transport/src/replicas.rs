@@ -11,6 +11,7 @@ use kiva_base::Clock;
 use kiva_engine::{Engine, Health};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
+use kiva_raftstore::limits::SNAPSHOT_BATCH_MAX;
 use kiva_raftstore::open::OpenedStore;
 use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
@@ -79,7 +80,8 @@ impl RunningReplicas {
         let path = path.join(SNAPSHOT_FOLDER);
         let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
         let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
-            .map_err(io_error("look through", path.display()))?;
+            .map_err(io_error("look through", path.display()))?
+            .with_staging(&engine, SNAPSHOT_BATCH_MAX as u64);
         let loops = loops.into_iter().map(|parts| LoopParts {
             store: parts.store,
             apply: parts.apply,

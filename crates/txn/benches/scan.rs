@@ -44,6 +44,7 @@ fn main() {
     ] {
         let directory = tempfile::tempdir().expect("makes a directory");
         let engine = TreeEngine::open(directory.path(), Options::default()).expect("opens");
+        engine.upgrade_format().expect("upgrades");
         fill(&engine, &case);
         engine.compact().expect("compacts");
         let view = engine.snapshot();

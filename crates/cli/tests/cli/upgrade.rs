@@ -63,14 +63,14 @@ fn a_held_upgrade_keeps_new_features_disabled_until_it_is_resumed() {
     assert!(server.signal(Signal::TERM).status.success());
 
     let server = member(dir.path(), "upgrade-delay-ms = 0");
-    wait_for_status(&server, |status| status["nodes"][0]["binary_version"] == 3);
+    wait_for_status(&server, |status| status["nodes"][0]["binary_version"] == 4);
     let refused = server.ctl(&["config", "set", "merges-max", "1"]);
     assert!(refused.stderr.contains("kiva ctl upgrade finish"), "{refused:?}");
     wait_until_ready(&server.address);
     assert!(!dir.path().join("etcd").exists());
 
     server.ctl(&["upgrade", "resume"]).done();
-    wait_for_status(&server, |status| status["nodes"][0]["version_in_use"] == 3);
+    wait_for_status(&server, |status| status["nodes"][0]["version_in_use"] == 4);
     server.ctl(&["config", "set", "merges-max", "1"]).done();
 }
 

@@ -5,28 +5,29 @@
 //! decimal digits, as decimals. So the estimate is off by less than a table per level and bound,
 //! and needs no read. A tombstone subtracts the pair that it hides in another table.
 
-use bytes::Bytes;
-use lsm_tree::Table;
-
+use super::span::KeySpan;
+use super::version::Levels;
 use crate::Size;
 
 /// Number of bytes compared after the common prefix of a table's keys.
 const DIGITS: usize = 12;
 
-pub(super) fn approximate<'a>(
-    tables: impl Iterator<Item = &'a Table>,
-    (start, end): &(Bytes, Bytes),
-) -> Size {
+pub(super) fn approximate(levels: &Levels, span: &KeySpan) -> Size {
     let (mut bytes, mut keys) = (0.0, 0.0);
-    for table in tables {
-        let about = &table.metadata;
-        let (first, last) = (about.key_range.min(), about.key_range.max());
-        let share = (position(end, first, last) - position(start, first, last)).max(0.0);
-        bytes += about.file_size as f64 * share;
-        keys += (about.item_count as f64 - 2.0 * about.tombstone_count as f64) * share;
+    for table in levels.runs().flat_map(|run| run.overlapping(span)) {
+        let (totals, share) = (&table.totals, share_of(&table.span, span));
+        bytes += totals.data_bytes() as f64 * share;
+        keys += (totals.entries as f64 - 2.0 * totals.tombstones as f64) * share;
     }
     // The cast turns a negative number of bytes into zero.
     Size { bytes: bytes as u64, keys: keys.round() as u64 }
+}
+
+/// Estimates the share of the keys of `whole` that lie within `part`.
+pub(super) fn share_of(whole: &KeySpan, part: &KeySpan) -> f64 {
+    let last = whole.end.strip_suffix(&[0]).unwrap_or(&whole.end);
+    let at = |key| position(key, &whole.start, last);
+    (at(&part.end) - at(&part.start)).max(0.0)
 }
 
 /// Relative position of `key` between `first` and `last`, from 0 to 1.

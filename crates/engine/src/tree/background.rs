@@ -1,450 +1,244 @@
-//! Jobs of the background threads, and write stalls.
-//!
-//! Jobs are flags and small counts, never a queue: requesting a job twice is requesting it once. A
-//! flush requests compactions, and a compaction requests the next one as long as there is work.
+//! Signals between writers and background threads: due work, write pressure and write stalls.
 //!
 //! Two things may pile up: sealed memtables that wait for a flush, and L0 runs that wait for a
-//! compaction. Neither may grow without bound: the manifest counts runs in one byte, and on a
-//! nearly full disk a large L0 could never be compacted. So beyond a limit writers stall here.
-//! Callers that slow down on [`Health::Slowdown`](crate::Health::Slowdown) rarely do.
+//! compaction. There are three defences, of which the first should be enough:
 //!
-//! An ingestion waits earlier. It adds up to three runs and can wait, while a slowdown makes
-//! callers reject writes. So it lets an L0 compaction finish first if one is due.
+//! 1. The write pressure rises, and [flow control](crate::flow_control) slows clients down.
+//! 2. The engine reports [`Health::Slowdown`](crate::Health::Slowdown), and applying pauses.
+//! 3. Flushes, and then writes, block.
 
-use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
+use super::compaction::picker::CompactionBacklog;
+use super::{lock, runtime};
 use crate::limits::{
-    COMPACTION_RETRY_DELAY, DELAYED_WRITE_RATES, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_TABLES_TRIGGER,
-    SEALED_MEMTABLES_SLOWDOWN, SEALED_MEMTABLES_STOP,
+    COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_RUNS_URGENT,
+    SEALED_MEMTABLES_MAX,
 };
+use crate::stats::{EngineStats, StallCause};
 
-/// Job of a background thread.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum BackgroundJob {
-    /// Flush the sealed memtables.
-    Flush,
-    /// Run one compaction, if the picker finds one.
-    Compact,
-}
-
-/// Kinds of jobs that a thread runs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ThreadRole {
-    /// The only thread: flushes first, then compacts.
-    Both,
-    /// Flushes only, so that no memtable waits for a compaction.
-    Flush,
-    /// Compacts only.
-    Compact,
-}
-
-/// Job requests and stall conditions, shared by the engine and its threads.
+/// State shared by the engine and its threads.
 #[derive(Default)]
 pub(super) struct Background {
     state: Mutex<State>,
-    /// Signals a new job or the close of the engine.
-    job_ready: Condvar,
-    /// Signals the possible end of a stall.
-    stall_ended: Condvar,
-    /// The latest statistics, readable without the lock.
-    sealed: AtomicUsize,
-    runs: AtomicUsize,
-    is_l0_oversized: AtomicBool,
-    /// Orders updates of the statistics, so that the latest one stays. A separate lock, because
-    /// collecting them waits for the lock of the LSM library, and requests for jobs must not.
-    update_lock: Mutex<()>,
-}
-
-/// Statistics that decide about slowdowns and stalls.
-#[derive(Clone, Copy, Default)]
-pub(super) struct StallStats {
-    /// Sealed memtables that wait for a flush.
-    pub(super) sealed: usize,
-    /// Runs in L0.
-    pub(super) runs: usize,
-    /// True if L0 has to be compacted now, while it still fits on the disk.
-    pub(super) is_l0_oversized: bool,
-    /// True if compactions do not keep up with writes.
-    pub(super) is_compaction_behind: bool,
+    changed: Condvar,
+    memtable_bytes: u64,
+    active_bytes: AtomicU64,
+    /// Number of callers that wait for compactions.
+    unpaced: AtomicUsize,
+    // Changed under the lock, and read without it.
+    sealed_bytes: AtomicU64,
+    /// Bits of the pressure from compactions.
+    pressure: AtomicU64,
+    is_stalled: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
-    flush: bool,
-    /// Number of threads that should look for a compaction.
-    compactions_due: usize,
-    /// Number of running compactions.
-    compactions_running: usize,
-    /// True if a single compaction at a time does not keep up. Parallel ones are avoided otherwise:
-    /// each needs the space of its tables twice.
-    is_compaction_behind: bool,
-    /// Number of live pause guards.
-    pauses: usize,
-    /// Ingestions that wait for a compaction.
-    waiting_ingestions: usize,
-    /// True if L0 cannot be compacted at the moment, so that waiting for it is pointless.
-    is_l0_blocked: bool,
-    /// True once the engine closes: no further job starts, and all stalls end.
-    is_closed: bool,
+    is_flush_due: bool,
+    /// Number of versions so far.
+    generation: u64,
+    /// The last generation in which a thread has found nothing to do.
+    idle_generation: u64,
+    busy_threads: usize,
+    backlog: CompactionBacklog,
+    /// Statistics of the current version, and of the stalls that have ended.
+    stats: EngineStats,
+    /// True while compactions do not fit on the disk. Waiting for them would keep out the deletes
+    /// that free space.
+    is_out_of_space: bool,
+    stall: Option<(StallCause, Instant)>,
 }
 
 impl State {
-    fn is_compaction_due(&self) -> bool {
-        self.compactions_due > 0 && (self.compactions_running == 0 || self.is_compaction_behind)
-    }
-
-    /// Records that a thread found no L0 compaction. L0 counts as blocked unless another thread is
-    /// compacting.
-    fn note_l0_blocked(&mut self) {
-        self.is_l0_blocked = self.compactions_running <= 1;
+    fn has_l0_runs(&self, runs: usize) -> bool {
+        let extra = if self.is_out_of_space { L0_RUNS_MAX - L0_RUNS_STOP } else { 0 };
+        self.stats.l0_runs >= runs + extra
     }
 }
 
 impl Background {
-    /// Waits for the next job of a thread with this role. Returns `None` once the engine closes.
-    pub(super) fn next(&self, role: ThreadRole) -> Option<BackgroundJob> {
-        let mut state = self.lock();
-        loop {
-            if state.is_closed {
-                return None;
-            }
-            // A full L0 must be compacted before it takes another run.
-            if role != ThreadRole::Compact && state.flush && !self.is_l0_full() {
-                state.flush = false;
-                return Some(BackgroundJob::Flush);
-            }
-            if role != ThreadRole::Flush && state.is_compaction_due() && self.may_compact(&state) {
-                state.compactions_due -= 1;
-                state.compactions_running += 1;
-                return Some(BackgroundJob::Compact);
-            }
-            state = self.job_ready.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
+    pub(super) fn new(memtable_bytes: u64) -> Self {
+        Self { memtable_bytes, ..Self::default() }
     }
 
-    /// Requests a flush, because a memtable is full or sealed.
+    pub(super) fn set_active_bytes(&self, bytes: u64) {
+        self.active_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn on_sealed(&self, bytes: u64) {
+        self.set_active_bytes(0);
+        self.update(|_| _ = self.sealed_bytes.fetch_add(bytes, Ordering::Relaxed));
+    }
+
     pub(super) fn request_flush(&self) {
-        self.lock().flush = true;
-        self.job_ready.notify_all();
+        self.update(|state| state.is_flush_due = true);
     }
 
-    /// Asks `threads` threads to look for a compaction.
-    pub(super) fn request_compactions(&self, threads: usize) {
-        let mut state = self.lock();
-        state.compactions_due = state.compactions_due.max(threads);
-        drop(state);
-        self.job_ready.notify_all();
+    /// Announces a new version, which has `flushed_bytes` of the sealed memtables.
+    pub(super) fn on_version(
+        &self,
+        stats: EngineStats,
+        backlog: CompactionBacklog,
+        flushed_bytes: u64,
+    ) {
+        self.update(|state| {
+            self.sealed_bytes.fetch_sub(flushed_bytes, Ordering::Relaxed);
+            let former = std::mem::replace(&mut state.stats, stats);
+            state.stats.flushes = former.flushes + u64::from(flushed_bytes > 0);
+            state.stats.stalls = former.stalls;
+            state.backlog = backlog;
+            state.generation += 1;
+        });
     }
 
-    /// Marks a [`BackgroundJob::Compact`] as finished, whether or not it compacted anything.
-    pub(super) fn on_compaction_done(&self) {
-        let mut state = self.lock();
-        state.compactions_running -= 1;
-        if state.waiting_ingestions > 0 && state.compactions_running == 0 {
-            state.compactions_due = state.compactions_due.max(1);
-        }
-        drop(state);
-        self.job_ready.notify_all();
-    }
-
-    /// Retries a compaction later that did not fit on the disk: freed space sends no signal.
-    pub(super) fn delay_compaction(&self) {
-        let mut state = self.lock();
-        state.note_l0_blocked();
-        self.stall_ended.notify_all();
-        let waits = |state: &mut State| !state.is_closed;
-        let waited = self.stall_ended.wait_timeout_while(state, COMPACTION_RETRY_DELAY, waits);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.compactions_due = state.compactions_due.max(1);
-    }
-
-    /// Pauses compactions that can wait, until [`Self::resume_compactions`] was called as often.
-    pub(super) fn pause_compactions(&self) {
-        self.lock().pauses += 1;
-    }
-
-    /// Ends one pause.
-    pub(super) fn resume_compactions(&self) {
-        self.lock().pauses -= 1;
-        self.job_ready.notify_all();
-    }
-
-    /// True if compactions are not paused, or are too urgent for a pause.
-    fn may_compact(&self, state: &State) -> bool {
-        state.pauses == 0 || state.waiting_ingestions > 0 || self.is_slowdown_due()
-    }
-
-    /// Lets no further job start. Running jobs finish.
+    /// Lets no further job start, aborts compactions, and ends all waits.
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
-        self.job_ready.notify_all();
-        self.stall_ended.notify_all();
+        self.update(|_| self.is_closed.store(true, Ordering::Relaxed));
     }
 
-    /// Counts one more sealed memtable.
-    pub(super) fn on_memtable_sealed(&self) {
-        self.sealed.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Updates the statistics with the result of `count`.
-    pub(super) fn update(&self, count: impl FnOnce() -> StallStats) {
-        let order = self.update_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let StallStats { sealed, runs, is_l0_oversized, is_compaction_behind } = count();
-        self.sealed.store(sealed, Ordering::Relaxed);
-        self.runs.store(runs, Ordering::Relaxed);
-        self.is_l0_oversized.store(is_l0_oversized, Ordering::Relaxed);
-        drop(order);
-        // Locked once, so that no waiter is between its check and its wait. A thread may also have
-        // postponed a flush because L0 was full.
-        let mut state = self.lock();
-        state.is_compaction_behind = is_compaction_behind;
-        state.is_l0_blocked = false;
-        if is_l0_oversized {
-            // Writers stall until a compaction has run, so make sure that one is requested.
-            state.compactions_due = state.compactions_due.max(1);
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        lock(&self.state).generation
+    }
+
+    pub(super) fn write_pressure(&self) -> f64 {
+        // One memtable is flushed while the next one fills.
+        let memtables = self.unflushed_bytes() as f64 / self.memtable_bytes as f64;
+        let of_flushes = (memtables - 1.0) / (SEALED_MEMTABLES_MAX - 1) as f64;
+        f64::from_bits(self.pressure.load(Ordering::Relaxed)).max(of_flushes).min(1.0)
+    }
+
+    /// See [`CompactionBacklog::urgency`].
+    pub(super) fn urgency(&self) -> f64 {
+        let is_awaited = self.unpaced.load(Ordering::Relaxed) > 0;
+        if is_awaited { 1.0 } else { lock(&self.state).backlog.urgency }
+    }
+
+    /// Runs compactions at full speed until the guard is dropped.
+    pub(super) fn suspend_pacing(&self) -> UnpacedGuard<'_> {
+        self.unpaced.fetch_add(1, Ordering::Relaxed);
+        UnpacedGuard(&self.unpaced)
+    }
+
+    pub(super) fn stats(&self) -> EngineStats {
+        let state = lock(&self.state);
+        let mut stats = state.stats.clone();
+        if let Some((cause, since)) = state.stall {
+            stats.stalls[cause as usize].1 += runtime::now() - since;
         }
-        drop(state);
-        self.job_ready.notify_all();
-        self.stall_ended.notify_all();
+        stats.running_compactions = state.busy_threads;
+        stats.memtable_bytes = self.unflushed_bytes();
+        stats.write_pressure = self.write_pressure();
+        stats
     }
 
-    /// Stalls a write until another memtable and another L0 run fit, or the engine closes.
-    pub(super) fn wait_until_writable(&self) {
-        self.wait_while(Self::is_write_stalled);
+    /// Waits until a flush is due. Returns false once the engine closes.
+    pub(super) fn next_flush(&self) -> bool {
+        self.wait_while(|state| !state.is_flush_due).is_flush_due = false;
+        !self.is_closed()
     }
 
-    /// Stalls a flush until another L0 run fits, or the engine closes.
-    pub(super) fn wait_until_flushable(&self) {
-        self.wait_while(Self::is_flush_stalled);
+    /// Waits until a compaction may be due, and returns the generation; `None` once the engine
+    /// closes. [`Self::end_compaction`] must follow.
+    pub(super) fn begin_compaction(&self) -> Option<u64> {
+        let mut state = self.wait_while(|state| state.idle_generation == state.generation);
+        state.busy_threads += 1;
+        (!self.is_closed()).then_some(state.generation)
     }
 
-    /// Delays an ingestion until no L0 compaction is due or possible, so that it causes no
-    /// slowdown.
+    /// Ends a compaction, or the search for one in this generation.
+    pub(super) fn end_compaction(&self, generation: u64, is_out_of_space: bool) {
+        self.update(|state| {
+            state.busy_threads -= 1;
+            state.idle_generation = state.idle_generation.max(generation);
+            state.is_out_of_space = is_out_of_space;
+        });
+        if is_out_of_space {
+            // Freed space sends no signal.
+            self.sleep_while(COMPACTION_RETRY_DELAY, |state| state.generation == generation);
+            lock(&self.state).idle_generation = 0;
+        }
+    }
+
+    /// Waits until no compaction is running or possible.
+    pub(super) fn wait_until_idle(&self) {
+        let _unpaced = self.suspend_pacing();
+        drop(self.wait_while(|it| it.busy_threads > 0 || it.idle_generation < it.generation));
+    }
+
+    /// Blocks a writer until another memtable may be sealed.
+    pub(super) fn wait_for_memtable(&self) {
+        drop(self.wait_while(|_| self.are_memtables_full()));
+    }
+
+    /// Blocks a flush until L0 takes another run.
+    pub(super) fn wait_for_l0(&self) {
+        drop(self.wait_while(|state| state.has_l0_runs(L0_RUNS_STOP)));
+    }
+
+    /// Delays an ingestion, which can wait, so that it slows no writer down.
     pub(super) fn wait_for_l0_compaction(&self) {
-        if !self.is_l0_at_trigger() {
-            return;
+        drop(self.wait_while(|state| state.has_l0_runs(L0_RUNS_URGENT)));
+    }
+
+    /// Sleeps, unless the engine closes.
+    pub(super) fn sleep(&self, duration: Duration) {
+        self.sleep_while(duration, |_| true);
+    }
+
+    fn sleep_while(&self, duration: Duration, waits: impl Fn(&State) -> bool) {
+        let waits = |state: &mut State| waits(state) && !self.is_closed();
+        drop(self.changed.wait_timeout_while(lock(&self.state), duration, waits));
+    }
+
+    fn wait_while(&self, waits: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let waits = |state: &mut State| waits(state) && !self.is_closed();
+        self.changed.wait_while(lock(&self.state), waits).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unflushed_bytes(&self) -> u64 {
+        self.sealed_bytes.load(Ordering::Relaxed) + self.active_bytes.load(Ordering::Relaxed)
+    }
+
+    fn are_memtables_full(&self) -> bool {
+        self.sealed_bytes.load(Ordering::Relaxed) / SEALED_MEMTABLES_MAX >= self.memtable_bytes
+    }
+
+    /// Changes the state, derives the rest from it, and wakes all waiters.
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        let of_l0 = state.has_l0_runs(L0_RUNS_SLOWDOWN).then_some(StallCause::L0Runs);
+        let cause = of_l0.or(self.are_memtables_full().then_some(StallCause::Memtables));
+        if let Some((ended, since)) = state.stall.take_if(|(old, _)| Some(*old) != cause) {
+            state.stats.stalls[ended as usize].1 += runtime::now() - since;
         }
-        let mut state = self.lock();
-        state.waiting_ingestions += 1;
-        state.compactions_due = state.compactions_due.max(1);
-        self.job_ready.notify_all();
-        while self.is_l0_at_trigger() && !state.is_l0_blocked && !state.is_closed {
-            state = self.stall_ended.wait(state).unwrap_or_else(PoisonError::into_inner);
+        if let Some(cause) = cause.filter(|_| state.stall.is_none()) {
+            state.stats.stalls[cause as usize].0 += 1;
+            state.stall = Some((cause, runtime::now()));
         }
-        state.waiting_ingestions -= 1;
-    }
-
-    fn wait_while(&self, is_stalled: impl Fn(&Self) -> bool) {
-        if !is_stalled(self) {
-            return;
-        }
-        let mut state = self.lock();
-        while is_stalled(self) && !state.is_closed {
-            state = self.stall_ended.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
-    }
-
-    /// Ends the stall of an oversized L0 that cannot be compacted at the moment, until L0 grows
-    /// again.
-    pub(super) fn release_l0_stall(&self) {
-        let was_oversized = self.is_l0_oversized.swap(false, Ordering::Relaxed);
-        let mut state = self.lock();
-        state.note_l0_blocked();
-        let is_awaited = was_oversized || state.waiting_ingestions > 0;
-        drop(state);
-        if is_awaited {
-            self.job_ready.notify_all();
-            self.stall_ended.notify_all();
-        }
-    }
-
-    /// True if callers should slow down.
-    pub(super) fn is_slowdown_due(&self) -> bool {
-        self.sealed.load(Ordering::Relaxed) >= SEALED_MEMTABLES_SLOWDOWN
-            || self.is_l0_at_slowdown()
-            || self.is_l0_oversized.load(Ordering::Relaxed)
-    }
-
-    /// Returns the rate for writers: the lower, the closer L0 is to a slowdown.
-    pub(super) fn delayed_write_rate(&self) -> Option<NonZeroU64> {
-        let runs = self.runs.load(Ordering::Relaxed).min(L0_RUNS_SLOWDOWN - 1);
-        let step = (runs + DELAYED_WRITE_RATES.len()).checked_sub(L0_RUNS_SLOWDOWN)?;
-        NonZeroU64::new(DELAYED_WRITE_RATES[step])
-    }
-
-    pub(super) fn is_l0_at_slowdown(&self) -> bool {
-        self.runs.load(Ordering::Relaxed) >= L0_RUNS_SLOWDOWN
-    }
-
-    /// True if L0 has enough runs to be compacted next, however small they are.
-    fn is_l0_at_trigger(&self) -> bool {
-        self.runs.load(Ordering::Relaxed) >= L0_TABLES_TRIGGER
-    }
-
-    fn is_write_stalled(&self) -> bool {
-        self.is_flush_stalled() || self.is_l0_oversized.load(Ordering::Relaxed)
-    }
-
-    fn is_flush_stalled(&self) -> bool {
-        self.sealed.load(Ordering::Relaxed) >= SEALED_MEMTABLES_STOP || self.is_l0_at_stop()
-    }
-
-    fn is_l0_full(&self) -> bool {
-        self.is_l0_at_stop() || self.is_l0_oversized.load(Ordering::Relaxed)
-    }
-
-    /// True if L0 must be compacted before another flush.
-    pub(super) fn is_l0_at_stop(&self) -> bool {
-        self.runs.load(Ordering::Relaxed) >= L0_RUNS_STOP
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Every update leaves the state consistent, also when a thread panics later.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.is_stalled.store(cause.is_some(), Ordering::Relaxed);
+        self.pressure.store(state.backlog.pressure.to_bits(), Ordering::Relaxed);
+        self.changed.notify_all();
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Guard of [`Background::suspend_pacing`].
+pub(super) struct UnpacedGuard<'a>(&'a AtomicUsize);
 
-    #[test]
-    fn a_full_l0_is_compacted_before_another_flush() {
-        let background = Background::default();
-        background.request_flush();
-        background.request_compactions(1);
-        background.update(|| StallStats {
-            sealed: 1,
-            runs: L0_RUNS_STOP,
-            is_l0_oversized: false,
-            ..StallStats::default()
-        });
-        assert_eq!(background.next(ThreadRole::Both), Some(BackgroundJob::Compact));
-        background.update(|| StallStats {
-            sealed: 1,
-            runs: 1,
-            is_l0_oversized: false,
-            ..StallStats::default()
-        });
-        assert_eq!(background.next(ThreadRole::Both), Some(BackgroundJob::Flush));
-        background.close();
-        assert_eq!(background.next(ThreadRole::Both), None);
-    }
-
-    #[test]
-    fn a_write_stall_requests_a_compaction() {
-        let background = Background::default();
-        background.update(|| StallStats {
-            sealed: 0,
-            runs: 2,
-            is_l0_oversized: true,
-            ..StallStats::default()
-        });
-        assert_eq!(
-            (background.is_write_stalled(), background.next(ThreadRole::Compact)),
-            (true, Some(BackgroundJob::Compact))
-        );
-        background.release_l0_stall();
-        assert!(!background.is_write_stalled());
-        background.wait_until_writable();
-    }
-
-    /// `DD-disk-full`: an ingestion would otherwise wait forever for a compaction that does not fit
-    /// on the disk.
-    #[test]
-    fn an_ingestion_waits_for_a_compaction_while_one_is_possible() {
-        let background = Background::default();
-        let full = || StallStats { runs: L0_TABLES_TRIGGER, ..StallStats::default() };
-        background.pause_compactions();
-        for ends in [Background::release_l0_stall, Background::delay_compaction, Background::close]
-        {
-            background.update(full);
-            std::thread::scope(|scope| {
-                let waiting = scope.spawn(|| background.wait_for_l0_compaction());
-                assert_eq!(
-                    background.next(ThreadRole::Compact),
-                    Some(BackgroundJob::Compact),
-                    "a snapshot needs it"
-                );
-                assert!(!waiting.is_finished(), "no compaction has run yet");
-                ends(&background);
-            });
-            background.on_compaction_done();
-        }
-    }
-
-    #[test]
-    fn compactions_run_in_parallel_only_when_one_does_not_keep_up() {
-        let background = Background::default();
-        background.request_compactions(3);
-        assert_eq!(background.next(ThreadRole::Compact), Some(BackgroundJob::Compact));
-        assert!(!background.lock().is_compaction_due());
-        background.update(|| StallStats { is_compaction_behind: true, ..StallStats::default() });
-        assert_eq!(background.next(ThreadRole::Compact), Some(BackgroundJob::Compact));
-        background.update(StallStats::default);
-        background.on_compaction_done();
-        assert!(!background.lock().is_compaction_due());
-        background.on_compaction_done();
-        assert_eq!(background.next(ThreadRole::Compact), Some(BackgroundJob::Compact));
-    }
-
-    #[test]
-    fn paused_compactions_run_only_when_a_stall_is_near() {
-        let background = Background::default();
-        background.pause_compactions();
-        background.pause_compactions();
-        background.request_compactions(1);
-        for (runs, is_due) in [(3, false), (L0_RUNS_SLOWDOWN, true)] {
-            background.update(|| StallStats {
-                runs,
-                is_compaction_behind: true,
-                ..StallStats::default()
-            });
-            assert_eq!(background.may_compact(&background.lock()), is_due, "{runs} runs");
-        }
-        background.update(StallStats::default);
-        background.resume_compactions();
-        assert!(!background.may_compact(&background.lock()));
-        background.resume_compactions();
-        assert_eq!(background.next(ThreadRole::Compact), Some(BackgroundJob::Compact));
-    }
-
-    #[test]
-    fn the_write_rate_falls_before_a_slowdown() {
-        let background = Background::default();
-        let mebibytes = [0, 8, 9, 10, 11, L0_RUNS_STOP].map(|runs| {
-            background.update(|| StallStats { runs, ..StallStats::default() });
-            assert_eq!(background.is_slowdown_due(), runs == L0_RUNS_STOP);
-            background.delayed_write_rate().map(|rate| rate.get() >> 20)
-        });
-        assert_eq!(mebibytes, [None, None, Some(24), Some(8), Some(2), Some(2)]);
-    }
-
-    #[test]
-    fn a_slowdown_is_reported_before_writes_stall() {
-        let background = Background::default();
-        for (sealed, runs, is_l0_oversized, slowdown, stalled) in [
-            (0, 0, false, false, false),
-            (SEALED_MEMTABLES_SLOWDOWN, 0, false, true, false),
-            (0, L0_RUNS_SLOWDOWN, false, true, false),
-            (SEALED_MEMTABLES_STOP, 0, false, true, true),
-            (0, L0_RUNS_STOP, false, true, true),
-            (0, 2, true, true, true),
-        ] {
-            background.update(|| StallStats {
-                sealed,
-                runs,
-                is_l0_oversized,
-                is_compaction_behind: false,
-            });
-            assert_eq!(
-                (background.is_slowdown_due(), background.is_write_stalled()),
-                (slowdown, stalled)
-            );
-        }
-        background.close();
-        background.wait_until_writable();
+impl Drop for UnpacedGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,47 +1,98 @@
-//! Atomic ingestion of many pairs: they are written to separate tables, which then join the tree.
+//! Ingestion: pairs are written straight to tables, which then join the tree in one edit.
 //!
-//! Writing the tables takes no lock. Joining takes the memtable lock: the memtable is flushed
-//! first, so that a crash leaves a prefix here too, then the new tables are added under the next
-//! sequence number. Most of the memtable is flushed before the lock is taken, so writers wait for a
-//! few syncs only. Tables and manifests are synced before they are used. An aborted ingestion
-//! leaves files that the next opening removes.
+//! Earlier writes are flushed first, so that a crash leaves a prefix here too. Writers never wait:
+//! what they write meanwhile is newer than the ingestion. Replaced ranges are excised, and tables
+//! within them go to the last level. The legacy format has no bounds, and gets tombstones instead.
 
-use lsm_tree::AnyTree;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use super::snapshot::stored_key;
-use super::{Memtables, Shared, error};
-use crate::sorted_items::CheckedItems;
-use crate::{EngineError, SortedItems};
+use kiva_base::KeyRange;
 
-pub(super) fn ingest(shared: &Shared, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-    let failed = |error| error::of(&shared.path, "ingest into", error);
-    let mut items = CheckedItems::new(items);
-    // The library returns early for an empty ingestion, without sealing the memtable.
-    let Some(first) = items.next()? else { return shared.flush() };
-    let tree = AnyTree::Standard(shared.tree.clone());
-    let mut tables = tree.ingestion().map_err(failed)?;
-    let mut next = Some(first);
-    while let Some(item) = next {
-        shared.used_families.add(item.cf);
-        let key = stored_key(item.cf, &item.key);
-        match item.value {
-            Some(value) => tables.write(key, value),
-            None => tables.write_tombstone(key),
-        }
-        .map_err(failed)?;
-        next = items.next()?;
+use super::cursor::StoredValue;
+use super::error::Result;
+use super::output::RunWriter;
+use super::snapshot::TreeSnapshot;
+use super::span::{KeySpan, stored_key};
+use super::table::Sstable;
+use super::version::{TreeFormat, VersionBuilder};
+use super::{Shared, lock};
+use crate::ingestion::AscendingKeys;
+use crate::stats::WriteJob;
+use crate::{Cf, EngineSnapshot, Ingestion, Order};
+
+pub(super) struct TreeIngestion {
+    output: RunWriter,
+    keys: AscendingKeys,
+    shared: Arc<Shared>,
+}
+
+impl TreeIngestion {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self { output: writer(shared), keys: AscendingKeys::default(), shared: shared.clone() }
     }
-    shared.background.wait_for_l0_compaction();
-    shared.flush()?;
-    shared.background.wait_until_writable();
-    let _compacting = shared.lock_for_compaction();
-    let mut memtables = shared.lock_memtables()?;
-    tables.finish().map_err(|error| shared.fail(failed(error)))?;
-    // The library has sealed and flushed the active memtable.
-    *memtables = Memtables::new(&shared.tree, shared.memtable_bytes);
-    shared.install_super_version(&memtables);
-    drop(memtables);
-    shared.publish_version();
-    shared.background.request_compactions(shared.compaction_threads);
-    Ok(())
+}
+
+impl Ingestion for TreeIngestion {
+    fn add(&mut self, cf: Cf, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let key = self.keys.check(cf, key, value)?;
+        self.output.add(key, &value.map_or(StoredValue::Tombstone, StoredValue::Inline), 0)
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        self.output.finish_table()
+    }
+
+    fn commit(self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<()> {
+        let Self { output, shared, .. } = *self;
+        let mut replaced = Vec::from_iter(replaced.iter().filter(|(_, range)| !range.is_empty()));
+        let mut runs = vec![output.finish()?];
+        if shared.views.current().version.format == TreeFormat::Legacy {
+            runs.insert(0, write_tombstones(&shared, std::mem::take(&mut replaced))?);
+        }
+        shared.background.wait_for_l0_compaction();
+        let flushing = lock(&shared.flush_lock);
+        let (active, first_seqno) = shared.seal(0, runs.len())?;
+        shared.flush_before(active, &flushing)?;
+        shared.background.wait_for_l0();
+
+        let mut versions = lock(&shared.versions);
+        let mut next = VersionBuilder::new(&versions.current);
+        for (cf, range) in replaced {
+            versions.excise(&mut next, &KeySpan::of(*cf, range));
+        }
+        for (run, seqno) in runs.into_iter().zip(first_seqno..) {
+            let legacy = run.iter().filter_map(|table| table.file.legacy.as_ref());
+            legacy.for_each(|table| table.base_seqno.store(seqno, Ordering::Relaxed));
+            versions.add_run(&mut next, run, shared.store.options.small_table_bytes());
+        }
+        // Still under the lock: running compactions would excise the ranges.
+        shared.commit(&mut versions, next, 0).map_err(|error| shared.fail(error))
+    }
+}
+
+fn writer(shared: &Shared) -> RunWriter {
+    RunWriter::new(&shared.store, &shared.views.current().version, WriteJob::Ingestion)
+}
+
+/// Writes a tombstone for each key in the ranges.
+fn write_tombstones(
+    shared: &Shared,
+    mut ranges: Vec<&(Cf, KeyRange)>,
+) -> Result<Vec<Arc<Sstable>>> {
+    ranges.sort_by_key(|(cf, range)| (cf, range.start()));
+    let (snapshot, mut output) = (TreeSnapshot::new(&shared.views), writer(shared));
+    let mut last = Vec::new();
+    for (cf, range) in ranges {
+        let mut existing = snapshot.iter(*cf, range, Order::Forward);
+        while let Some((key, _)) = existing.next_key()? {
+            let key = stored_key(*cf, &key);
+            // Ranges may overlap.
+            if key > last {
+                output.add(&key, &StoredValue::Tombstone, 0)?;
+                last = key;
+            }
+        }
+    }
+    output.finish()
 }

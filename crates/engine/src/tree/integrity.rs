@@ -1,11 +1,7 @@
-//! Integrity check before the library opens a directory.
-//!
-//! The library trusts its files: it reads a manifest without verifying the checksum, aborts on a
-//! directory among its tables, and names no file in its errors. So the names, the marker, the
-//! manifest and the tables are verified first:
+//! The directory of an engine, and its integrity check on opening.
 //!
 //! ```text
-//! KIVA       "kiva engine 2\n": marker of the format, written last; a directory without it is new
+//! KIVA       "kiva engine 4\n": marker of the format, written last; a directory without it is new
 //! lock       empty; locked while an engine, a snapshot or an iterator lives
 //! tree/      the tree: current, v7, tables/12
 //! ```
@@ -13,11 +9,15 @@
 //! The check changes no file, except that it removes the remains of an unfinished creation.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
+use xxhash_rust::xxh3::Xxh3;
+
 use super::error::{damaged, io_error};
-use super::manifest;
+use super::manifest::StoredManifest;
+use super::recovery::CheckedTables;
+use super::version::TreeFormat;
 use crate::EngineError;
 
 /// Marker file of a complete engine.
@@ -30,20 +30,22 @@ pub(super) const TREE_DIR: &str = "tree";
 
 /// Beginning of the marker's content, followed by a number and a line end.
 const FORMAT_PREFIX: &str = "kiva engine ";
-/// Format read and written by this version. Format 1 had a write-ahead log.
-const FORMAT: u32 = 2;
+/// Number of [`TreeFormat::Legacy`]. Format 1 had a write-ahead log.
+const LEGACY_FORMAT: u32 = 2;
+/// Number of [`TreeFormat::Current`], as of its cluster version. No flipped bit turns one into the
+/// other.
+const FORMAT: u32 = 4;
 
-/// State of a data directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum DirectoryState {
-    /// Empty, or an unfinished creation.
-    New,
-    /// Contains an engine.
-    Existing,
+/// Tree that a directory has.
+pub(super) struct ExistingTree {
+    /// Format in the marker, which is upgraded before the manifest.
+    pub(super) format: TreeFormat,
+    pub(super) manifest: StoredManifest,
+    pub(super) tables: CheckedTables,
 }
 
 /// Checks the whole directory. It stays locked while the returned file is alive.
-pub(super) fn check(path: &Path) -> Result<(DirectoryState, File), EngineError> {
+pub(super) fn check(path: &Path) -> Result<(Option<ExistingTree>, File), EngineError> {
     fs::create_dir_all(path).map_err(|e| io_error("make", path, e))?;
     let names = names(path)?;
     let complete = names.iter().any(|name| name == MARKER);
@@ -64,18 +66,18 @@ pub(super) fn check(path: &Path) -> Result<(DirectoryState, File), EngineError> 
     let lock = lock(path)?;
     if !complete {
         remove_incomplete(path)?;
-        return Ok((DirectoryState::New, lock));
+        return Ok((None, lock));
     }
-    check_tree(&path.join(TREE_DIR))?;
-    Ok((DirectoryState::Existing, lock))
+    Ok((Some(check_tree(path)?), lock))
 }
 
-/// Marks a new engine as complete.
-pub(super) fn write_marker(path: &Path) -> Result<(), EngineError> {
+/// Marks a new engine as complete, or an old one as upgraded.
+pub(super) fn write_marker(path: &Path, format: TreeFormat) -> Result<(), EngineError> {
+    let number = if format == TreeFormat::Legacy { LEGACY_FORMAT } else { FORMAT };
     let new = path.join(MARKER_NEW);
     let write = || -> io::Result<()> {
         let mut file = File::create(&new)?;
-        writeln!(file, "{FORMAT_PREFIX}{FORMAT}")?;
+        writeln!(file, "{FORMAT_PREFIX}{number}")?;
         file.sync_all()?;
         fs::rename(&new, path.join(MARKER))?;
         File::open(path)?.sync_all()?;
@@ -117,8 +119,7 @@ pub fn mirror(path: &Path, mirror: &Path) -> Result<File, EngineError> {
     let lock = path.join(LOCK_FILE);
     let lock = try_lock(File::open(&lock).map_err(|error| io_error("open", &lock, error))?, path)?;
     // Checked here too, so that an error names the damaged file instead of its link.
-    check_format(&path.join(MARKER))?;
-    check_tree(&path.join(TREE_DIR))?;
+    check_tree(path)?;
     File::create(mirror.join(LOCK_FILE))
         .and_then(|_| link_all(&path.join(MARKER), &mirror.join(MARKER)))
         .and_then(|()| link_all(&path.join(TREE_DIR), &mirror.join(TREE_DIR)))
@@ -155,14 +156,15 @@ fn remove_incomplete(path: &Path) -> Result<(), EngineError> {
     ignore_missing(&tree, fs::remove_dir_all(&tree))
 }
 
-fn check_format(path: &Path) -> Result<(), EngineError> {
+fn check_format(path: &Path) -> Result<TreeFormat, EngineError> {
     let text = fs::read(path).map_err(|e| io_error("read", path, e))?;
     let format = std::str::from_utf8(&text)
         .ok()
         .and_then(|text| text.strip_prefix(FORMAT_PREFIX)?.strip_suffix('\n'))
         .and_then(|number| number.parse::<u32>().ok());
     match format {
-        Some(FORMAT) => Ok(()),
+        Some(FORMAT) => Ok(TreeFormat::Current),
+        Some(LEGACY_FORMAT) => Ok(TreeFormat::Legacy),
         Some(newer) if newer > FORMAT => Err(EngineError::Foreign {
             path: path.to_owned(),
             reason: format!(
@@ -178,19 +180,20 @@ fn check_format(path: &Path) -> Result<(), EngineError> {
             ),
         }),
         _ => {
-            Err(damaged(path, &format!("it must read \"{FORMAT_PREFIX}{FORMAT}\" and a line end")))
+            Err(damaged(path, &format!("it must read \"{FORMAT_PREFIX}\", 2 or 4, and a line end")))
         }
     }
 }
 
-fn check_tree(path: &Path) -> Result<(), EngineError> {
+fn check_tree(engine: &Path) -> Result<ExistingTree, EngineError> {
+    let (format, path) = (check_format(&engine.join(MARKER))?, &engine.join(TREE_DIR));
     if !path.is_dir() {
         return Err(damaged(path, "the folder is missing"));
     }
     let tables = path.join("tables");
     for name in names(path)? {
         let manifest = name.strip_prefix('v').is_some_and(is_number);
-        // The library writes `current` under a temporary name of this form first.
+        // `current` is written under a temporary name of this form first.
         let unfinished = name.starts_with(".tmp");
         if !(manifest || unfinished || ["current", "tables"].contains(&&name[..])) {
             return Err(EngineError::Foreign {
@@ -199,9 +202,7 @@ fn check_tree(path: &Path) -> Result<(), EngineError> {
             });
         }
     }
-    for table in &manifest::list_tables(path)? {
-        manifest::check_table(table)?;
-    }
+
     if tables.exists() {
         for name in names(&tables)? {
             let path = tables.join(&name);
@@ -213,7 +214,8 @@ fn check_tree(path: &Path) -> Result<(), EngineError> {
             }
         }
     }
-    Ok(())
+    let manifest = StoredManifest::read(path)?;
+    Ok(ExistingTree { format, tables: CheckedTables::new(path, &manifest)?, manifest })
 }
 
 fn is_number(name: &str) -> bool {
@@ -221,7 +223,7 @@ fn is_number(name: &str) -> bool {
 }
 
 /// File names in order. A name that is not UTF-8 is foreign.
-fn names(path: &Path) -> Result<Vec<String>, EngineError> {
+pub(super) fn names(path: &Path) -> Result<Vec<String>, EngineError> {
     let failed = |e| io_error("list", path, e);
     let mut names = Vec::new();
     for entry in fs::read_dir(path).map_err(failed)? {
@@ -238,4 +240,23 @@ fn names(path: &Path) -> Result<Vec<String>, EngineError> {
     }
     names.sort_unstable();
     Ok(names)
+}
+
+/// Verifies the checksum of a whole file.
+pub(super) fn check_whole(path: &Path, checksum: u128) -> Result<(), EngineError> {
+    let failed = |error| io_error("read", path, error);
+    let mut file = File::open(path).map_err(failed)?;
+    let mut hasher = Xxh3::new();
+    let mut block = vec![0; 256 * 1024];
+    loop {
+        match file.read(&mut block).map_err(failed)? {
+            0 => break,
+            read => hasher.update(&block[..read]),
+        }
+    }
+    if hasher.digest128() == checksum {
+        Ok(())
+    } else {
+        Err(damaged(path, "its checksum does not match"))
+    }
 }

@@ -1,104 +1,115 @@
-//! Forward iterator that merges memtables and runs of tables.
+//! Iterator that merges memtables and runs.
 //!
-//! The library has one for both directions. It seeks the end of the range in every table, reads
-//! ahead, and passes every entry through a heap. Most reads want the first pair of a range, or long
-//! stretches of one run, and this iterator does neither of these for them.
+//! Most reads want the first key of a range, or long stretches of one run. So cursors are kept in a
+//! sorted list instead of a heap, and move only when the next key is asked for.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Slice, ValueType};
+use super::cursor::RunCursor;
+use super::error::Result;
+use super::reader::BlockReader;
+use super::run::SortedRun;
+use super::span::KeySpan;
+use super::table::ScanState;
+use crate::Order;
 
-/// Entries from the start of a range on, by key and then newest first. They may pass its end.
-pub(super) type Entries<'a> = Box<dyn Iterator<Item = Result<InternalValue>> + Send + 'a>;
-
-/// Iterator over the pairs that are visible at a sequence number.
+/// Iterator over the newest entry of each key, tombstones included. Unusable after an error.
 pub(super) struct MergingIter {
-    /// Sources that have not been read.
-    unread: Vec<Entries<'static>>,
-    /// Source of the last entry.
-    current: Option<Entries<'static>>,
-    /// Other sources with their next entries, which are below the end. The smallest is last.
-    waiting: Vec<(InternalValue, Entries<'static>)>,
-    end: Bytes,
-    seqno: SeqNo,
-    /// Key of the last visible entry, which hides older ones. No stored key is empty.
-    last_key: Vec<u8>,
+    pub(super) scan: ScanState,
+    /// Cursors with the numbers of their sources. The current one is last.
+    cursors: Vec<(usize, Box<RunCursor>)>,
+    sources: usize,
+    has_started: bool,
+    /// False if no other cursor is at the current key.
+    may_be_tied: bool,
+}
+
+/// Entry of a [`MergingIter`].
+pub(super) struct MergedEntry<'a> {
+    pub(super) cursor: &'a RunCursor,
+    /// Number of sources that were added before its own.
+    pub(super) source: usize,
+    pub(super) reader: &'a mut BlockReader,
 }
 
 impl MergingIter {
-    pub(super) fn new(sources: Vec<Entries<'static>>, end: Bytes, seqno: SeqNo) -> Self {
-        let waiting = Vec::with_capacity(sources.len());
-        Self { unread: sources, current: None, waiting, end, seqno, last_key: Vec::new() }
+    pub(super) fn new(scan: ScanState) -> Self {
+        Self { scan, cursors: Vec::new(), sources: 0, has_started: false, may_be_tied: true }
     }
 
-    /// Returns the next stored key and its value. Must not be called after an error.
+    /// Creates a forward iterator for background work. The newest run comes first.
+    pub(super) fn uncached<'a>(
+        span: &KeySpan,
+        runs: impl IntoIterator<Item = &'a Arc<SortedRun>>,
+    ) -> Result<Self> {
+        let mut all =
+            Self::new(ScanState::new(span.clone(), Order::Forward, BlockReader::uncached()));
+        runs.into_iter().try_for_each(|run| all.add_run(run))?;
+        Ok(all)
+    }
+
+    /// Adds a source that is older than those before; `None` if it is empty.
+    pub(super) fn add(&mut self, cursor: Option<RunCursor>) {
+        if let Some(cursor) = cursor {
+            self.insert((self.sources, Box::new(cursor)));
+        }
+        self.sources += 1;
+    }
+
+    pub(super) fn add_run(&mut self, run: &Arc<SortedRun>) -> Result<()> {
+        RunCursor::of_run(run, None, &mut self.scan).map(|cursor| self.add(cursor))
+    }
+
     #[inline]
-    pub(super) fn next(&mut self) -> Result<Option<(Slice, Slice)>> {
-        while let Some(InternalValue { key, value }) = self.next_entry()? {
-            if key.seqno < self.seqno && *key.user_key != *self.last_key {
-                self.last_key.clear();
-                self.last_key.extend_from_slice(&key.user_key);
-                if !key.is_tombstone() {
-                    return Ok(Some((key.user_key, value)));
-                }
+    pub(super) fn next(&mut self) -> Result<Option<MergedEntry<'_>>> {
+        if std::mem::replace(&mut self.has_started, true) {
+            self.advance()?;
+        }
+        let (current, reader) = (self.cursors.last(), &mut self.scan.reader);
+        Ok(current.map(|(source, cursor)| MergedEntry { cursor, source: *source, reader }))
+    }
+
+    #[inline]
+    fn advance(&mut self) -> Result<()> {
+        if self.may_be_tied {
+            self.skip_older_entries()?;
+        }
+        let Some(((_, current), others)) = self.cursors.split_last_mut() else { return Ok(()) };
+        let has_moved = current.advance(&mut self.scan)?;
+        let is_first = has_moved
+            && others
+                .last()
+                .is_none_or(|(_, next)| compare(current, next, self.scan.order).is_lt());
+        self.may_be_tied = !is_first;
+        if !is_first && let Some(moved) = self.cursors.pop().filter(|_| has_moved) {
+            self.insert(moved);
+        }
+        Ok(())
+    }
+
+    /// Moves the other cursors past the current key.
+    fn skip_older_entries(&mut self) -> Result<()> {
+        while matches!(&self.cursors[..], [.., older, current] if older.1.key() == current.1.key())
+        {
+            let mut older = self.cursors.remove(self.cursors.len() - 2);
+            if older.1.advance(&mut self.scan)? {
+                self.insert(older);
             }
         }
-        Ok(None)
+        Ok(())
     }
 
-    #[inline]
-    fn next_entry(&mut self) -> Result<Option<InternalValue>> {
-        let Some(entry) = self.current.as_mut().and_then(Iterator::next).transpose()? else {
-            return self.switch_source(None);
-        };
-        let is_next = match self.waiting.last() {
-            Some((other, _)) => entry.key < other.key,
-            None => *entry.key.user_key < *self.end,
-        };
-        if is_next { Ok(Some(entry)) } else { self.switch_source(Some(entry)) }
-    }
-
-    /// Continues with the source of the smallest entry. `entry` is the next of the current one.
-    fn switch_source(&mut self, entry: Option<InternalValue>) -> Result<Option<InternalValue>> {
-        if let Some((entry, source)) = entry.zip(self.current.take()) {
-            self.enqueue(entry, source);
-        }
-        while let Some(mut source) = self.unread.pop() {
-            if let Some(first) = source.next().transpose()? {
-                self.enqueue(first, source);
-            }
-        }
-        let (entry, source) = self.waiting.pop().unzip();
-        self.current = source;
-        Ok(entry)
-    }
-
-    fn enqueue(&mut self, entry: InternalValue, source: Entries<'static>) {
-        if *entry.key.user_key < *self.end {
-            let position = self.waiting.partition_point(|(other, _)| other.key > entry.key);
-            self.waiting.insert(position, (entry, source));
-        }
+    fn insert(&mut self, (source, cursor): (usize, Box<RunCursor>)) {
+        let position = self.cursors.partition_point(|(other_source, other)| {
+            compare(&cursor, other, self.scan.order).then(source.cmp(other_source)).is_lt()
+        });
+        self.cursors.insert(position, (source, cursor));
     }
 }
 
-self_cell::self_cell! {
-    /// Entries of a memtable, which they keep alive.
-    struct MemtableEntries {
-        owner: Arc<Memtable>,
-        #[covariant]
-        dependent: Entries,
-    }
-}
-
-/// Returns the entries of a memtable from a key on.
-pub(super) fn memtable_entries(memtable: Arc<Memtable>, start: Slice) -> Entries<'static> {
-    let newest = InternalValue::from_components(start, [], SeqNo::MAX, ValueType::Value).key;
-    let mut entries = MemtableEntries::new(memtable, |memtable| {
-        let found = memtable.items.range(newest..);
-        Box::new(
-            found.map(|it| Ok(InternalValue { key: it.key().clone(), value: it.value().clone() })),
-        )
-    });
-    Box::new(std::iter::from_fn(move || entries.with_dependent_mut(|_, entries| entries.next())))
+#[inline]
+fn compare(one: &RunCursor, other: &RunCursor, order: Order) -> Ordering {
+    let (one, other) = order.orient(one, other);
+    one.key().cmp(other.key())
 }

@@ -1,37 +1,37 @@
-//! Settings of an engine, and the resulting configuration of the library.
+//! Settings of an engine.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use lsm_tree::config::{
-    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry,
-    RestartIntervalPolicy,
-};
-use lsm_tree::{Cache, CompressionType, Config, SequenceNumberCounter};
-
-use super::compaction_filter::FilterAdapterFactory;
 use crate::CompactionFilterFactory;
-use crate::limits::MEMTABLE_BYTES;
+use crate::limits::{BYTES_PER_SYNC, MEMTABLE_BYTES, TABLE_BYTES_TARGET};
+
+/// Function that is called with a verb and a path before the engine changes the disk.
+pub type IoHook = Arc<dyn Fn(&'static str, &Path) -> io::Result<()> + Send + Sync>;
 
 /// Settings of a [`TreeEngine`](super::TreeEngine). They are not stored in the directory.
 #[derive(Clone)]
 pub struct Options {
     /// Size of the block cache.
     pub cache_bytes: u64,
-    /// Memtable size that triggers a flush.
+    /// Memtable size that triggers a flush. An engine has up to four memtables.
     pub memtable_bytes: u64,
-    /// Number of background threads. A single thread flushes first and compacts otherwise. Of
-    /// several, one flushes, one compacts, and the others compact when it does not keep up. Default
-    /// 3.
+    /// Size of tables and blob files. Tables of a small tree have down to a sixteenth.
+    pub table_bytes: u64,
+    /// Number of background threads. One flushes, and the others, at least one, compact. Default 3.
     pub threads: usize,
+    /// Number of files that stay open for reading.
+    pub open_files: usize,
     /// Returns the free bytes on the disk of a directory; `None` means unlimited. Compactions that
     /// need more are delayed.
     pub free_bytes: fn(&Path) -> Option<u64>,
-    /// Bytes after which a compaction syncs its output, so that other syncs on the disk wait for
-    /// less. Default: only complete tables are synced.
-    pub bytes_per_sync: Option<u64>,
+    /// Bytes after which a new file is synced, so that other syncs on the disk wait for less.
+    pub bytes_per_sync: u64,
     /// Filter that removes pairs during compactions.
     pub compaction_filter: Option<Arc<dyn CompactionFilterFactory>>,
+    /// Source of crash points, errors and delays, for tests and benchmarks.
+    pub io_hook: Option<IoHook>,
 }
 
 impl Default for Options {
@@ -39,11 +39,36 @@ impl Default for Options {
         Self {
             cache_bytes: 64 * 1024 * 1024,
             memtable_bytes: MEMTABLE_BYTES,
+            table_bytes: TABLE_BYTES_TARGET,
             threads: 3,
-            free_bytes: super::disk_space::free_bytes,
-            bytes_per_sync: None,
+            open_files: 256,
+            free_bytes: super::os::free_bytes,
+            bytes_per_sync: BYTES_PER_SYNC,
             compaction_filter: None,
+            io_hook: None,
         }
+    }
+}
+
+impl Options {
+    /// Returns the number of threads for a machine. Idle threads cost nothing, and busy ones
+    /// often wait for the disk.
+    pub fn threads_for(cores: usize) -> usize {
+        1 + (cores / 2).max(3)
+    }
+
+    pub(super) fn compaction_threads(&self) -> usize {
+        self.threads.saturating_sub(1).max(1)
+    }
+
+    /// Returns the size of tables in a small tree, where a compaction still rewrites only a part.
+    pub(super) fn table_bytes_min(&self) -> u64 {
+        self.table_bytes / 16
+    }
+
+    /// Returns the size below which a table is not worth a file of its own for long.
+    pub(super) fn small_table_bytes(&self) -> u64 {
+        self.table_bytes / 64
     }
 }
 
@@ -52,40 +77,8 @@ impl std::fmt::Debug for Options {
         f.debug_struct("Options")
             .field("cache_bytes", &self.cache_bytes)
             .field("memtable_bytes", &self.memtable_bytes)
+            .field("table_bytes", &self.table_bytes)
             .field("threads", &self.threads)
-            .field("bytes_per_sync", &self.bytes_per_sync)
-            .field("compaction_filter", &self.compaction_filter.is_some())
-            .finish()
+            .finish_non_exhaustive()
     }
-}
-
-/// Library configuration of the tree in `directory`.
-///
-/// The library would publish every version switch as a readable sequence number, even in the middle
-/// of a batch. So it gets a separate counter for that, which is never read. Visibility is decided
-/// in [`super_version`](super::super_version).
-pub(super) fn config(
-    directory: &Path,
-    cache_bytes: u64,
-    seqno: &SequenceNumberCounter,
-    adapters: FilterAdapterFactory,
-) -> Config {
-    // Lookups of missing keys should cost no read, so L0 with its many tables gets the better
-    // filters.
-    let filters = FilterPolicy::new([
-        FilterPolicyEntry::Bloom(BloomConstructionPolicy::FalsePositiveRate(0.0001)),
-        FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)),
-    ]);
-    // Tables of the upper levels are soon rewritten; most data is below them.
-    let compression = CompressionPolicy::new([
-        CompressionType::None,
-        CompressionType::None,
-        CompressionType::Lz4,
-    ]);
-    Config::new(directory, seqno.clone(), SequenceNumberCounter::default())
-        .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
-        .filter_policy(filters)
-        .data_block_compression_policy(compression)
-        .data_block_restart_interval_policy(RestartIntervalPolicy::new([10, 16]))
-        .with_compaction_filter_factory(Some(Arc::new(adapters)))
 }

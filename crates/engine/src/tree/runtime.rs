@@ -1,77 +1,111 @@
-//! Background threads for flushes and compactions, the only threads of this crate.
+//! Threads and real time: flushes, compactions and their pacing.
 
 use std::io;
 use std::sync::Arc;
-use std::thread::{Builder, JoinHandle};
+use std::thread::{self, Builder, JoinHandle};
+use std::time::Instant;
 
 use super::Shared;
-use super::background::{BackgroundJob, ThreadRole};
+use super::background::Background;
+use super::compaction::CompactionOutcome;
+use crate::limits::{PACING_PAUSE_FACTOR, PACING_PAUSE_MAX, PACING_STEP_BYTES};
 
 /// Background threads of one engine.
+#[derive(Default)]
 pub(super) struct BackgroundThreads(Vec<JoinHandle<()>>);
 
 impl BackgroundThreads {
-    /// Starts `count` threads, at least one. Of several, the first only flushes, so that no
-    /// memtable waits for a compaction.
-    pub(super) fn start(shared: &Arc<Shared>, count: usize) -> io::Result<Self> {
-        let mut threads = Self(Vec::new());
-        for position in 0..count.max(1) {
-            let role = match position {
-                _ if count <= 1 => ThreadRole::Both,
-                0 => ThreadRole::Flush,
-                _ => ThreadRole::Compact,
-            };
-            let own = Arc::clone(shared);
-            let thread = Builder::new()
-                .name(format!("kiva-tree-{position}"))
-                .spawn(move || run(&own, role))
-                .inspect_err(|_| shared.background.close())?;
-            threads.0.push(thread);
+    pub(super) fn start(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
+        self.spawn("kiva-flush", shared, |shared| {
+            while shared.background.next_flush() && shared.flush_sealed().is_ok() {}
+        })?;
+        for _ in 0..shared.store.options.compaction_threads() {
+            self.spawn("kiva-compact", shared, |shared| {
+                while let Some(generation) = shared.background.begin_compaction() {
+                    // An error has poisoned the engine.
+                    let is_full =
+                        matches!(shared.compact_once(), Ok(CompactionOutcome::OutOfSpace));
+                    shared.background.end_compaction(generation, is_full);
+                }
+            })?;
         }
-        let own = Arc::clone(shared);
-        let purge = Builder::new().name("kiva-purge".into()).spawn(move || {
-            let _guard = PoisonOnPanic(&own);
-            own.purge.run();
-        });
-        threads.0.push(purge.inspect_err(|_| shared.background.close())?);
-        Ok(threads)
+        self.spawn("kiva-purge", shared, |shared| shared.purge.run())
     }
 
-    /// Waits for all threads to end. [`close`](super::background::Background::close) makes them
-    /// stop.
+    /// Waits for the threads of an engine that closes.
     pub(super) fn join(&mut self) {
         for thread in self.0.drain(..) {
             // A panic has already poisoned the engine.
             let _ = thread.join();
         }
     }
+
+    fn spawn(&mut self, name: &str, shared: &Arc<Shared>, run: fn(&Shared)) -> io::Result<()> {
+        let shared = shared.clone();
+        self.0.push(Builder::new().name(name.into()).spawn(move || {
+            let _guard = PoisonOnPanic(&shared);
+            run(&shared);
+        })?);
+        Ok(())
+    }
 }
 
-fn run(shared: &Shared, role: ThreadRole) {
-    let _guard = PoisonOnPanic(shared);
-    while let Some(job) = shared.background.next(role) {
-        let done = match job {
-            BackgroundJob::Flush => shared.flush_full_memtable(),
-            BackgroundJob::Compact => {
-                let done = shared.compact_once();
-                shared.background.on_compaction_done();
-                done
+/// Maps each item on a thread of its own. The first one, and any without a thread, use this one.
+pub(super) fn in_parallel<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T + Sync) -> Vec<T> {
+    thread::scope(|scope| {
+        let work = &work;
+        let spawn = |item| Builder::new().spawn_scoped(scope, move || work(item)).ok();
+        let threads = Vec::from_iter([None].into_iter().chain(items.iter().skip(1).map(spawn)));
+        let results = items.iter().zip(threads).map(|(item, thread)| match thread {
+            Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            None => work(item),
+        });
+        results.collect()
+    })
+}
+
+#[expect(clippy::disallowed_methods, reason = "times the threads, which the simulator lacks")]
+pub(super) fn now() -> Instant {
+    Instant::now()
+}
+
+/// Spreads a compaction over time, so that clients meet a steady load instead of bursts.
+///
+/// After each step it pauses for a multiple of the time that the step took: the less, the more
+/// urgent compactions are. That settles at the pace of the writers on any disk, without a setting.
+pub(super) struct CompactionPacer<'a> {
+    background: &'a Background,
+    step_began: Instant,
+    bytes: usize,
+}
+
+impl<'a> CompactionPacer<'a> {
+    pub(super) fn new(background: &'a Background) -> Self {
+        Self { background, step_began: now(), bytes: 0 }
+    }
+
+    /// Counts an entry of this size.
+    pub(super) fn advance(&mut self, bytes: usize) {
+        // A small entry costs more than its bytes.
+        self.bytes += bytes + 256;
+        if self.bytes >= PACING_STEP_BYTES {
+            let factor = PACING_PAUSE_FACTOR * (1.0 - self.background.urgency());
+            if factor > 0.0 {
+                self.background
+                    .sleep((now() - self.step_began).mul_f64(factor).min(PACING_PAUSE_MAX));
             }
-        };
-        // The error has poisoned the engine and closed the job queue.
-        if done.is_err() {
-            break;
+            *self = Self::new(self.background);
         }
     }
 }
 
 /// Poisons the engine when a thread panics.
-struct PoisonOnPanic<'a>(&'a Shared);
+pub(super) struct PoisonOnPanic<'a>(pub(super) &'a Shared);
 
 impl Drop for PoisonOnPanic<'_> {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.poison("a background thread has panicked");
+        if thread::panicking() {
+            self.0.poison("a thread has panicked");
         }
     }
 }

@@ -1,115 +1,130 @@
 //! Snapshots and iterators: views of the tree that are limited to one family.
 
-use std::ops::Bound;
-use std::sync::Arc;
-
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use kiva_base::KeyRange;
+use lsm_tree::SeqNo;
 
-use super::merging_iter::MergingIter;
-use super::super_version::{PairIter, TreeView};
-use super::{Shared, error};
-use crate::{Cf, EngineError, EngineSnapshot, Iter, Order};
-
-/// Stored form of a key: prefixed by the family byte.
-pub(super) fn stored_key(cf: Cf, key: &[u8]) -> Bytes {
-    let mut stored = BytesMut::with_capacity(1 + key.len());
-    stored.put_u8(cf.byte());
-    stored.put_slice(key);
-    stored.freeze()
-}
-
-/// Stored form of a range. Never unbounded, because another family may follow.
-pub(super) fn bounds(cf: Cf, range: &KeyRange) -> (Bytes, Bytes) {
-    let end = if range.end().is_empty() {
-        Bytes::copy_from_slice(&[cf.byte() + 1])
-    } else {
-        stored_key(cf, range.end())
-    };
-    (stored_key(cf, range.start()), end)
-}
+use super::bloom::KeyHash;
+use super::cursor::RunCursor;
+use super::error::Result;
+use super::merging_iter::{MergedEntry, MergingIter};
+use super::reader::BlockReader;
+use super::span::{KeySpan, stored_key};
+use super::super_version::{CurrentView, LocalVersion};
+use super::table::ScanState;
+use crate::limits::KEY_SIZE_MAX;
+use crate::{Cf, EngineSnapshot, Iter, Order};
 
 pub(super) struct TreeSnapshot {
-    view: TreeView,
-    /// Also keeps the directory locked.
-    shared: Arc<Shared>,
+    view: LocalVersion,
+    seqno: SeqNo,
 }
 
 impl TreeSnapshot {
-    pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { view: shared.current.get(), shared: Arc::clone(shared) }
+    pub(super) fn new(current: &CurrentView) -> Self {
+        let (view, seqno) = current.get();
+        Self { view, seqno }
+    }
+
+    /// Creates a snapshot of the tables alone.
+    pub(super) fn of_tables(current: &CurrentView) -> Self {
+        Self { view: current.current(), seqno: 0 }
+    }
+
+    fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<()> {
+        for memtable in &self.view.memtables {
+            if self.seqno > 0 && memtable.may_contain(cf, entries.scan.prefix) {
+                entries.add(RunCursor::of_memtable(memtable, self.seqno, &entries.scan)?);
+            }
+        }
+        self.view.version.levels_of(&[cf.byte()]).runs().try_for_each(|run| entries.add_run(run))
     }
 }
 
 impl EngineSnapshot for TreeSnapshot {
     fn may_contain(&self, cf: Cf) -> bool {
-        self.shared.used_families.has(cf)
+        let start = [cf.byte()];
+        let mut tables =
+            self.view.version.levels_of(&start).runs().flat_map(|it| it.first_from(&start));
+        self.view.memtables.iter().any(|memtable| memtable.has_family(cf))
+            || tables.any(|table| table.span.start[0] <= cf.byte())
     }
 
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
+        if key.len() > KEY_SIZE_MAX {
+            return Ok(None);
+        }
         let key = stored_key(cf, key);
-        self.view.get(&key).map_err(|error| {
-            let here = (Bound::Included(&key[..]), Bound::Included(&key[..]));
-            error::of_read(&self.shared.path, &self.shared.tree, here, error)
-        })
+        let hash = KeyHash::of_key(&key);
+        let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
+        if let Some(found) = memtables.find_map(|memtable| memtable.get(&key, self.seqno)) {
+            return Ok(found);
+        }
+        let mut reader = BlockReader::default();
+        let mut tables = self.view.version.levels_of(&key).runs().flat_map(|it| it.table_of(&key));
+        let found = tables.find_map(|table| table.get(&key, hash, &mut reader).transpose());
+        reader.report(&self.view.store);
+        found.unwrap_or(Ok(None))
     }
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
-        let bounds = bounds(cf, range);
-        let rest = match order {
-            _ if range.is_empty() => Rest::Ended,
-            Order::Forward => Rest::Forward(self.view.forward(&bounds)),
-            Order::Reverse => {
-                let range = (Bound::Included(&bounds.0[..]), Bound::Excluded(&bounds.1[..]));
-                Rest::Reverse(self.view.range(range))
-            }
-        };
-        let (_view, shared) = (self.view.clone(), Arc::clone(&self.shared));
-        Box::new(TreeIter { rest, bounds, _view, shared })
+        let scan = ScanState::new(KeySpan::of(cf, range), order, BlockReader::default());
+        let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened(cf) };
+        let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
+        Box::new(TreeIter { entries: MergingIter::new(scan), state, snapshot })
     }
 }
 
-/// Iterator over stored keys. The library's iterator keeps its tables alive.
 struct TreeIter {
-    rest: Rest,
-    bounds: (Bytes, Bytes),
-    /// Dropped after `rest`, which therefore is not the last owner of a table.
-    _view: TreeView,
-    /// Also keeps the directory locked.
-    shared: Arc<Shared>,
+    entries: MergingIter,
+    state: IterState,
+    /// Dropped after the cursors, which therefore are not the last owners of a table.
+    snapshot: TreeSnapshot,
 }
 
-/// Pairs that an iterator has left.
-enum Rest {
-    Forward(MergingIter),
-    Reverse(PairIter),
+enum IterState {
+    Unopened(Cf),
+    Open,
     Ended,
 }
 
-impl Iter for TreeIter {
-    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
-        let pair = match &mut self.rest {
-            Rest::Forward(rest) => rest.next(),
-            Rest::Reverse(rest) => rest.next_back().transpose(),
-            Rest::Ended => Ok(None),
-        };
-        match pair {
-            Ok(Some((key, value))) => {
-                let mut key = Bytes::from(key);
+impl TreeIter {
+    /// Returns the next key for which `read` has a result.
+    #[inline]
+    fn find<T>(
+        &mut self,
+        read: impl Fn(&mut MergedEntry<'_>) -> Result<Option<T>>,
+    ) -> Result<Option<(Bytes, T)>> {
+        // An error ends the iteration.
+        match std::mem::replace(&mut self.state, IterState::Ended) {
+            IterState::Unopened(cf) => self.snapshot.open_cursors(cf, &mut self.entries)?,
+            IterState::Open => {}
+            IterState::Ended => return Ok(None),
+        }
+        while let Some(mut entry) = self.entries.next()? {
+            if let Some(found) = read(&mut entry)? {
+                let mut key = entry.cursor.shared_key();
                 key.advance(1);
-                Ok(Some((key, value.into())))
-            }
-            Err(error) => {
-                self.rest = Rest::Ended;
-                let (start, end) = &self.bounds;
-                let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-                let Shared { path, tree, .. } = &*self.shared;
-                Err(error::of_read(path, tree, range, error))
-            }
-            Ok(None) => {
-                self.rest = Rest::Ended;
-                Ok(None)
+                self.state = IterState::Open;
+                return Ok(Some((key, found)));
             }
         }
+        Ok(None)
+    }
+}
+
+impl Iter for TreeIter {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>> {
+        self.find(|entry| entry.cursor.read_value(entry.reader))
+    }
+
+    fn next_key(&mut self) -> Result<Option<(Bytes, usize)>> {
+        self.find(|entry| Ok(entry.cursor.stored_value()?.size()))
+    }
+}
+
+impl Drop for TreeIter {
+    fn drop(&mut self) {
+        self.entries.scan.reader.report(&self.snapshot.view.store);
     }
 }

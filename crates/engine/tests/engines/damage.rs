@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
@@ -10,6 +11,8 @@ use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{Cf, Engine, EngineError, Health, Order, WriteBatch};
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use tempfile::TempDir;
+
+use crate::contract::harness::noise;
 
 const KEYS: u32 = 400;
 
@@ -23,27 +26,32 @@ fn random(seed: u64) -> impl FnMut(u64) -> u64 {
 }
 
 fn open(path: &Path) -> Result<TreeEngine, EngineError> {
-    let options = Options { threads: 1, ..Options::default() };
+    let options = Options { threads: 1, table_bytes: 1 << 20, ..Options::default() };
     TreeEngine::open(path, options)
+}
+
+fn value(number: u32) -> String {
+    format!("{number:0>100}").repeat(if number.is_multiple_of(50) { 20 } else { 1 })
 }
 
 fn write(engine: &TreeEngine, numbers: std::ops::Range<u32>) {
     for number in numbers {
         let mut batch = WriteBatch::new();
         for cf in Cf::ALL {
-            batch.put(cf, &number.to_be_bytes(), format!("{number:0>100}").as_bytes());
+            batch.put(cf, &number.to_be_bytes(), value(number).as_bytes());
         }
         engine.write(&batch).expect("writes");
     }
 }
 
-/// A cleanly closed engine: half of its data in a compacted table, the other half in a recently
-/// flushed one.
+/// A cleanly closed engine: half of its data in compacted legacy tables, the other half in recently
+/// flushed tables and blob files.
 fn closed() -> TempDir {
     let directory = TempDir::new().expect("makes a directory");
     let engine = open(directory.path()).expect("opens");
     write(&engine, 0..KEYS / 2);
     engine.compact().expect("compacts");
+    engine.upgrade_format().expect("upgrades");
     write(&engine, KEYS / 2..KEYS);
     engine.flush().expect("flushes");
     drop(engine);
@@ -95,7 +103,7 @@ fn read_all(engine: &TreeEngine) -> Result<(), EngineError> {
         }
         for number in 0..KEYS {
             let value = found.remove(&number.to_be_bytes()[..]);
-            let expected = format!("{number:0>100}");
+            let expected = self::value(number);
             assert_eq!(value.as_deref(), Some(expected.as_bytes()), "{number}");
         }
         assert!(found.is_empty(), "keys that were never written");
@@ -132,7 +140,7 @@ fn a_flipped_byte_is_named_or_does_no_harm() {
     let original = closed();
     let mut random = random(1);
     let mut harmless = Vec::new();
-    for round in 0..25 {
+    for round in 0..54 {
         let directory = copied(&original);
         let files = files(directory.path());
         // One file at a time: with damage in every file only the first would be named.
@@ -154,19 +162,24 @@ fn a_flipped_byte_is_named_or_does_no_harm() {
 
 #[test]
 fn every_byte_of_the_small_files_counts() {
-    let original = closed();
-    let manifest = format!("tree/v{}", manifest(original.path()));
-    for name in ["KIVA", "tree/current", &manifest] {
-        let len = fs::read(original.path().join(name)).expect("reads").len();
-        for at in 0..len {
-            let directory = copied(&original);
+    for upgrades in [false, true] {
+        let directory = TempDir::new().expect("makes a directory");
+        let engine = open(directory.path()).expect("opens");
+        if upgrades {
+            engine.upgrade_format().expect("upgrades");
+        }
+        write(&engine, 0..KEYS);
+        drop(engine);
+        for name in ["KIVA", "tree/current", &format!("tree/v{}", manifest(directory.path()))] {
             let file = directory.path().join(name);
-            let mut bytes = fs::read(&file).expect("reads");
-            bytes[at] ^= 0x01;
-            fs::write(&file, bytes).expect("writes");
-            let what = format!("flip at {at}");
-            let harmless = names_the_file_or_has_all(directory.path(), &file, &what);
-            assert!(!harmless, "{what} of {name} was not detected");
+            let handle = fs::File::options().write(true).open(&file).expect("opens");
+            for (at, byte) in (0..).zip(fs::read(&file).expect("reads")) {
+                handle.write_all_at(&[byte ^ 1], at).expect("writes");
+                let what = format!("flip at {at}");
+                let harmless = names_the_file_or_has_all(directory.path(), &file, &what);
+                assert!(!harmless, "{what} of {name} was not detected");
+                handle.write_all_at(&[byte], at).expect("writes");
+            }
         }
     }
 }
@@ -261,17 +274,17 @@ fn another_format_is_refused_with_a_clear_sentence() {
     let marker = directory.path().join("KIVA");
     for (format, sentence) in [
         (1, "the data has format 1, which had a write-ahead log"),
-        (3, "the data has format 3, and this version reads format 2"),
+        (5, "the data has format 5, and this version reads format 4"),
     ] {
         fs::write(&marker, format!("kiva engine {format}\n")).expect("writes");
-        // Files of that format which format 2 lacks must not hide the message.
+        // Files of that format which ours lacks must not hide the message.
         fs::write(directory.path().join("0.jnl"), "").expect("writes");
         let error = open(directory.path()).expect_err("is another format");
         assert!(matches!(error, EngineError::Foreign { .. }), "{error}");
         assert!(error.to_string().contains(sentence), "{error}");
     }
     fs::remove_file(directory.path().join("0.jnl")).expect("removes");
-    fs::write(&marker, "kiva engine 2\n").expect("writes");
+    fs::write(&marker, "kiva engine 4\n").expect("writes");
     read_all(&open(directory.path()).expect("opens")).expect("reads");
 }
 
@@ -313,11 +326,21 @@ fn unreferenced_tables_and_manifests_are_removed() {
 
 /// Large tables are not verified as a whole before opening.
 #[test]
-fn a_damaged_block_of_a_large_table_is_named_when_it_is_read() {
+fn a_damaged_block_of_a_large_file_is_named_when_it_is_read() {
+    // A legacy table, a table and a blob file.
+    for (upgrades, value_size) in [(false, 64_000), (true, 1_000), (true, 64_000)] {
+        damage_a_large_file(upgrades, value_size);
+    }
+}
+
+fn damage_a_large_file(upgrades: bool, value_size: u32) {
     let directory = TempDir::new().expect("makes a directory");
-    let engine = open(directory.path()).expect("opens");
-    let value = vec![7; 64 * 1024];
-    for number in 0..40_u32 {
+    let engine = TreeEngine::open(directory.path(), Options::default()).expect("opens");
+    if upgrades {
+        engine.upgrade_format().expect("upgrades");
+    }
+    for number in 0..2_000_000 / value_size {
+        let value = noise(number, value_size as usize);
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, &number.to_be_bytes(), &value);
         engine.write(&batch).expect("writes");
@@ -356,7 +379,7 @@ fn a_failure_in_the_background_is_an_error() {
             break error;
         }
     };
-    assert!(error.to_string().contains("flush a table to"), "{error}");
+    assert!(error.to_string().contains("tree/tables"), "{error}");
     assert_eq!(engine.health(), Health::Poisoned);
     let value = engine.snapshot().get(Cf::Default, b"k").expect("reads");
     assert!(value.is_some_and(|value| value == [7; 1024][..]));

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use kiva_base::KeyRange;
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
-use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, SortedItem, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineSnapshot, Op, Order, WriteBatch};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use crate::contract::harness::ingest;
+use crate::contract::harness::{SortedItem, noise, replace};
 
 type Model = BTreeMap<(Cf, Vec<u8>), Vec<u8>>;
 
@@ -26,7 +26,7 @@ enum Step {
     Write(Vec<Change>),
     /// Deletes all keys except every fourth, starting at this position.
     Thin(usize),
-    Ingest(BTreeMap<(Cf, Vec<u8>), Option<Vec<u8>>>),
+    Ingest(BTreeMap<(Cf, Vec<u8>), Option<Vec<u8>>>, Vec<(Cf, KeyRange)>),
     /// Takes a snapshot, which is compared at the end.
     Snapshot,
     Read(Cf, Vec<u8>, Vec<u8>),
@@ -34,6 +34,7 @@ enum Step {
     Compact,
     Reclaim,
     Reopen,
+    Upgrade,
 }
 
 #[derive(Clone, Debug)]
@@ -44,7 +45,7 @@ enum Change {
 }
 
 fn cf() -> impl Strategy<Value = Cf> {
-    prop::sample::select(Cf::ALL.to_vec())
+    prop_oneof![Just(Cf::Write), prop::sample::select(Cf::ALL.to_vec())]
 }
 
 /// Few and short keys, so that histories reuse them often. Half begin with a memcomparable string,
@@ -56,7 +57,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn value() -> impl Strategy<Value = Vec<u8>> {
-    vec(any::<u8>(), 0..20)
+    let long = (any::<u32>(), 900..1200_usize).prop_map(|(seed, size)| noise(seed, size).to_vec());
+    prop_oneof![vec(any::<u8>(), 0..20), long]
 }
 
 fn change() -> impl Strategy<Value = Change> {
@@ -71,16 +73,19 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
+    let range = (key(), key()).prop_map(|(a, b)| range(a.clone().min(b.clone()), a.max(b)));
     prop_oneof![
         8 => vec(change(), 0..8).prop_map(Step::Write),
         2 => (0..4_usize).prop_map(Step::Thin),
-        1 => btree_map((cf(), key()), prop::option::of(value()), 0..12).prop_map(Step::Ingest),
+        2 => (btree_map((cf(), key()), prop::option::of(value()), 0..12), vec((cf(), range), 0..3))
+            .prop_map(|(items, ranges)| Step::Ingest(items, ranges)),
+        1 => Just(Step::Upgrade),
         2 => Just(Step::Snapshot),
         3 => (cf(), key(), key()).prop_map(|(cf, start, end)| Step::Read(cf, start, end)),
         1 => Just(Step::Flush),
         1 => Just(Step::Compact),
         2 => Just(Step::Reclaim),
-        1 => Just(Step::Reopen),
+        2 => Just(Step::Reopen),
     ]
 }
 
@@ -142,7 +147,7 @@ fn compare(
     prop_assert_eq!(&pairs(snapshot, cf, range, Order::Forward), &expected);
     expected.reverse();
     prop_assert_eq!(&pairs(snapshot, cf, range, Order::Reverse), &expected);
-    for (key, value) in expected.iter().take(3) {
+    for (key, value) in &expected {
         let found = snapshot.get(cf, key).expect("reads");
         prop_assert_eq!(found.as_ref(), Some(value));
     }
@@ -155,12 +160,40 @@ fn open(directory: &TempDir) -> TreeEngine {
     let options = Options {
         threads: 1,
         // Small enough that memtables are flushed in the middle of a history.
-        memtable_bytes: 2048,
+        memtable_bytes: 4096,
+        table_bytes: 16 * 1024,
         // Enough for compactions, and little enough that `reclaim_space` looks for space.
         free_bytes: |_| Some(1 << 30),
         ..Options::default()
     };
     TreeEngine::open(directory.path(), options).expect("opens")
+}
+
+/// Reads and writes a directory in the legacy format as older binaries do: with the library's tree.
+fn go_back(directory: &TempDir, model: &mut Model, memory: &MemoryEngine) {
+    use lsm_tree::{AbstractTree, Config, Guard, SequenceNumberCounter};
+    if std::fs::read(directory.path().join("KIVA")).expect("reads") != b"kiva engine 2\n" {
+        return;
+    }
+    let seqno = SequenceNumberCounter::new(1);
+    let config = Config::new(directory.path().join("tree"), seqno.clone(), Default::default());
+    let tree = config.open().expect("opens");
+    seqno.fetch_max(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
+    let pairs = tree.iter(seqno.get(), None).map(|pair| {
+        let (key, value) = pair.into_inner().expect("reads");
+        ((Cf::from_byte(key[0]).expect("a family"), key[1..].to_vec()), value.to_vec())
+    });
+    assert_eq!(Model::from_iter(pairs), *model);
+    // One table over all families, with two versions of each key.
+    let mut batch = WriteBatch::new();
+    for cf in [Cf::ALL, Cf::ALL].concat() {
+        let value = seqno.get().to_be_bytes();
+        tree.insert([cf.byte(), 1], value, seqno.next());
+        batch.put(cf, &[1], &value);
+    }
+    tree.flush_active_memtable(0).expect("flushes");
+    memory.write(&batch).expect("writes");
+    apply(model, &batch);
 }
 
 proptest! {
@@ -194,7 +227,11 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                 memory.write(&batch).expect("writes");
                 apply(&mut model, &batch);
             }
-            Step::Ingest(items) => {
+            Step::Upgrade => tree.upgrade_format().expect("upgrades"),
+            Step::Ingest(items, ranges) => {
+                model.retain(|(cf, key), _| {
+                    !ranges.iter().any(|it| it.0 == *cf && it.1.contains(key))
+                });
                 let items: Vec<_> = items
                     .iter()
                     .map(|((cf, key), value)| SortedItem {
@@ -204,7 +241,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                     })
                     .collect();
                 for engine in [&tree as &dyn Engine, &memory] {
-                    ingest(engine, items.clone());
+                    replace(engine, ranges, items.clone());
                 }
                 for item in items {
                     let key = (item.cf, item.key.to_vec());
@@ -243,6 +280,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
                     }
                 }
                 drop(tree);
+                go_back(&directory, &mut model, &memory);
                 tree = open(&directory);
                 memory = memory.crash(memory.unsynced());
             }

@@ -15,17 +15,17 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{
     Cf, CompactionFilter, CompactionFilterFactory, Engine, EngineError, EngineSnapshot,
-    FilterDecision, Health, Order, SortedItem, WriteBatch,
+    FilterDecision, Health, Order, WriteBatch,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use crate::contract::harness::ingest;
+use crate::contract::harness::{SortedItem, all, ingest, noise, open_tree, replace};
 
 fn open(directory: &TempDir, memtable_bytes: u64, threads: usize) -> TreeEngine {
     let options = Options { memtable_bytes, threads, ..Options::default() };
-    TreeEngine::open(directory.path(), options).expect("opens")
+    open_tree(directory.path(), options)
 }
 
 fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {
@@ -39,31 +39,12 @@ fn put(engine: &dyn Engine, key: &[u8], value: &[u8]) {
 /// Opens an engine in a new directory.
 fn create(options: Options) -> (TempDir, TreeEngine) {
     let directory = TempDir::new().expect("makes a directory");
-    let engine = TreeEngine::open(directory.path(), options).expect("opens");
+    let engine = open_tree(directory.path(), options);
     (directory, engine)
 }
 
 fn item(cf: Cf, key: &[u8], value: impl Into<Bytes>) -> SortedItem {
     SortedItem { cf, key: Bytes::copy_from_slice(key), value: Some(value.into()) }
-}
-
-/// All pairs of all families.
-fn all(snapshot: &dyn EngineSnapshot) -> Vec<(Cf, Bytes, Bytes)> {
-    let mut found = Vec::new();
-    for cf in Cf::ALL {
-        let mut iter = snapshot.iter(cf, &KeyRange::ALL, Order::Forward);
-        while let Some((key, value)) = iter.next().expect("iterates") {
-            found.push((cf, key, value));
-        }
-    }
-    found
-}
-
-/// An incompressible value.
-fn noise(seed: u32, size: usize) -> Bytes {
-    let next = |number: &u32| Some(number.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
-    let numbers = std::iter::successors(Some(seed.wrapping_mul(2_654_435_769)), next);
-    numbers.map(|number| (number >> 24) as u8).take(size).collect()
 }
 
 fn tables(directory: &TempDir) -> usize {
@@ -79,13 +60,14 @@ fn a_compaction_waits_for_disk_space() {
     let options = Options { memtable_bytes: 16 * 1024, free_bytes, ..Options::default() };
     let (directory, engine) = create(options);
     for round in 0..10_u32 {
-        put(&engine, &round.to_be_bytes(), &[7; 1024]);
+        put(&engine, b"key", &noise(round, 1024));
         engine.flush().expect("flushes");
     }
-    assert_eq!(tables(&directory), 10, "each flush has left its table");
+    engine.wait_for_compactions();
+    assert_eq!(tables(&directory), 10 * Cf::ALL.len(), "each flush has left its tables");
     ROOM.store(u64::MAX, Ordering::SeqCst);
     // Polls for as long as it takes.
-    while tables(&directory) >= 10 {
+    while tables(&directory) >= 10 * Cf::ALL.len() {
         std::thread::yield_now();
     }
     put(&engine, b"k", b"v");
@@ -98,7 +80,8 @@ fn fully_deleted_tables_are_dropped_without_a_compaction() {
     let options = Options { free_bytes: |_| Some(0), ..Options::default() };
     let (directory, engine) = create(options);
     for first in [b'a', b'h', b'p'] {
-        let keys = (first..first + 7).map(|key| item(Cf::Default, &[key], vec![key; 100_000]));
+        let keys =
+            (first..first + 7).map(|key| item(Cf::Default, &[key], noise(key.into(), 100_000)));
         ingest(&engine, keys);
     }
     let range = |start: &str, end: &str| KeyRange::new(start.to_owned(), end.to_owned()).unwrap();
@@ -216,7 +199,7 @@ fn a_small_disk_is_filled_and_emptied() {
         compaction_filter: Some(Arc::new(small_disk::Watch)),
         ..Options::default()
     };
-    let engine = TreeEngine::open(small_disk::directory(), options()).expect("opens");
+    let engine = open_tree(small_disk::directory(), options());
     // The odd factor spreads the keys and keeps them distinct.
     let key = |number: u32| number.wrapping_mul(2_654_435_769).to_be_bytes();
     let mut count = 0;
@@ -326,7 +309,7 @@ fn old_tables_and_manifests_are_removed_once_unread() {
     for round in 0..4_u8 {
         put(&engine, b"k", &[round]);
         engine.compact().expect("compacts");
-        assert_eq!(tables(&directory), 1);
+        assert_eq!(tables(&directory), Cf::ALL.len());
         let names = fs::read_dir(directory.path().join("tree")).expect("lists");
         let manifests = names
             .filter(|entry| {
@@ -339,23 +322,25 @@ fn old_tables_and_manifests_are_removed_once_unread() {
     let snapshot = engine.snapshot();
     put(&engine, b"k", b"new");
     engine.compact().expect("compacts");
-    assert!(tables(&directory) > 1);
+    assert!(tables(&directory) > Cf::ALL.len());
     assert_eq!(&snapshot.get(Cf::Lock, b"k").expect("reads").expect("is there")[..], [3]);
     drop(snapshot);
     put(&engine, b"k", b"newer");
     engine.compact().expect("compacts");
-    assert_eq!(tables(&directory), 1);
+    assert_eq!(tables(&directory), Cf::ALL.len());
 }
 
-/// The manifest counts runs in one byte, which many flushes must not overflow.
+/// The legacy manifest counts runs in one byte, which many flushes must not overflow.
 #[test]
 fn hundreds_of_small_flushes_and_restarts_do_not_accumulate_tables() {
     let directory = TempDir::new().expect("makes a directory");
     let mut engine = open(&directory, u64::MAX, 1);
     for number in 0..300_u32 {
         // The keys overlap, so that no two flushes fit into one run.
-        put(&engine, b"first", &number.to_be_bytes());
-        put(&engine, b"last", &number.to_be_bytes());
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Write, b"first", &number.to_be_bytes());
+        batch.put(Cf::Write, b"last", &number.to_be_bytes());
+        engine.write(&batch).expect("writes");
         if number % 10 == 0 {
             drop(engine);
             engine = open(&directory, u64::MAX, 1);
@@ -363,6 +348,7 @@ fn hundreds_of_small_flushes_and_restarts_do_not_accumulate_tables() {
             engine.flush().expect("flushes");
         }
     }
+    engine.wait_for_compactions();
     assert!(tables(&directory) < 60, "{} tables", tables(&directory));
     for key in [&b"first"[..], b"last"] {
         let value = engine.snapshot().get(Cf::Write, key).expect("reads");
@@ -417,13 +403,74 @@ fn a_slowdown_is_reported_while_compactions_are_behind_and_ends() {
     assert_eq!(engine.health(), Health::Good);
 }
 
+/// Opens an engine whose compaction of the keys 0 to 9 waits at its first pair.
+fn with_blocked_compaction() -> (TempDir, TreeEngine, Arc<Gate>) {
+    let gate = Arc::new(Gate::default());
+    let (directory, engine) =
+        create(Options { compaction_filter: Some(gate.clone()), ..Options::default() });
+    for round in 0..4 {
+        ingest(&engine, (0..10).map(|key| item(Cf::Default, &[key], vec![round])));
+    }
+    while !gate.reached.load(Ordering::Acquire) {
+        std::thread::yield_now();
+    }
+    (directory, engine, gate)
+}
+
+#[test]
+fn a_running_compaction_does_not_bring_an_excised_range_back() {
+    let (directory, engine, gate) = with_blocked_compaction();
+    // Large enough for the last level, into which the compaction writes.
+    let large = item(Cf::Default, &[5], noise(5, 2 << 20));
+    replace(&engine, &[(Cf::Default, KeyRange::new(vec![2], vec![8]).unwrap())], [large]);
+    let before = all(&*engine.snapshot());
+    gate.open.store(true, Ordering::Release);
+    engine.wait_for_compactions();
+    assert_eq!((before.len(), engine.stats().l0_runs, engine.health()), (5, 0, Health::Good));
+    drop(engine);
+    assert!(all(&*open(&directory, 1024, 1).snapshot()) == before);
+}
+
+#[test]
+fn a_close_during_a_compaction_loses_nothing() {
+    let (directory, engine, gate) = with_blocked_compaction();
+    put(&engine, b"k", b"v");
+    let before = all(&*engine.snapshot());
+    gate.open.store(true, Ordering::Release);
+    drop(engine);
+    assert_eq!(all(&*open(&directory, 1024, 1).snapshot()), before);
+}
+
+#[test]
+fn a_filter_removes_separated_values_by_their_headers() {
+    struct Expiry;
+    impl CompactionFilterFactory for Expiry {
+        fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {
+            Box::new(
+                |_: Cf, _: &[u8], value: &Bytes| {
+                    if value == "old" { FilterDecision::Remove } else { FilterDecision::Keep }
+                },
+            )
+        }
+
+        fn header_len(&self, _: Cf) -> Option<usize> {
+            Some(3)
+        }
+    }
+    let (_directory, engine) =
+        create(Options { compaction_filter: Some(Arc::new(Expiry)), ..Options::default() });
+    ingest(&engine, [b"new", b"old"].map(|it| item(Cf::Default, it, it.repeat(100_000))));
+    engine.compact().expect("compacts");
+    assert!(
+        all(&*engine.snapshot()) == [(Cf::Default, "new".into(), b"new".repeat(100_000).into())]
+    );
+}
+
 /// Snapshots that fill an empty store arrive one after the other and can wait. Writes cannot.
 #[test]
 fn ingestions_never_cause_a_slowdown() {
     let directory = TempDir::new().expect("makes a directory");
     let engine = open(&directory, 1024 * 1024, 2);
-    // Paused compactions still run when an ingestion waits for them.
-    let _held = engine.pause_compactions();
     for number in 0..L0_RUNS_STOP as u32 {
         put(&engine, b"written", &number.to_be_bytes());
         let items = [b"a", b"z"].map(|key| item(Cf::Default, key, noise(number, 100)));

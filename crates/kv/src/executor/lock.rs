@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
+use kiva_base::Timestamp;
 use kiva_base::error::KeyError;
 use kiva_txn::{Outcome, PessimisticLock};
 
-use super::{Executor, LatchedView, decide};
+use super::{Executor, LatchedView};
 use crate::admission::AdmissionClass;
 use crate::command::{Command, CommandContext, WriteCommand};
 use crate::error::Error;
@@ -31,7 +32,7 @@ impl Executor {
     async fn execute_lock(
         &self,
         ctx: &CommandContext,
-        command: PessimisticLock,
+        mut command: PessimisticLock,
         timeout: Duration,
     ) -> Result<<PessimisticLock as Command>::Reply, Error> {
         let until = self.shared.wait_deadline(ctx, timeout);
@@ -41,8 +42,12 @@ impl Executor {
             let admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
             let latched = self.shared.latch_and_view(ctx, &command, &mut timer).await?;
             let LatchedView { replica, view, latches } = latched;
-            let Outcome { batch, reply } =
-                decide(&command, self.shared.region_view(&view, &ctx.rules))?;
+            let (batch, reply);
+            (command, Outcome { batch, reply }) =
+                match self.try_decide(ctx, &command, &view, Timestamp::ZERO) {
+                    Some(outcome) => (command, outcome?),
+                    None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?,
+                };
             PessimisticLock::visit_locks(&reply, &mut |lock| {
                 self.shared.concurrency.on_lock_met(lock)
             });

@@ -11,7 +11,7 @@ use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut};
 use kiva_base::error::DEADLINE_EXCEEDED;
 use kiva_base::{Clock, KeyRange, RegionError, RegionId, Timestamp};
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 use kiva_kv::{ApiVersion, CommandContext, Error};
 use kiva_raftlog::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY};
 use kiva_txn::{Commit, CommitMode, MutationOp, Prewrite, ScanLock};
@@ -38,8 +38,8 @@ impl Engine for StallableEngine {
         self.engine.flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        self.engine.ingest(items)
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        self.engine.begin_ingestion()
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
@@ -253,4 +253,25 @@ fn a_nearly_full_store_accepts_only_commands_that_free_space() {
     store.disk.set_capacity(1024 * 1024 * 1024);
     store.log.refresh_disk_space().expect("memory");
     put("new").expect("memory is available again");
+}
+
+#[test]
+fn flow_control_delays_writes_and_refuses_those_that_would_wait_too_long() {
+    let store = Store::new();
+    store.engine.set_write_pressure(1.0);
+    store.clock.advance(Duration::from_secs(1));
+    let write =
+        |letter: &str| Box::pin(store.executor.write(&store.ctx, put(&letter.repeat(2 << 20))));
+    block_on(write("a")).expect("the first one owes nothing");
+    let mut delayed = write("b");
+    assert!(delayed.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(store.executor.stats().proposed, 1);
+    let refusal = block_on(write("c")).expect_err("it would wait for both").to_string();
+    assert!(refusal.contains("flow control"), "{refusal}");
+
+    store.engine.set_write_pressure(0.0);
+    store.clock.advance(Duration::from_secs(1));
+    block_on(delayed).expect("its time has come");
+    assert!(store.get("k").is_some_and(|value| value.starts_with('b')));
+    assert_eq!(store.executor.stats().write_limit, None);
 }

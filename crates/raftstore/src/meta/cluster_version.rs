@@ -40,7 +40,8 @@ pub fn raise_cluster_version(
     let view = engine.snapshot();
     let known = load_cluster_version(&*view)?;
     if version <= known {
-        return Ok(known);
+        // A crash may have come between the two.
+        return upgrade_engine(engine, known);
     }
     let mut batch = WriteBatch::new();
     batch.put(Cf::Local, VERSION_KEY, &[&[FORMAT][..], &version.0.to_be_bytes()].concat());
@@ -51,6 +52,16 @@ pub fn raise_cluster_version(
     }
     engine.write(&batch)?;
     engine.flush()?;
+    upgrade_engine(engine, version)
+}
+
+fn upgrade_engine(
+    engine: &dyn Engine,
+    version: ClusterVersion,
+) -> Result<ClusterVersion, MetaError> {
+    if version.allows(Feature::ValueSeparation) {
+        engine.upgrade_format()?;
+    }
     Ok(version)
 }
 

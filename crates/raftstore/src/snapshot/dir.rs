@@ -14,10 +14,10 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use kiva_base::{Moment, RegionId};
-use kiva_engine::EngineError;
+use kiva_engine::{Engine, EngineError, Ingestion};
 use kiva_raft::{EntryId, Index, Term};
 use kiva_raftlog::disk::{Disk, DiskFile, FileName, OpenMode};
 
@@ -33,6 +33,8 @@ const PARTIAL: &str = ".receiving";
 #[derive(Clone)]
 pub struct SnapshotDir {
     pub(super) shared: Arc<Shared>,
+    /// Engine in which snapshots from this size on are staged.
+    pub(super) staging: Option<(Weak<dyn Engine>, u64)>,
 }
 
 /// State shared by all handles.
@@ -70,6 +72,8 @@ pub(super) struct SnapshotFile {
     is_checked: AtomicBool,
     /// True if the file is damaged: it gets no new users.
     is_damaged: AtomicBool,
+    /// The pairs of a staged snapshot, which has no file.
+    staged: Mutex<Option<Box<dyn Ingestion>>>,
 }
 
 /// Result of claiming a region for receiving a snapshot.
@@ -93,7 +97,7 @@ pub struct SnapshotInfo {
     pub is_held: bool,
 }
 
-/// Complete, durable snapshot. Its file is not removed while this or a clone exists.
+/// Complete snapshot. Its file is not removed while this or a clone exists.
 #[derive(Clone)]
 pub struct ReceivedSnapshot {
     dir: SnapshotDir,
@@ -119,7 +123,14 @@ impl SnapshotDir {
         }
         disk.sync_directory()?;
         let state = State { complete, receiving: BTreeMap::new() };
-        Ok(Self { shared: Arc::new(Shared { disk, state: Mutex::new(state) }) })
+        Ok(Self { shared: Arc::new(Shared { disk, state: Mutex::new(state) }), staging: None })
+    }
+
+    /// Writes snapshots of at least `bytes_min` straight to tables of the engine, instead of to a
+    /// file first. They are not listed, and last only as long as their handle.
+    #[must_use]
+    pub fn with_staging(self, engine: &Arc<dyn Engine>, bytes_min: u64) -> Self {
+        Self { staging: Some((Arc::downgrade(engine), bytes_min)), ..self }
     }
 
     /// Lists complete snapshots by region, oldest first.
@@ -200,17 +211,21 @@ impl SnapshotDir {
         self.lock().receiving.remove(&id.region);
     }
 
-    /// Adds a file that is durable under its final name.
+    /// Adds a file that is durable under its final name, or wraps staged pairs.
     pub(super) fn add(
         &self,
         meta: SnapshotMeta,
         totals: SnapshotTotals,
+        staged: Option<Box<dyn Ingestion>>,
         now: Moment,
     ) -> ReceivedSnapshot {
         let id = meta.id;
         let entry = DirEntry::new(meta, totals, now, true);
         let file = entry.file.clone();
-        self.lock().complete.insert(id, entry);
+        if staged.is_none() {
+            self.lock().complete.insert(id, entry);
+        }
+        *file.staged.lock().unwrap_or_else(PoisonError::into_inner) = staged;
         ReceivedSnapshot { dir: self.clone(), file }
     }
 
@@ -227,6 +242,7 @@ impl DirEntry {
             is_retired: AtomicBool::new(false),
             is_checked: AtomicBool::new(is_checked),
             is_damaged: AtomicBool::new(false),
+            staged: Mutex::default(),
         };
         Self { file: Arc::new(file), since }
     }
@@ -259,7 +275,7 @@ impl ReceivedSnapshot {
         self.file.totals
     }
 
-    /// Returns an iterator over all pairs. It keeps the file in use.
+    /// Returns an iterator over all pairs of the file, which it keeps in use.
     pub fn pairs(&self) -> Result<SnapshotPairs, EngineError> {
         let name = complete_name(self.id());
         let opened = self.dir.shared.disk.open(&name, OpenMode::Existing);
@@ -268,6 +284,11 @@ impl ReceivedSnapshot {
             EngineError::Io { action: "open", path: PathBuf::from(name.as_str()), source }
         })?;
         Ok(SnapshotPairs::new(file, name, self.file.clone()))
+    }
+
+    /// Takes the pairs of a staged snapshot, which can be installed once.
+    pub(super) fn take_staged(&self) -> Option<Box<dyn Ingestion>> {
+        self.file.staged.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn verify_once(&self) -> bool {

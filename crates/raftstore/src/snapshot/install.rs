@@ -1,35 +1,23 @@
 //! [`install`] and [`clear`]: atomic replacement and deletion of a region's data.
 //!
-//! Both produce one sorted stream on the fly:
-//!
-//! ```text
-//! existing keys              a  b     d     f     in the ranges to be cleared
-//! pairs of the snapshot         b  c  d
-//! stream                    -a  b  c  d    -f     then the records of the local family
-//! ```
-//!
-//! A small stream is written as one batch, a large one is ingested. Either is atomic over all
-//! column families, including the region's own record, for readers and after a crash.
+//! A small change is one batch: deletes of the existing keys, the pairs of the snapshot, and the
+//! records of the local family. A large one is an ingestion, which replaces whole ranges. Either is
+//! atomic over all column families, including the region's own record, for readers and after a
+//! crash.
 //!
 //! The caller must keep out other writers: the ranges belong to the loop that applies the region.
 
 use std::collections::BTreeMap;
-use std::iter::Peekable;
-use std::sync::Arc;
-use std::vec;
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
-use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Iter, Op, Order, SortedItem, SortedItems, WriteBatch,
-};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Op, Order, WriteBatch};
 
 use super::REPLICATED_CFS;
 use super::dir::ReceivedSnapshot;
-use super::reader::SnapshotPairs;
 use crate::limits::SNAPSHOT_BATCH_MAX;
 
-/// Method by which a stream was written.
+/// Method by which a change was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use = "a batch is durable with the next flush only"]
 pub enum WriteMethod {
@@ -60,14 +48,7 @@ pub fn install(
 ) -> Result<WriteMethod, EngineError> {
     let local = records(&local);
     let ranges: Vec<_> = clear.iter().chain([&snapshot.meta().range]).cloned().collect();
-    let view = engine.snapshot();
-    let stream = || InstallStream::new(&view, &ranges, Some(snapshot.pairs()?), &local);
-    let wrote = if snapshot.totals().bytes >= SNAPSHOT_BATCH_MAX as u64 {
-        engine.ingest(&mut stream()?)?;
-        WriteMethod::Ingestion
-    } else {
-        write(engine, stream)?
-    };
+    let wrote = write(engine, &ranges, Some(snapshot), &local)?;
     snapshot.retire();
     Ok(wrote)
 }
@@ -82,9 +63,7 @@ pub fn clear(
     ranges: &[KeyRange],
     local: WriteBatch,
 ) -> Result<WriteMethod, EngineError> {
-    let local = records(&local);
-    let view = engine.snapshot();
-    write(engine, || InstallStream::new(&view, ranges, None, &local))
+    write(engine, ranges, None, &records(&local))
 }
 
 /// Returns the new value of each local record, `None` for a delete.
@@ -124,128 +103,69 @@ pub fn subtract(range: &KeyRange, others: &[KeyRange]) -> Vec<KeyRange> {
     parts
 }
 
-/// Writes a small stream as one batch, and ingests a large one. `stream` is called again if the
-/// first turns out to be too large for a batch.
-fn write<'a>(
+/// Replaces the ranges by a batch if that is small, and else by an ingestion.
+fn write(
     engine: &dyn Engine,
-    stream: impl Fn() -> Result<InstallStream<'a>, EngineError>,
+    ranges: &[KeyRange],
+    snapshot: Option<&ReceivedSnapshot>,
+    local: &BTreeMap<Bytes, Option<Bytes>>,
 ) -> Result<WriteMethod, EngineError> {
-    let mut batch = WriteBatch::new();
-    let mut items = stream()?;
-    while let Some(item) = items.next()? {
-        match &item.value {
-            Some(value) => batch.put(item.cf, &item.key, value),
-            None => batch.delete(item.cf, &item.key),
-        }
-        if batch.size() > SNAPSHOT_BATCH_MAX {
-            drop((batch, items));
-            engine.ingest(&mut stream()?)?;
-            return Ok(WriteMethod::Ingestion);
-        }
-    }
-    engine.write(&batch)?;
-    Ok(WriteMethod::Batch)
-}
-
-/// Sorted stream for an ingestion: deletes of existing keys, pairs of a snapshot, and local
-/// records.
-struct InstallStream<'a> {
-    existing: ExistingKeys,
-    /// Next existing key.
-    old: Option<(Cf, Bytes)>,
-    pairs: Option<SnapshotPairs>,
-    /// Next pair of the snapshot.
-    new: Option<(Cf, Bytes, Bytes)>,
-    local: Box<dyn Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + 'a>,
-}
-
-impl<'a> InstallStream<'a> {
-    fn new(
-        view: &Arc<dyn EngineSnapshot>,
-        ranges: &[KeyRange],
-        pairs: Option<SnapshotPairs>,
-        local: &'a BTreeMap<Bytes, Option<Bytes>>,
-    ) -> Result<Self, EngineError> {
-        let mut merged = Self {
-            existing: ExistingKeys::new(view.clone(), merge_ranges(ranges)),
-            old: None,
-            pairs,
-            new: None,
-            local: Box::new(local.iter()),
-        };
-        merged.old = merged.existing.next()?;
-        merged.advance()?;
-        Ok(merged)
-    }
-
-    fn advance(&mut self) -> Result<(), EngineError> {
-        self.new = match &mut self.pairs {
-            Some(pairs) => pairs.next_pair()?,
-            None => None,
-        };
-        Ok(())
-    }
-}
-
-impl SortedItems for InstallStream<'_> {
-    fn next(&mut self) -> Result<Option<SortedItem>, EngineError> {
-        let old = self.old.as_ref().map(|(cf, key)| (*cf, key));
-        let new = self.new.as_ref().map(|(cf, key, _)| (*cf, key));
-        let (takes_old, takes_new) = match (old, new) {
-            (None, None) => {
-                let local = self.local.next();
-                return Ok(local.map(|(key, value)| SortedItem {
-                    cf: Cf::Local,
-                    key: key.clone(),
-                    value: value.clone(),
-                }));
+    let in_all_families = |range: KeyRange| REPLICATED_CFS.map(|cf| (cf, range.clone()));
+    let replaced = Vec::from_iter(merge_ranges(ranges).into_iter().flat_map(in_all_families));
+    let staged = snapshot.and_then(ReceivedSnapshot::take_staged);
+    let file = snapshot.filter(|_| staged.is_none());
+    let new_bytes = snapshot.map_or(0, |snapshot| snapshot.totals().bytes as usize);
+    if staged.is_none()
+        && let Some(budget) = SNAPSHOT_BATCH_MAX.checked_sub(new_bytes)
+        && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)?
+    {
+        add_all(file, local, |cf, key, value| {
+            match value {
+                Some(value) => batch.put(cf, key, value),
+                None => batch.delete(cf, key),
             }
-            (Some(_), None) => (true, false),
-            (None, Some(_)) => (false, true),
-            // For a key in both, only the new value counts.
-            (Some(old), Some(new)) => (old <= new, new <= old),
-        };
-        let mut item = None;
-        if takes_old {
-            item = self.old.take().map(|(cf, key)| SortedItem { cf, key, value: None });
-            self.old = self.existing.next()?;
-        }
-        if takes_new {
-            let new = self.new.take();
-            item = new.map(|(cf, key, value)| SortedItem { cf, key, value: Some(value) });
-            self.advance()?;
-        }
-        Ok(item)
+            Ok(())
+        })?;
+        return engine.write(&batch).map(|()| WriteMethod::Batch);
     }
+    let mut ingestion = staged.unwrap_or_else(|| engine.begin_ingestion());
+    add_all(file, local, |cf, key, value| ingestion.add(cf, key, value))?;
+    ingestion.commit(&replaced).map(|()| WriteMethod::Ingestion)
 }
 
-/// Iterator over the existing keys in some ranges, by column family and key.
-struct ExistingKeys {
-    view: Arc<dyn EngineSnapshot>,
-    places: Peekable<vec::IntoIter<(Cf, KeyRange)>>,
-    iter: Option<Box<dyn Iter>>,
-}
-
-impl ExistingKeys {
-    /// Creates the iterator. The ranges are sorted and do not overlap.
-    fn new(view: Arc<dyn EngineSnapshot>, ranges: Vec<KeyRange>) -> Self {
-        let in_family = |cf| ranges.iter().map(move |range| (cf, range.clone()));
-        let places: Vec<_> = REPLICATED_CFS.into_iter().flat_map(in_family).collect();
-        Self { view, places: places.into_iter().peekable(), iter: None }
-    }
-
-    fn next(&mut self) -> Result<Option<(Cf, Bytes)>, EngineError> {
-        while let Some((cf, range)) = self.places.peek() {
-            let view = &self.view;
-            let keys = self.iter.get_or_insert_with(|| view.iter(*cf, range, Order::Forward));
-            if let Some((key, _)) = keys.next()? {
-                return Ok(Some((*cf, key)));
+/// Returns deletes of all keys in the ranges; `None` if they and the values that they would leave
+/// to compactions exceed `budget` bytes.
+fn delete_existing(
+    view: &dyn EngineSnapshot,
+    ranges: &[(Cf, KeyRange)],
+    budget: usize,
+) -> Result<Option<WriteBatch>, EngineError> {
+    let (mut batch, mut value_bytes) = (WriteBatch::new(), 0);
+    for (cf, range) in ranges {
+        let mut keys = view.iter(*cf, range, Order::Forward);
+        while let Some((key, value_len)) = keys.next_key()? {
+            batch.delete(*cf, &key);
+            value_bytes += value_len;
+            if batch.size() + value_bytes > budget {
+                return Ok(None);
             }
-            self.iter = None;
-            self.places.next();
         }
-        Ok(None)
     }
+    Ok(Some(batch))
+}
+
+/// Passes the pairs of a snapshot's file to `add`, and then the local records.
+fn add_all(
+    file: Option<&ReceivedSnapshot>,
+    local: &BTreeMap<Bytes, Option<Bytes>>,
+    mut add: impl FnMut(Cf, &[u8], Option<&[u8]>) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
+    if let Some(mut pairs) = file.map(ReceivedSnapshot::pairs).transpose()? {
+        while let Some((cf, key, value)) = pairs.next_pair()? {
+            add(cf, &key, Some(&value))?;
+        }
+    }
+    local.iter().try_for_each(|(key, value)| add(Cf::Local, key, value.as_deref()))
 }
 
 /// Sorts ranges, merges overlapping ones and drops empty ones.

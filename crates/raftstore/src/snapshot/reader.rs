@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use kiva_base::KeyRange;
 use kiva_base::codec::{DecodeError, decode_varint};
 use kiva_engine::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use kiva_engine::{Cf, EngineError};
@@ -25,10 +26,7 @@ pub struct SnapshotPairs {
     /// Offset of the next chunk.
     offset: u64,
     count: ChunkTotals,
-    /// Bytes read but not returned yet.
-    buffer: Bytes,
-    pairs: u64,
-    last: Option<(Cf, Bytes)>,
+    decoder: PayloadDecoder,
     is_at_end: bool,
 }
 
@@ -44,9 +42,7 @@ impl SnapshotPairs {
             snapshot,
             offset: 0,
             count: ChunkTotals::default(),
-            buffer: Bytes::new(),
-            pairs: 0,
-            last: None,
+            decoder: PayloadDecoder::default(),
             is_at_end: false,
         }
     }
@@ -62,9 +58,8 @@ impl SnapshotPairs {
 
     fn advance(&mut self) -> Result<Option<(Cf, Bytes, Bytes)>, EngineError> {
         loop {
-            if let Some(pair) = self.take_pair()? {
-                self.check(&pair)?;
-                self.pairs += 1;
+            let pair = self.decoder.next_pair(&self.snapshot.meta.range);
+            if let Some(pair) = pair.map_err(|reason| self.damaged(reason))? {
                 return Ok(Some(pair));
             }
             if self.is_at_end {
@@ -72,29 +67,6 @@ impl SnapshotPairs {
             }
             self.read_chunk()?;
         }
-    }
-
-    /// Takes the first pair from the buffer; `None` if it is incomplete.
-    fn take_pair(&mut self) -> Result<Option<(Cf, Bytes, Bytes)>, EngineError> {
-        let Some(layout) = layout(&self.buffer).map_err(|what| self.damaged(what))? else {
-            return Ok(None);
-        };
-        let mut pair = self.buffer.split_to(layout.size);
-        let value = pair.split_off(layout.size - layout.value_size);
-        let key = pair.slice(layout.key_at..layout.key_at + layout.key_size);
-        Ok(Some((layout.cf, key, value)))
-    }
-
-    fn check(&mut self, (cf, key, _): &(Cf, Bytes, Bytes)) -> Result<(), EngineError> {
-        if !self.snapshot.meta.range.contains(key) {
-            return Err(self.damaged("key outside of the snapshot's range"));
-        }
-        let position = Some((*cf, key.clone()));
-        if self.last >= position {
-            return Err(self.damaged("keys out of order"));
-        }
-        self.last = position;
-        Ok(())
     }
 
     /// Reads the next chunk. The tail must match the chunks before it.
@@ -105,10 +77,10 @@ impl SnapshotPairs {
         }
         match chunk.kind() {
             ChunkKind::Head if chunk.number() == 0 => {}
-            ChunkKind::Pairs if chunk.number() > 0 => self.append(chunk.payload()),
+            ChunkKind::Pairs if chunk.number() > 0 => self.decoder.append(chunk.payload()),
             ChunkKind::Tail => {
-                let adds_up = chunk.totals() == Ok(self.count.totals(self.pairs));
-                if !adds_up || !self.buffer.is_empty() {
+                let totals = self.decoder.count().map(|pairs| self.count.totals(pairs));
+                if totals.is_none() || chunk.totals().ok() != totals {
                     return Err(self.damaged("totals do not match the chunks"));
                 }
                 self.is_at_end = true;
@@ -120,20 +92,6 @@ impl SnapshotPairs {
         self.offset += chunk.encoded().len() as u64;
         self.count.add(&chunk);
         Ok(())
-    }
-
-    /// Appends a chunk. Copies only if a pair spans two chunks.
-    fn append(&mut self, payload: Bytes) {
-        if self.buffer.is_empty() {
-            self.buffer = payload;
-            return;
-        }
-        let mut joined = match std::mem::take(&mut self.buffer).try_into_mut() {
-            Ok(joined) => joined,
-            Err(shared) => BytesMut::from(&shared[..]),
-        };
-        joined.extend_from_slice(&payload);
-        self.buffer = joined.freeze();
     }
 
     fn damaged(&self, reason: impl Into<String>) -> EngineError {
@@ -148,6 +106,55 @@ impl SnapshotPairs {
             }
             ChunkReadError::Damaged(reason) => self.damaged(reason),
         }
+    }
+}
+
+/// Decoder of the pairs in the payloads of chunks.
+#[derive(Default)]
+pub(super) struct PayloadDecoder {
+    /// Bytes received but not returned yet.
+    buffer: Bytes,
+    pairs: u64,
+    last: Option<(Cf, Bytes)>,
+}
+
+impl PayloadDecoder {
+    /// Appends a chunk. Copies only if a pair spans two chunks.
+    pub(super) fn append(&mut self, payload: Bytes) {
+        if self.buffer.is_empty() {
+            self.buffer = payload;
+            return;
+        }
+        let mut joined = match std::mem::take(&mut self.buffer).try_into_mut() {
+            Ok(joined) => joined,
+            Err(shared) => BytesMut::from(&shared[..]),
+        };
+        joined.extend_from_slice(&payload);
+        self.buffer = joined.freeze();
+    }
+
+    /// Takes the next pair, which must be in order and in the range; `None` if it is incomplete.
+    pub(super) fn next_pair(
+        &mut self,
+        range: &KeyRange,
+    ) -> Result<Option<(Cf, Bytes, Bytes)>, &'static str> {
+        let Some(layout) = layout(&self.buffer)? else { return Ok(None) };
+        let mut pair = self.buffer.split_to(layout.size);
+        let value = pair.split_off(layout.size - layout.value_size);
+        let key = pair.slice(layout.key_at..layout.key_at + layout.key_size);
+        if !range.contains(&key) {
+            return Err("key outside of the snapshot's range");
+        }
+        if self.last.replace((layout.cf, key.clone())) >= self.last {
+            return Err("keys out of order");
+        }
+        self.pairs += 1;
+        Ok(Some((layout.cf, key, value)))
+    }
+
+    /// Returns the number of pairs so far; `None` in the middle of one.
+    pub(super) fn count(&self) -> Option<u64> {
+        self.buffer.is_empty().then_some(self.pairs)
     }
 }
 

@@ -1,14 +1,17 @@
-//! [`SnapshotReceiver`]: writes received chunks to a file.
+//! [`SnapshotReceiver`]: writes received chunks to a file, or their pairs to tables.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_base::codec::DecodeError;
 use kiva_base::{Moment, RegionId};
+use kiva_engine::Ingestion;
 use kiva_raftlog::disk::{DiskFile, FileName, OpenMode};
 
 use super::chunk::{Chunk, ChunkError, ChunkKind, ChunkTotals};
 use super::dir::{ReceiveSlot, ReceivedSnapshot, SnapshotDir, complete_name, partial_name};
+use super::reader::PayloadDecoder;
 use super::{SnapshotId, SnapshotMeta, space};
 use crate::limits::{SNAPSHOT_SYNC_BYTES, SNAPSHOT_TIMEOUT};
 
@@ -29,7 +32,9 @@ pub enum ReceiveStart {
 pub struct SnapshotReceiver {
     dir: SnapshotDir,
     meta: SnapshotMeta,
-    file: Arc<dyn DiskFile>,
+    /// `None` if the snapshot is staged.
+    file: Option<Arc<dyn DiskFile>>,
+    staged: Option<(PayloadDecoder, Box<dyn Ingestion>)>,
     name: FileName,
     count: ChunkTotals,
     written: u64,
@@ -134,7 +139,10 @@ impl SnapshotDir {
             ReceiveSlot::Free => {}
         }
         let name = partial_name(id);
-        let file = match self.create_file(&name) {
+        let staging = self.staging.as_ref().filter(|(_, bytes_min)| meta.size >= *bytes_min);
+        let engine = staging.and_then(|(engine, _)| engine.upgrade());
+        let staged = engine.map(|engine| (PayloadDecoder::default(), engine.begin_ingestion()));
+        let file = match staged.is_none().then(|| self.create_file(&name)).transpose() {
             Ok(file) => file,
             Err(source) => {
                 self.release(id);
@@ -145,6 +153,7 @@ impl SnapshotDir {
             dir: self.clone(),
             meta,
             file,
+            staged,
             name,
             count: ChunkTotals::default(),
             written: 0,
@@ -202,8 +211,8 @@ impl SnapshotReceiver {
         self.stage == ReceiveStage::Receiving && now.since(self.last_chunk) >= SNAPSHOT_TIMEOUT
     }
 
-    /// Accepts the next chunk. Returns the snapshot after the last one, when it is durable. Rejects
-    /// all chunks after an error.
+    /// Accepts the next chunk. Returns the snapshot after the last one. Rejects all chunks after an
+    /// error.
     pub fn on_chunk(
         &mut self,
         bytes: Bytes,
@@ -251,17 +260,36 @@ impl SnapshotReceiver {
                 if totals != self.count.totals(totals.pairs) {
                     return Err(ReceiveError::TotalsMismatch { id });
                 }
+                if let Some((decoder, mut tables)) = self.staged.take() {
+                    if decoder.count() != Some(totals.pairs) {
+                        return Err(ReceiveError::TotalsMismatch { id });
+                    }
+                    tables.sync().map_err(|error| self.failed("sync", io::Error::other(error)))?;
+                    return Ok(Some(self.dir.add(self.meta.clone(), totals, Some(tables), now)));
+                }
                 self.write(&chunk)?;
                 self.sync()?;
                 self.publish()?;
-                Ok(Some(self.dir.add(self.meta.clone(), totals, now)))
+                Ok(Some(self.dir.add(self.meta.clone(), totals, None, now)))
             }
         }
     }
 
     fn write(&mut self, chunk: &Chunk) -> Result<(), ReceiveError> {
         let bytes = chunk.encoded();
-        let written = self.file.write_at(self.written, bytes);
+        let mut written = self.file.iter().try_for_each(|file| file.write_at(self.written, bytes));
+        if let Some((decoder, tables)) = &mut self.staged
+            && chunk.kind() == ChunkKind::Pairs
+        {
+            decoder.append(chunk.payload());
+            let malformed = |reason| ChunkError::from(DecodeError::Malformed(reason));
+            while written.is_ok()
+                && let Some((cf, key, value)) =
+                    decoder.next_pair(&self.meta.range).map_err(malformed)?
+            {
+                written = tables.add(cf, &key, Some(&value)).map_err(io::Error::other);
+            }
+        }
         written.map_err(|source| self.failed("write", source))?;
         self.written += bytes.len() as u64;
         self.count.add(chunk);
@@ -269,7 +297,8 @@ impl SnapshotReceiver {
     }
 
     fn sync(&mut self) -> Result<(), ReceiveError> {
-        self.file.sync().map_err(|source| self.failed("sync", source))?;
+        let synced = self.file.iter().try_for_each(|file| file.sync());
+        synced.map_err(|source| self.failed("sync", source))?;
         self.synced = self.written;
         Ok(())
     }
@@ -292,6 +321,7 @@ impl SnapshotReceiver {
 impl Drop for SnapshotReceiver {
     fn drop(&mut self) {
         if self.stage != ReceiveStage::Complete
+            && self.file.is_some()
             && let Err(error) = self.dir.shared.disk.remove(&self.name)
         {
             // The next attempt or the next start removes the file.

@@ -111,8 +111,8 @@ impl FamilyMergeIter {
 }
 
 fn next(pairs: &mut dyn Iter) -> Result<Option<KeyAndSize>, EngineError> {
-    Ok(pairs.next()?.map(|(key, value)| {
-        let len = key.len() + value.len();
+    Ok(pairs.next_key()?.map(|(key, value_len)| {
+        let len = key.len() + value_len;
         (key, len)
     }))
 }

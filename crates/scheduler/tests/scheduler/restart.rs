@@ -522,7 +522,7 @@ fn an_upgrade_finishes_by_itself_a_day_after_the_last_old_binary_unless_it_is_he
     done(test.scheduler.hold_upgrade(false)).unwrap();
     assert_eq!([DAY, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1]);
     done(test.scheduler.admit_node(Some(nodes[1]), None)).unwrap();
-    assert_eq!([DAY, DAY / 2, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1, 3]);
+    assert_eq!([DAY, DAY / 2, DAY / 2].map(|time| test.version_after(time, &nodes)), [1, 1, 4]);
 }
 
 #[test]

@@ -3,16 +3,19 @@
 use kiva_server_rpc::config::{ServerConfigError, invalid};
 use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
 
-use crate::limits::{STORE_CACHE_BYTES_MIN, STORE_MEMTABLE_BYTES_MIN, STORE_WORKING_BYTES};
+use crate::limits::{
+    STORE_CACHE_BYTES_MIN, STORE_MEMTABLE_BYTES_DEFAULT_MAX, STORE_MEMTABLE_BYTES_MIN,
+    STORE_WORKING_BYTES,
+};
 
 /// Memory limits of a store's parts, in bytes. The remainder is for regions and connections, which
 /// take some kilobytes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryBudget {
-    /// Block cache: half of the budget, or the remainder beside [`STORE_WORKING_BYTES`] if the
-    /// budget is small.
+    /// Block cache: about half of the budget, or the remainder beside [`STORE_WORKING_BYTES`] if
+    /// the budget is small.
     pub cache: u64,
-    /// Size of a memtable. Four of them may exist before a write stall, together a sixteenth.
+    /// Size of a memtable. Four of them may exist before a write stall, together up to an eighth.
     pub memtable: u64,
     /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again.
     pub writes: u64,
@@ -49,9 +52,13 @@ impl MemoryBudget {
                 return Err(invalid(field, reason));
             }
         }
+        // Larger memtables mean less compaction. What exceeds their sixteenth comes from the cache.
+        let larger = if cache.is_none() && budget >= 512 << 20 { budget / 32 } else { budget / 64 };
+        let default = larger.clamp(STORE_MEMTABLE_BYTES_MIN, STORE_MEMTABLE_BYTES_DEFAULT_MAX);
+        let excess = (4 * default).saturating_sub(budget / 16);
         Ok(Self {
-            cache: cache.unwrap_or((budget / 2).min(budget - STORE_WORKING_BYTES)),
-            memtable: memtable.unwrap_or((budget / 64).max(STORE_MEMTABLE_BYTES_MIN)),
+            cache: cache.unwrap_or((budget / 2 - excess).min(budget - STORE_WORKING_BYTES)),
+            memtable: memtable.unwrap_or(default),
             writes: budget / 16,
             requests: budget / 16,
             long_reads: budget / 16,

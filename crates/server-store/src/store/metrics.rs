@@ -16,12 +16,13 @@ use kiva_server_rpc::runtime::cores;
 use crate::scheduler_client::SchedulerCallMetrics;
 
 /// Beginnings of the names of threads, with the names under which TiKV's dashboard finds them.
-const THREADS: [(&str, &str); 7] = [
+const THREADS: [(&str, &str); 8] = [
     ("loop-", "raftstore_loop"),
     ("work-", "raftstore_work"),
     ("store-", "grpc_server"),
     ("read-", "store_read_normal"),
-    ("kiva-tree-", "rocksdb_background"),
+    ("kiva-flush", "rocksdb_background"),
+    ("kiva-compact", "rocksdb_background"),
     ("install", "snapshot_worker"),
     ("digest", "split_check"),
 ];
@@ -54,6 +55,7 @@ impl StoreMetrics {
         self.write_regions(out);
         self.write_replication(out);
         self.write_storage(&totals, out);
+        super::engine_metrics::write(&self.executor, out);
         self.scheduler_calls.write(out);
     }
 
@@ -157,13 +159,12 @@ impl StoreMetrics {
     fn write_storage(&self, totals: &CommandTotals, out: &mut MetricsText) {
         let engine = self.executor.router().engine();
         let log = self.log.status();
-        let mut used = log.bytes;
+        let used = log.bytes + engine.stats().file_bytes;
         let mut sizes = out.gauge("tikv_engine_size_bytes", "Estimated size of the tables.");
         for (name, families) in FAMILIES {
             let size = |cf: &Cf| engine.approximate_size(*cf, &KeyRange::ALL).bytes;
             let bytes: u64 = families.iter().map(size).sum();
             sizes.sample(&[("db", "kv"), ("type", name)], bytes);
-            used += bytes;
         }
         let help = "Size and free space of the disk, and the bytes of tables and Raft log.";
         let mut disk = out.gauge("tikv_store_size_bytes", help);

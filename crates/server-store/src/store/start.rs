@@ -160,6 +160,8 @@ impl<'a> StoreStart<'a> {
         let options = kiva_engine::tree::Options {
             cache_bytes: self.memory.cache,
             memtable_bytes: self.memory.memtable,
+            threads: kiva_engine::tree::Options::threads_for(self.config.cores()),
+            open_files: kiva_server_rpc::resources::engine_open_files(),
             compaction_filter: Some(gc_filter.clone()),
             ..Default::default()
         };
@@ -226,8 +228,8 @@ impl<'a> StoreStart<'a> {
         directory: StoreDirectory,
         store: &RegisteredStore,
     ) -> Result<StoreReplicas, StoreStartError> {
-        let StoreDirectory { engine, gc_filter, saved_ident } = directory;
-        let (engine, clock): (Arc<dyn Engine>, _) = (engine, self.clock.clone());
+        let StoreDirectory { engine: tree, gc_filter, saved_ident } = directory;
+        let (engine, clock): (Arc<dyn Engine>, _) = (tree.clone(), self.clock.clone());
         let StoreIdent { cluster, store: id, api } = store.ident;
         let log = self.open_log()?;
         let verdict = self.report_log(background, store, &log, saved_ident)?;
@@ -245,6 +247,7 @@ impl<'a> StoreStart<'a> {
         };
         let mut opened =
             open::open(id, &options, &engine, log, clock.clone(), loops, &verdict.lost_peers)?;
+        tree.set_region_ends(opened.router.region_ends());
         gc_filter.set_gc_watermark(opened.router.gc_watermark());
         let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
             .map(Arc::new)

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::FutureExt;
 use kiva_base::{KeyRange, RegionId};
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 use kiva_net::Dialer;
 use kiva_raftstore::meta::load_regions;
 use kiva_server::clock::SystemClock;
@@ -56,8 +56,8 @@ impl Engine for CrashingEngine {
         self.operate().flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        self.operate().ingest(items)
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        self.operate().begin_ingestion()
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {

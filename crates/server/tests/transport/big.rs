@@ -13,7 +13,7 @@ use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Moment, RegionId, fixtures};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options as TreeOptions, TreeEngine};
 use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Health, Iter, Order, Size, SortedItems, WriteBatch,
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Iter, Order, Size, WriteBatch,
 };
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::{Disk, FileDisk, MemoryDisk};
@@ -81,8 +81,8 @@ impl Engine for GeneratedEngine {
         self.memory.flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        self.memory.ingest(items)
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        self.memory.begin_ingestion()
     }
 
     fn approximate_size(&self, cf: Cf, _: &KeyRange) -> Size {

@@ -3,7 +3,7 @@
 use kiva_base::KeyRange;
 use kiva_engine::{Cf, Order};
 
-use crate::contract::harness::{Harness, Items, show};
+use crate::contract::harness::{Harness, show};
 
 /// Writes the numbers `from..to`, each to all families in one batch.
 fn count<H: Harness>(h: &H, from: u32, to: u32) {
@@ -76,9 +76,7 @@ pub(crate) fn an_ingestion_makes_earlier_writes_durable<H: Harness>() {
     let h = H::open();
     h.put(Cf::Default, "a", "before");
     h.put(Cf::Default, "c", "before");
-    h.engine()
-        .ingest(&mut Items::new(&[(Cf::Default, "b", Some("ingested")), (Cf::Default, "c", None)]))
-        .expect("ingests");
+    h.ingest(&[(Cf::Default, "b", Some("ingested")), (Cf::Default, "c", None)]).expect("ingests");
     let h = h.crash();
     assert_eq!(h.show(Cf::Default), "a=before b=ingested");
     h.put(Cf::Default, "b", "later");
@@ -115,4 +113,14 @@ pub(crate) fn a_live_reader_does_not_stop_a_close<H: Harness>() {
     assert_eq!(shown, "a=1");
     drop(iter);
     drop(snapshot);
+}
+
+pub(crate) fn a_durable_snapshot_has_only_flushed_writes<H: Harness>() {
+    let h = H::open();
+    h.put(Cf::Local, "a", "flushed");
+    h.engine().flush().expect("flushes");
+    ["a", "b"].iter().for_each(|key| h.put(Cf::Local, key, "recent"));
+    let durable = h.engine().durable_snapshot().expect("it can tell");
+    assert_eq!(show(&*durable, Cf::Local, &KeyRange::ALL, Order::Forward), "a=flushed");
+    assert_eq!(durable.get(Cf::Local, b"b").expect("reads"), None);
 }

@@ -10,8 +10,7 @@ use kiva_base::KeyRange;
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::{Options, TreeEngine};
 use kiva_engine::{
-    Cf, CompactionFilterFactory, Engine, EngineError, EngineSnapshot, Iter, Order, SortedItem,
-    SortedItems, WriteBatch,
+    Cf, CompactionFilterFactory, Engine, EngineError, EngineSnapshot, Iter, Order, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -40,6 +39,14 @@ pub(crate) trait Harness: Sized {
         let mut batch = WriteBatch::new();
         build(&mut batch);
         self.engine().write(&batch).expect("writes");
+    }
+
+    fn ingest(&self, items: &[(Cf, &str, Option<&str>)]) -> Result<(), EngineError> {
+        let mut ingestion = self.engine().begin_ingestion();
+        for (cf, key, value) in items {
+            ingestion.add(*cf, key.as_bytes(), value.map(str::as_bytes))?;
+        }
+        ingestion.commit(&[])
     }
 
     fn put(&self, cf: Cf, key: &str, value: &str) {
@@ -82,33 +89,38 @@ pub(crate) fn range(start: &'static str, end: &'static str) -> KeyRange {
     KeyRange::new(start, end).expect("runs forward")
 }
 
-/// The items of a list, followed by an error if `fails` is set.
-pub(crate) struct Items {
-    pub(crate) items: std::vec::IntoIter<SortedItem>,
-    pub(crate) fails: bool,
+/// One put or delete of an ingestion.
+#[derive(Clone)]
+pub(crate) struct SortedItem {
+    pub(crate) cf: Cf,
+    pub(crate) key: Bytes,
+    pub(crate) value: Option<Bytes>,
 }
 
-impl Items {
-    pub(crate) fn new(items: &[(Cf, &str, Option<&str>)]) -> Self {
-        let items: Vec<_> = items
-            .iter()
-            .map(|(cf, key, value)| SortedItem {
-                cf: *cf,
-                key: Bytes::copy_from_slice(key.as_bytes()),
-                value: value.map(|value| Bytes::copy_from_slice(value.as_bytes())),
-            })
-            .collect();
-        Self { items: items.into_iter(), fails: false }
-    }
+/// Opens a durable engine in the newest format.
+pub(crate) fn open_tree(path: &Path, options: Options) -> TreeEngine {
+    let engine = TreeEngine::open(path, options).expect("opens");
+    engine.upgrade_format().expect("upgrades");
+    engine
 }
 
-impl SortedItems for Items {
-    fn next(&mut self) -> Result<Option<SortedItem>, EngineError> {
-        match self.items.next() {
-            None if self.fails => Err(EngineError::Malformed("the stream failed")),
-            item => Ok(item),
+/// All pairs of all families.
+pub(crate) fn all(snapshot: &dyn EngineSnapshot) -> Vec<(Cf, Bytes, Bytes)> {
+    let mut found = Vec::new();
+    for cf in Cf::ALL {
+        let mut iter = snapshot.iter(cf, &KeyRange::ALL, Order::Forward);
+        while let Some((key, value)) = iter.next().expect("iterates") {
+            found.push((cf, key, value));
         }
     }
+    found
+}
+
+/// An incompressible value.
+pub(crate) fn noise(seed: u32, size: usize) -> Bytes {
+    let next = |number: &u32| Some(number.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
+    let numbers = std::iter::successors(Some(seed.wrapping_mul(2_654_435_769)), next);
+    numbers.map(|number| (number >> 24) as u8).take(size).collect()
 }
 
 /// Harness of the memory engine. A crash keeps half of the unflushed batches.
@@ -151,24 +163,27 @@ impl Harness for MemoryHarness {
 
 /// Harness of the durable engine. A crash continues with a copy of the files of the running engine,
 /// as after a killed process.
-pub(crate) struct TreeHarness {
+pub(crate) struct TreeHarness<const UPGRADES: bool> {
     directory: TempDir,
     filter: Option<Arc<dyn CompactionFilterFactory>>,
     tree: Arc<TreeEngine>,
     engine: Arc<dyn Engine>,
 }
 
-impl TreeHarness {
+impl<const UPGRADES: bool> TreeHarness<UPGRADES> {
     fn new(directory: TempDir, filter: Option<Arc<dyn CompactionFilterFactory>>) -> Self {
         let options =
             Options { compaction_filter: filter.clone(), threads: 1, ..Options::default() };
         let tree = Arc::new(TreeEngine::open(directory.path(), options).expect("opens"));
+        if UPGRADES {
+            tree.upgrade_format().expect("upgrades");
+        }
         let engine = Arc::clone(&tree) as Arc<dyn Engine>;
         Self { directory, filter, tree, engine }
     }
 }
 
-impl Harness for TreeHarness {
+impl<const UPGRADES: bool> Harness for TreeHarness<UPGRADES> {
     fn open_with(filter: Option<Arc<dyn CompactionFilterFactory>>) -> Self {
         Self::new(TempDir::new().expect("makes a directory"), filter)
     }
@@ -223,6 +238,18 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
 
 /// Ingests items that are in order.
 pub(crate) fn ingest(engine: &dyn Engine, items: impl IntoIterator<Item = SortedItem>) {
-    let items = Vec::from_iter(items).into_iter();
-    engine.ingest(&mut Items { items, fails: false }).expect("ingests");
+    replace(engine, &[], items);
+}
+
+/// Ingests items in place of some ranges.
+pub(crate) fn replace(
+    engine: &dyn Engine,
+    ranges: &[(Cf, KeyRange)],
+    items: impl IntoIterator<Item = SortedItem>,
+) {
+    let mut ingestion = engine.begin_ingestion();
+    for SortedItem { cf, key, value } in items {
+        ingestion.add(cf, &key, value.as_deref()).expect("adds");
+    }
+    ingestion.commit(ranges).expect("ingests");
 }

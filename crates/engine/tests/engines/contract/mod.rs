@@ -36,6 +36,7 @@ macro_rules! all_guarantees {
                 keys_and_values_beyond_the_limit_are_refused_and_do_no_harm,
                 the_largest_key_and_a_large_value_fit,
                 an_ingestion_appears_at_once,
+                an_ingestion_replaces_its_ranges_and_nothing_else,
                 an_ingestion_that_fails_leaves_nothing,
                 items_that_do_not_ascend_are_refused,
                 the_size_of_a_range_grows_with_it,
@@ -52,6 +53,7 @@ macro_rules! all_guarantees {
             crash:
                 a_clean_close_keeps_everything,
                 a_flush_survives_a_crash,
+                a_durable_snapshot_has_only_flushed_writes,
                 a_crash_leaves_a_prefix_of_whole_batches,
                 an_ingestion_makes_earlier_writes_durable,
                 range_deletes_survive_a_crash,
@@ -61,4 +63,5 @@ macro_rules! all_guarantees {
 }
 
 all_guarantees!(memory: crate::contract::harness::MemoryHarness);
-all_guarantees!(tree: crate::contract::harness::TreeHarness);
+all_guarantees!(tree: crate::contract::harness::TreeHarness<true>);
+all_guarantees!(legacy: crate::contract::harness::TreeHarness<false>);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kiva_base::KeyRange;
 use kiva_engine::{Cf, Order, WriteBatch};
 
-use crate::contract::harness::{Harness, Items, drain, get, range, show};
+use crate::contract::harness::{Harness, drain, get, range, show};
 
 pub(crate) fn a_snapshot_never_changes<H: Harness>() {
     let h = H::open();
@@ -39,7 +39,7 @@ pub(crate) fn only_empty_families_are_reported_as_empty<H: Harness>() {
     assert_eq!(held(&h), []);
     h.put(Cf::RawLock, "a", "1");
     assert_eq!(held(&h), [Cf::RawLock]);
-    h.engine().ingest(&mut Items::new(&[(Cf::Value, "a", Some("1"))])).expect("ingests");
+    h.ingest(&[(Cf::Value, "a", Some("1"))]).expect("ingests");
     assert_eq!(held(&h), [Cf::RawLock, Cf::Value]);
     h.engine().flush().expect("flushes");
     assert_eq!(held(&h.reopen()), [Cf::RawLock, Cf::Value]);

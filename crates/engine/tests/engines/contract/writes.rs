@@ -11,7 +11,7 @@ use kiva_engine::{
     WriteBatch,
 };
 
-use crate::contract::harness::{Harness, Items, get, range};
+use crate::contract::harness::{Harness, get, noise, range};
 
 /// Covers 1-batch-atomic (visibility) and 1-engine-util.
 pub(crate) fn a_batch_is_visible_whole_in_all_families<H: Harness>() {
@@ -177,16 +177,15 @@ pub(crate) fn an_ingestion_appears_at_once<H: Harness>() {
     h.put(Cf::Default, "b", "old");
     h.put(Cf::Write, "b", "old");
     let before = h.engine().snapshot();
-    h.engine()
-        .ingest(&mut Items::new(&[
-            (Cf::Default, "", Some("empty")),
-            (Cf::Default, "a", None),
-            (Cf::Default, "c", Some("new")),
-            (Cf::Lock, "a", Some("")),
-            (Cf::Write, "b", Some("new")),
-            (Cf::Local, "zzz", Some("new")),
-        ]))
-        .expect("ingests");
+    h.ingest(&[
+        (Cf::Default, "", Some("empty")),
+        (Cf::Default, "a", None),
+        (Cf::Default, "c", Some("new")),
+        (Cf::Lock, "a", Some("")),
+        (Cf::Write, "b", Some("new")),
+        (Cf::Local, "zzz", Some("new")),
+    ])
+    .expect("ingests");
     assert_eq!(h.show(Cf::Default), "=empty b=old c=new");
     assert_eq!(h.show(Cf::Lock), "a=");
     assert_eq!(h.show(Cf::Write), "b=new");
@@ -199,18 +198,33 @@ pub(crate) fn an_ingestion_appears_at_once<H: Harness>() {
     assert_eq!(h.show(Cf::Default), "=empty a=newer b=old");
 }
 
+pub(crate) fn an_ingestion_replaces_its_ranges_and_nothing_else<H: Harness>() {
+    let h = H::open();
+    ["a", "b", "d", "f"].iter().for_each(|key| h.put(Cf::Default, key, "flushed"));
+    h.engine().flush().expect("flushes");
+    let mut ingestion = h.engine().begin_ingestion();
+    ingestion.add(Cf::Default, b"d", Some(b"new")).expect("adds");
+    [Cf::Default, Cf::Write].iter().for_each(|cf| h.put(*cf, "c", "recent"));
+    let before = h.engine().snapshot();
+    let ranges = [range("c", "f"), range("b", "e"), KeyRange::EMPTY];
+    ingestion.commit(&ranges.map(|range| (Cf::Default, range))).expect("ingests");
+    assert_eq!(get(&*before, Cf::Default, "b").as_deref(), Some("flushed"));
+    let shown = |h: &H| [h.show(Cf::Default), h.show(Cf::Write)];
+    assert_eq!([shown(&h), shown(&h.crash())], [["a=flushed d=new f=flushed", "c=recent"]; 2]);
+}
+
 pub(crate) fn an_ingestion_that_fails_leaves_nothing<H: Harness>() {
     let h = H::open();
     h.put(Cf::Default, "a", "1");
-    let mut items = Items::new(&[(Cf::Default, "a", Some("2")), (Cf::Default, "b", Some("2"))]);
-    items.fails = true;
-    let error = h.engine().ingest(&mut items).expect_err("the stream breaks");
-    assert_eq!(error.to_string(), "malformed batch: the stream failed");
+    let mut ingestion = h.engine().begin_ingestion();
+    ingestion.add(Cf::Default, b"a", Some(b"2")).and_then(|()| ingestion.sync()).expect("adds");
+    ingestion.add(Cf::Default, b"b", Some(b"2")).expect("adds");
+    drop(ingestion);
     assert_eq!(h.show(Cf::Default), "a=1");
     h.put(Cf::Default, "b", "3");
     let h = h.reopen();
     assert_eq!(h.show(Cf::Default), "a=1 b=3");
-    h.engine().ingest(&mut Items::new(&[])).expect("nothing is fine");
+    h.ingest(&[]).expect("nothing is fine");
 }
 
 pub(crate) fn items_that_do_not_ascend_are_refused<H: Harness>() {
@@ -220,7 +234,7 @@ pub(crate) fn items_that_do_not_ascend_are_refused<H: Harness>() {
         [(Cf::Default, "a", Some("1")), (Cf::Default, "a", None)],
         [(Cf::Lock, "a", Some("1")), (Cf::Default, "b", Some("1"))],
     ] {
-        let error = h.engine().ingest(&mut Items::new(&items)).expect_err("must ascend");
+        let error = h.ingest(&items).expect_err("must ascend");
         assert!(matches!(error, EngineError::Malformed(_)), "{error}");
     }
     assert_eq!(h.show(Cf::Default), "");
@@ -232,10 +246,13 @@ pub(crate) fn the_size_of_a_range_grows_with_it<H: Harness>() {
     let all = KeyRange::ALL;
     assert_eq!(h.engine().approximate_size(Cf::Default, &all), Size::default());
     let keys: Vec<String> = (0..2000).map(|number| format!("{number:05}")).collect();
-    let value = "v".repeat(100);
-    let items: Vec<_> =
-        keys.iter().map(|key| (Cf::Default, key.as_str(), Some(value.as_str()))).collect();
-    h.engine().ingest(&mut Items::new(&items)).expect("ingests");
+    let values = Vec::from_iter((0..2000).map(|seed| format!("{:x}", noise(seed, 50))));
+    let items: Vec<_> = keys
+        .iter()
+        .zip(&values)
+        .map(|(key, value)| (Cf::Default, key.as_str(), Some(value.as_str())))
+        .collect();
+    h.ingest(&items).expect("ingests");
     let keys = |range: &KeyRange| h.engine().approximate_size(Cf::Default, range).keys;
     assert_eq!(keys(&all), 2_000);
     let half = keys(&range("00000", "01000"));

@@ -11,7 +11,7 @@ use kiva_base::{
     Timestamp, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Size, SortedItems, WriteBatch};
+use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 pub(crate) use kiva_kv::InlinePool;
 use kiva_kv::{ApiVersion, CommandContext, Error, Executor, ReadCommand, WriteCommand};
 use kiva_raftlog::Log;
@@ -50,8 +50,8 @@ impl Engine for ObservedEngine {
         self.engine.flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        self.engine.ingest(items)
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        self.engine.begin_ingestion()
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {

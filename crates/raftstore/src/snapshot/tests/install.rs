@@ -229,3 +229,16 @@ fn malformed_pairs_are_not_installed() {
     let long = [b"d\x01b".as_slice(), &[0xFF; 9], &[1]].concat();
     assert!(send(&long, 1).expect_err("too long").contains("too long"));
 }
+
+#[test]
+fn a_staged_snapshot_has_no_file_and_is_invisible_until_it_is_installed() {
+    let old = rows(&["default bb old"]);
+    let (target, (disk, dir)): (Arc<dyn Engine>, _) = (Arc::new(engine(&old)), empty_dir());
+    let (dir, chunks) = (dir.with_staging(&target, 0), sample_chunks(id(7, 3, 17)));
+    receive(&dir, &[&chunks[..2], &chunks[3..]].concat()).expect_err("a chunk is missing");
+    let received = receive(&dir, &chunks).expect("receives");
+    assert_eq!((names(&disk), dir.list(), contents(&*target)), (vec![], vec![], old));
+    let written = install(&*target, &received, &[], records(&[("r", "1")])).expect("installs");
+    let wanted = [sample_pairs(), rows(&["local r 1"])].concat();
+    assert_eq!((written, contents(&*target)), (WriteMethod::Ingestion, wanted));
+}

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kiva_base::KeyRange;
 use kiva_engine::memory::{FailedWrite, MemoryEngine};
 use kiva_engine::{
-    Cf, Engine, EngineError, EngineSnapshot, Health, Iter, Order, Size, SortedItems, WriteBatch,
+    Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Iter, Order, Size, WriteBatch,
 };
 use kiva_raftlog::disk::MemoryDisk;
 
@@ -119,9 +119,9 @@ impl Engine for CountingEngine {
         self.memory.flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
         self.begin_write();
-        self.memory.ingest(items)
+        self.memory.begin_ingestion()
     }
 
     fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
@@ -167,8 +167,8 @@ impl<F: Fn(EngineCall<'_>) + Send + Sync> Engine for ObservedEngine<F> {
         self.engine.flush()
     }
 
-    fn ingest(&self, items: &mut dyn SortedItems) -> Result<(), EngineError> {
-        self.engine.ingest(items)
+    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
+        self.engine.begin_ingestion()
     }
 
     fn approximate_size(&self, _: Cf, _: &KeyRange) -> Size {

@@ -163,6 +163,10 @@ impl StoreProcess {
         let port: Arc<dyn Engine> = Arc::new(engine.clone());
         let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
         let (seed, router) = (options.seed, assembly.router.clone());
+        // Half of the processes read on the pool, and half stage their snapshots.
+        engine.set_cache_cold(seed & 1 == 0);
+        let snapshot_dir =
+            snapshot_dir.with_staging(&port, if seed & 2 == 0 { 0 } else { u64::MAX });
         let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
         let etcd = process_options.etcd.map(open_member);
         let recent_commits_size_max = process_options.recent_commits_size_max;
@@ -458,10 +462,11 @@ impl StoreProcess {
         local: Moment,
         rng: &mut SimRng,
     ) -> Result<(), ProcessError> {
-        match rng.number(0..5) {
+        match rng.number(0..6) {
             0 => self.engine.flush().map_err(|error| error.to_string())?,
             1 => drop(self.snapshot_dir.gc(local).map_err(|error| error.to_string())?),
             2 => self.engine.compact().map_err(|error| error.to_string())?,
+            3 => log_gc::compact_flushed(&self.engine, &self.log).map_err(|it| it.to_string())?,
             _ => {
                 log_gc::flush_and_compact(&self.engine, &self.log)
                     .map_err(|error| error.to_string())?;

@@ -1,0 +1,195 @@
+//! Compactions: what they consist of, and their course from the pick to the commit.
+
+mod gc;
+mod merge;
+pub(crate) mod picker;
+mod reclaim;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+
+use self::picker::CompactionPicker;
+use super::error::{Result, is_out_of_space};
+use super::run::SortedRun;
+use super::span::KeySpan;
+use super::table::{Sstable, TableTotals};
+use super::version::{Height, TreeVersion};
+use super::{Shared, lock};
+use crate::limits::{BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
+
+/// Replacement of some tables by one run.
+pub(crate) struct Compaction {
+    pub(crate) kind: CompactionKind,
+    /// Version in which it was picked.
+    pub(crate) version: Arc<TreeVersion>,
+    /// Tables by run, the highest first.
+    pub(crate) inputs: Vec<(Height, Arc<SortedRun>)>,
+    pub(crate) output: Height,
+    /// Bounds of all inputs.
+    pub(crate) span: KeySpan,
+    /// Blob files whose values are copied to new ones.
+    pub(crate) relocated: BTreeSet<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CompactionKind {
+    /// Merges runs.
+    Merge,
+    /// Moves tables down without reading them.
+    Move,
+    /// Rewrites a table in its place, without the entries that runs above have replaced.
+    Rewrite,
+}
+
+/// Result of a search for a compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CompactionOutcome {
+    Done,
+    Idle,
+    /// One is due and does not fit on the disk.
+    OutOfSpace,
+}
+
+impl Compaction {
+    /// Creates a merge of at least one table.
+    fn merge(
+        version: &Arc<TreeVersion>,
+        mut inputs: Vec<(Height, Arc<SortedRun>)>,
+        output: Height,
+    ) -> Self {
+        inputs.retain(|(_, run)| run.count > 0);
+        let mut relocated = BTreeSet::new();
+        // Gathering the smallest parts keeps the manifest small, and scans local.
+        for table in inputs.iter().flat_map(|(_, run)| run.tables()) {
+            if table.blobs.len() > BLOB_REFERENCES_MAX {
+                let mut blobs = Vec::from_iter(table.blobs.iter().map(|it| (it.1, it.0.id())));
+                blobs.sort_unstable();
+                relocated.extend(blobs.iter().rev().skip(BLOB_REFERENCES_MAX / 4).map(|it| it.1));
+            }
+        }
+        let (version, span) = (version.clone(), span_of(&inputs));
+        Self { kind: CompactionKind::Merge, version, inputs, output, span, relocated }
+    }
+
+    fn rewrite(version: &Arc<TreeVersion>, height: Height, table: &Arc<Sstable>) -> Self {
+        let merge = Self::merge(version, vec![run_of(height, table)], height);
+        Self { kind: CompactionKind::Rewrite, ..merge }
+    }
+
+    /// Returns the height of the highest input.
+    pub(crate) fn top(&self) -> Height {
+        self.inputs[0].0
+    }
+
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Sstable>> {
+        self.inputs.iter().flat_map(|(_, run)| run.tables())
+    }
+
+    fn totals(&self) -> TableTotals {
+        self.inputs.iter().map(|(_, run)| run.totals).sum()
+    }
+
+    fn relocated_bytes(&self) -> u64 {
+        let blobs = self.tables().flat_map(|table| &table.blobs);
+        blobs.filter(|(file, _)| self.relocated.contains(&file.id())).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Returns the bytes that it writes at most.
+    pub(crate) fn cost(&self) -> u64 {
+        match self.kind {
+            CompactionKind::Move => 0,
+            _ if self.relocated.is_empty() => self.totals().bytes,
+            _ => self.totals().bytes + self.relocated_bytes(),
+        }
+    }
+
+    /// Returns true if both have keys and heights in common.
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+        self.output <= other.top() && other.output <= self.top() && self.span.overlaps(&other.span)
+    }
+}
+
+fn run_of(height: Height, table: &Arc<Sstable>) -> (Height, Arc<SortedRun>) {
+    (height, Arc::new(SortedRun::from_iter([table.clone()])))
+}
+
+fn span_of(runs: &[(Height, Arc<SortedRun>)]) -> KeySpan {
+    let spans = runs.iter().filter_map(|(_, run)| run.span());
+    spans.reduce(KeySpan::union).expect("a compaction has a table")
+}
+
+impl Shared {
+    /// Runs the most urgent compaction.
+    pub(crate) fn compact_once(&self) -> Result<CompactionOutcome> {
+        let concurrent = self.compaction_lock.read().unwrap_or_else(PoisonError::into_inner);
+        let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
+        let mut versions = lock(&self.versions);
+        let mut picker = CompactionPicker::new(&versions, &self.store.options, space);
+        let (picked, lacks_space) = (picker.pick(), picker.lacks_space);
+        let job = picked.map(|job| versions.start(job));
+        let is_alone = versions.running().len() == 0;
+        drop(versions);
+        let result = match job {
+            Some(job) => self.run_compaction(job).map(|()| true),
+            // The end of another compaction starts the next search.
+            None if !lacks_space || !is_alone => return Ok(CompactionOutcome::Idle),
+            None => {
+                drop(concurrent);
+                self.reclaim_once()
+            }
+        };
+        match result {
+            Ok(true) => Ok(CompactionOutcome::Done),
+            Ok(false) => Ok(CompactionOutcome::OutOfSpace),
+            Err(_) if self.background.is_closed() => Ok(CompactionOutcome::Idle),
+            // Another writer was faster.
+            Err(error) if is_out_of_space(&error) => {
+                tracing::warn!(%error, "not enough disk space to compact tables");
+                Ok(CompactionOutcome::OutOfSpace)
+            }
+            Err(error) => Err(self.fail(error)),
+        }
+    }
+
+    /// Merges each family into its last level, and copies all separated values.
+    pub(crate) fn compact_all(&self) -> Result<()> {
+        let _exclusive = self.stop_compactions();
+        for family in 0..crate::Cf::ALL.len() {
+            let mut versions = lock(&self.versions);
+            let runs = versions.current.families[family].0.clone();
+            if !runs.is_empty() {
+                let mut job = Compaction::merge(&versions.current, runs, 0);
+                job.relocated = job.tables().flat_map(|it| &it.blobs).map(|it| it.0.id()).collect();
+                let job = versions.start(job);
+                drop(versions);
+                self.run_compaction(job)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the running compactions, and keeps others from starting.
+    pub(crate) fn stop_compactions(&self) -> (RwLockWriteGuard<'_, ()>, impl Drop) {
+        let unpaced = self.background.suspend_pacing();
+        (self.compaction_lock.write().unwrap_or_else(PoisonError::into_inner), unpaced)
+    }
+
+    /// Runs and commits a compaction that has been registered.
+    fn run_compaction(&self, job: Arc<Compaction>) -> Result<()> {
+        let outputs = merge::write_outputs(self, &job);
+        let mut versions = lock(&self.versions);
+        let excised = versions.end(&job);
+        let next = versions.replace(&job, outputs?, &excised);
+        self.commit(&mut versions, next, 0)?;
+        self.compactions.fetch_add(1, Ordering::Relaxed);
+        drop((versions, job));
+        // The next compaction may need the space.
+        self.purge.purge();
+        Ok(())
+    }
+
+    fn free_bytes(&self) -> u64 {
+        (self.store.options.free_bytes)(&self.path).unwrap_or(u64::MAX)
+    }
+}

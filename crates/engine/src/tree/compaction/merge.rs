@@ -1,0 +1,110 @@
+//! The work of a compaction: reads its inputs and writes its outputs.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Compaction, CompactionKind};
+use crate::stats::WriteJob;
+use crate::tree::Shared;
+use crate::tree::cursor::StoredValue;
+use crate::tree::error::{Result, io_error};
+use crate::tree::merging_iter::{MergedEntry, MergingIter};
+use crate::tree::output::RunWriter;
+use crate::tree::runtime::{self, CompactionPacer};
+use crate::tree::span::{KeySpan, family_of};
+use crate::tree::table::Sstable;
+use crate::tree::version::L0;
+use crate::{CompactionFilter, CompactionFilterFactory, FilterDecision};
+
+/// Writes the outputs, and returns them in order.
+pub(super) fn write_outputs(shared: &Shared, job: &Compaction) -> Result<Vec<Arc<Sstable>>> {
+    if job.kind == CompactionKind::Move {
+        return Ok(job.tables().cloned().collect());
+    }
+    let parts = runtime::in_parallel(&subcompactions(shared, job), |span| merge(shared, job, span));
+    Ok(parts.into_iter().collect::<Result<Vec<_>>>()?.concat())
+}
+
+/// Splits a large compaction of L0 by key range. Those of other levels run side by side anyway.
+fn subcompactions(shared: &Shared, job: &Compaction) -> Vec<KeySpan> {
+    let options = &shared.store.options;
+    let threads = (options.compaction_threads() as f64 * shared.background.urgency()) as usize;
+    let most = if job.top() >= L0 { (job.cost() / options.table_bytes) as usize } else { 1 };
+    let runs = job.inputs.iter().map(|(_, run)| run);
+    let run = runs.max_by_key(|run| run.count).expect("a compaction has a table");
+    let cuts = run.tables().step_by(run.count.div_ceil(threads.min(most).max(1))).skip(1);
+    let mut bounds = vec![&job.span.start];
+    bounds.extend(cuts.map(|table| &table.span.start).chain([&job.span.end]));
+    bounds.windows(2).map(|two| KeySpan { start: two[0].clone(), end: two[1].clone() }).collect()
+}
+
+/// Opens the inputs within a span. Returns the number of sources before them, too, whose entries
+/// only hide those of the inputs.
+pub(super) fn open_inputs(job: &Compaction, span: &KeySpan) -> Result<(MergingIter, usize)> {
+    let [above, _] = job.version.levels_of(&span.start).split(job.top() + 1);
+    let above = if job.kind == CompactionKind::Rewrite { above } else { &[] };
+    let runs = above.iter().chain(&job.inputs).map(|(_, run)| run);
+    Ok((MergingIter::uncached(span, runs)?, above.len()))
+}
+
+fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Sstable>>> {
+    let is_gc = job.kind == CompactionKind::Rewrite;
+    let counted = if is_gc { WriteJob::GarbageCollection } else { WriteJob::Compaction };
+    let mut output = RunWriter::new(&shared.store, &job.version, counted);
+    output.separable_bytes = job.totals().separable_bytes + job.relocated_bytes();
+    output.region_ends = shared.region_ends.get().cloned();
+    output.limit_overlap(&job.version, &span.start, job.output);
+    let [_, below] = job.version.levels_of(&span.start).split(job.output);
+    let factory = shared.store.options.compaction_filter.as_ref();
+    let mut filter = factory.map(|factory| (&**factory, factory.clone().create_filter()));
+    let (mut entries, hiding) = open_inputs(job, span)?;
+    let mut pacer = CompactionPacer::new(&shared.background);
+    while let Some(mut entry) = entries.next()? {
+        if shared.background.is_closed() {
+            return Err(io_error("compact", &shared.path, io::ErrorKind::Interrupted.into()));
+        }
+        if entry.source < hiding {
+            continue;
+        }
+        let (cursor, key) = (entry.cursor, entry.cursor.key());
+        let mut value = cursor.stored_value()?;
+        if let Some((factory, filter)) = &mut filter
+            && is_removed(*factory, &mut **filter, &mut entry, &value)?
+        {
+            // Dropping it would uncover older versions below.
+            value = StoredValue::Tombstone;
+        }
+        let copy;
+        if let StoredValue::Blob(file, pointer) = &value
+            && job.relocated.contains(&pointer.file)
+        {
+            copy = entry.reader.bytes(file, pointer.handle)?;
+            value = StoredValue::Inline(&copy);
+        }
+        if value.size().is_some() || below.iter().any(|(_, run)| run.table_of(key).is_some()) {
+            output.add(key, &value, cursor.seqno())?;
+        }
+        pacer.advance(key.len() + if let StoredValue::Inline(it) = value { it.len() } else { 0 });
+    }
+    output.finish()
+}
+
+/// Asks the compaction filter. It gets the header of a separated value, if that is all it needs.
+fn is_removed(
+    factory: &dyn CompactionFilterFactory,
+    filter: &mut dyn CompactionFilter,
+    entry: &mut MergedEntry<'_>,
+    value: &StoredValue<'_>,
+) -> Result<bool> {
+    let key = entry.cursor.key();
+    let Some(cf) = family_of(key) else { return Ok(false) };
+    let shown = match (value, factory.header_len(cf)) {
+        (StoredValue::Blob(_, pointer), Some(len)) if len <= pointer.header.len() => {
+            Some(Bytes::copy_from_slice(pointer.header))
+        }
+        _ => entry.cursor.read_value(entry.reader)?,
+    };
+    Ok(shown.is_some_and(|value| filter.decide(cf, &key[1..], &value) == FilterDecision::Remove))
+}

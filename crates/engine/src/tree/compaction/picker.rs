@@ -1,0 +1,249 @@
+//! Choice of the next compaction, as a pure function of the version.
+//!
+//! Replaced and deleted pairs occupy space until compactions have brought the newer entries down to
+//! them. So the target size of a level is a share of the last one. Sizes include separated values,
+//! which an entry replaces as well.
+//!
+//! A compaction takes one table and those that it overlaps below. Only L0 is taken whole: into the
+//! first level, or, where that is large or busy, into a new level above it.
+//!
+//! After many deletes and few writes no level fills up. So a family in which every fourth entry is
+//! a tombstone is compacted into its last level, where tombstones are dropped.
+
+use std::sync::Arc;
+
+use super::{Compaction, CompactionKind, run_of, span_of};
+use crate::limits::{
+    DEBT_MEMTABLES_MIN, GARBAGE_SHARE_TARGET, GARBAGE_SHARE_URGENT, L0_OVERLAP_FACTOR,
+    L0_RUNS_SLOWDOWN, L0_RUNS_TRIGGER, L0_RUNS_URGENT, LEVEL_RATIO, PICK_CANDIDATES,
+    PRESSURE_URGENT, TOMBSTONES_HIDDEN_BYTES_MIN, TOMBSTONES_MIN, TOMBSTONES_SHARE,
+};
+use crate::tree::Options;
+use crate::tree::run::SortedRun;
+use crate::tree::table::TableTotals;
+use crate::tree::version::{Height, L0, Levels};
+use crate::tree::version_set::VersionSet;
+
+/// Measure of how far compactions are behind.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CompactionBacklog {
+    /// Bytes by which levels exceed their targets.
+    pub(crate) debt_bytes: u64,
+    /// See [`Engine::write_pressure`](crate::Engine::write_pressure).
+    pub(crate) pressure: f64,
+    /// From 0, where compactions take their time, to 1, where all threads run at full speed.
+    pub(crate) urgency: f64,
+}
+
+impl CompactionBacklog {
+    pub(crate) fn of(versions: &VersionSet, options: &Options) -> Self {
+        let (mut debt_bytes, mut last_bytes) = (0, 0);
+        for levels in &versions.current.families {
+            last_bytes += data_bytes(levels, 0);
+            let excess = |at| data_bytes(levels, at).saturating_sub(target_bytes(levels, at));
+            debt_bytes += (1..L0).map(excess).sum::<u64>();
+        }
+        let debt_max =
+            (last_bytes / 2).max(options.memtable_bytes.saturating_mul(DEBT_MEMTABLES_MIN));
+        let runs = versions.current.l0_runs().saturating_sub(L0_RUNS_TRIGGER);
+        let of_l0 = runs as f64 / (L0_RUNS_SLOWDOWN - L0_RUNS_TRIGGER) as f64;
+        let pressure = of_l0.max(debt_bytes as f64 / debt_max as f64).min(1.0);
+        // Garbage slows no writer: the more there is, the cheaper it is to collect.
+        let garbage = (versions.usage.garbage_share() - GARBAGE_SHARE_TARGET)
+            / (GARBAGE_SHARE_URGENT - GARBAGE_SHARE_TARGET);
+        Self { debt_bytes, pressure, urgency: (pressure / PRESSURE_URGENT).max(garbage).min(1.0) }
+    }
+}
+
+/// One search for a compaction.
+pub(crate) struct CompactionPicker<'a> {
+    pub(super) versions: &'a VersionSet,
+    pub(super) options: &'a Options,
+    /// Bytes that the compaction may write.
+    pub(super) space: u64,
+    /// More urgent compactions that wait for running ones, and must not be overtaken.
+    waiting: Vec<Compaction>,
+    /// True if a due compaction does not fit on the disk.
+    pub(crate) lacks_space: bool,
+}
+
+/// Kind of compaction that is due.
+enum DueCompaction {
+    /// Out of a height of a family.
+    Level(usize, Height),
+    Garbage,
+}
+
+impl<'a> CompactionPicker<'a> {
+    /// Starts a search. `space` is for all compactions together.
+    pub(crate) fn new(versions: &'a VersionSet, options: &'a Options, space: u64) -> Self {
+        let space = space.saturating_sub(versions.running().map(Compaction::cost).sum());
+        Self { versions, options, space, waiting: Vec::new(), lacks_space: false }
+    }
+
+    pub(crate) fn pick(&mut self) -> Option<Compaction> {
+        // One thread is kept for L0. The others join as the backlog grows.
+        let urgency = CompactionBacklog::of(self.versions, self.options).urgency;
+        let further = self.options.compaction_threads().saturating_sub(2) as f64 * urgency;
+        let running = self.versions.running().filter(|job| job.top() < L0).count();
+        let has_thread = running <= further.round() as usize;
+        self.due().into_iter().find_map(|(_, due)| match due {
+            DueCompaction::Level(family, L0) => self.pick_l0(family),
+            _ if !has_thread => None,
+            DueCompaction::Level(family, height) => self.pick_level(family, height),
+            DueCompaction::Garbage => self.pick_garbage(GARBAGE_SHARE_TARGET),
+        })
+    }
+
+    /// Returns what is due with its score, the highest first.
+    fn due(&self) -> Vec<(f64, DueCompaction)> {
+        let garbage = self.versions.usage.garbage_share() / GARBAGE_SHARE_TARGET;
+        let mut due = vec![(garbage, DueCompaction::Garbage)];
+        for (family, levels) in self.versions.current.families.iter().enumerate() {
+            let (runs, is_heavy) = (levels.l0().len(), is_tombstone_heavy(levels));
+            if runs >= L0_RUNS_URGENT {
+                due.push((f64::INFINITY, DueCompaction::Level(family, L0)));
+            } else if runs >= L0_RUNS_TRIGGER || is_heavy && runs > 0 {
+                due.push((runs as f64 / L0_RUNS_TRIGGER as f64, DueCompaction::Level(family, L0)));
+            }
+            for height in 1..L0 {
+                let bytes = data_bytes(levels, height);
+                if bytes > if is_heavy { 0 } else { target_bytes(levels, height) } {
+                    // Relative to the actual size of the next level: the cheapest comes first.
+                    let share = data_bytes(levels, height - 1) / ratio(levels, height) + 1;
+                    due.push((bytes as f64 / share as f64, DueCompaction::Level(family, height)));
+                }
+            }
+        }
+        due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
+        due
+    }
+
+    fn pick_l0(&mut self, family: usize) -> Option<Compaction> {
+        let version = &self.versions.current;
+        let [l0, below] = version.families[family].split(L0);
+        let is_in_family = |job: &&Compaction| version.family_index(&job.span.start) == family;
+        if self.versions.running().filter(is_in_family).any(|job| job.top() >= L0) {
+            return None;
+        }
+        let first = below.first().map_or(0, |(height, _)| *height);
+        let (is_urgent, has_free_level) = (l0.len() >= L0_RUNS_URGENT, first + 1 < L0);
+        // As many of the oldest runs as fit on the disk.
+        for runs in (0..l0.len()).map(|newest| &l0[newest..]) {
+            let bytes: u64 = runs.iter().map(|(_, run)| run.totals.bytes).sum();
+            let most = (L0_OVERLAP_FACTOR * bytes).max(self.options.small_table_bytes());
+            let most = if has_free_level { most } else { u64::MAX };
+            if let Some(job) = self.merge_into(runs, first, most).filter(|job| self.fits(job)) {
+                if self.is_free(&job) {
+                    return Some(job);
+                } else if !(is_urgent && has_free_level) {
+                    self.waiting.push(job);
+                    return None;
+                }
+            }
+            let above = has_free_level.then(|| self.merge_into(runs, first + 1, 0)).flatten();
+            if let Some(job) = above.filter(|job| self.fits(job) && self.is_free(job)) {
+                return Some(job);
+            }
+        }
+        // Nothing can leave L0, but there can be fewer runs.
+        let pairs = l0.windows(2).map(|two| Compaction::merge(version, two.to_vec(), two[1].0));
+        pairs.min_by_key(Compaction::cost).filter(|job| is_urgent && self.fits(job))
+    }
+
+    /// Picks the table with the least overlap among the next few after the last pick, so that the
+    /// cost of a pick does not depend on the size of the level.
+    fn pick_level(&mut self, family: usize, height: Height) -> Option<Compaction> {
+        let levels = &self.versions.current.families[family];
+        let (run, below) = (levels.run(height)?, levels.run(height - 1));
+        let cursor = self.versions.cursors.get(&(family, height)).map_or(&[][..], |key| key);
+        let tables = run.tables_from(cursor).chain(run.tables());
+        let mut candidates = Vec::from_iter(tables.take(PICK_CANDIDATES.min(run.count)));
+        candidates.sort_by_cached_key(|table| {
+            let overlapped = below.iter().flat_map(|run| run.overlapping(&table.span));
+            64 * overlapped.map(|it| it.totals.bytes).sum::<u64>() / table.totals.bytes.max(1)
+        });
+        candidates.into_iter().find_map(|table| {
+            let job = self.merge_into(&[run_of(height, table)], height - 1, u64::MAX)?;
+            (self.is_free(&job) && self.fits(&job)).then_some(job)
+        })
+    }
+
+    /// Builds the compaction of runs into a level; `None` if they overlap more than `overlap_max`.
+    fn merge_into(
+        &self,
+        runs: &[(Height, Arc<SortedRun>)],
+        output: Height,
+        overlap_max: u64,
+    ) -> Option<Compaction> {
+        let (version, span) = (&self.versions.current, span_of(runs));
+        let mut lower = SortedRun::default();
+        if let Some(level) = version.levels_of(&span.start).run(output) {
+            for table in level.overlapping(&span) {
+                lower.insert(table.clone());
+                if lower.totals.bytes > overlap_max {
+                    return None;
+                }
+            }
+            // Small neighbours are taken along, or tables of ascending keys would stay small.
+            let is_small = |it: &TableTotals| it.data_bytes() < self.options.small_table_bytes();
+            if lower.count > 0 || runs.len() > 1 || is_small(&runs[0].1.totals) {
+                let span = lower.span().map_or(span.clone(), |lower| lower.union(span));
+                let neighbours = [level.last_before(&span.start), level.first_from(&span.end)];
+                let small = neighbours.into_iter().flatten().filter(|it| is_small(&it.totals));
+                small.for_each(|table| lower.insert(table.clone()));
+            }
+        }
+        let mut job =
+            Compaction::merge(version, [runs, &[(output, lower.into())]].concat(), output);
+        // Nothing would drop a tombstone that is moved to the last level.
+        if job.inputs.len() == 1 && (output > 0 || job.totals().tombstones == 0) {
+            job.kind = CompactionKind::Move;
+        }
+        Some(job)
+    }
+
+    pub(super) fn is_free(&self, job: &Compaction) -> bool {
+        !self.versions.running().chain(&self.waiting).any(|other| other.conflicts_with(job))
+    }
+
+    pub(super) fn fits(&mut self, job: &Compaction) -> bool {
+        let fits = job.cost() <= self.space;
+        self.lacks_space |= !fits;
+        fits
+    }
+}
+
+fn data_bytes(levels: &Levels, height: Height) -> u64 {
+    levels.run(height).map_or(0, |run| run.totals.data_bytes())
+}
+
+/// Returns the ratio between the next level and this one. A last level of mostly pointers is cheap
+/// to rewrite, so that is done twice as often, which finds garbage sooner.
+fn ratio(levels: &Levels, height: Height) -> u64 {
+    let is_cheap = levels.run(0).is_some_and(|it| it.totals.blob_bytes > 8 * it.totals.bytes);
+    if height == 1 && is_cheap { 2 * LEVEL_RATIO } else { LEVEL_RATIO }
+}
+
+fn target_bytes(levels: &Levels, height: Height) -> u64 {
+    (1..=height).fold(data_bytes(levels, 0), |below, height| below / ratio(levels, height))
+}
+
+/// Returns true if many tombstones have not yet met the pairs that they hide.
+pub(super) fn is_tombstone_heavy(levels: &Levels) -> bool {
+    let tombstones = levels.split(1)[0].iter().map(|(_, run)| run.totals.tombstones).sum();
+    let all = levels.totals();
+    justifies_compaction(tombstones, all.entries, all.data_bytes())
+}
+
+/// Returns true if `tombstones` justify a compaction among this many entries and bytes.
+fn justifies_compaction(tombstones: u64, entries: u64, bytes: u64) -> bool {
+    let others = entries.saturating_sub(tombstones).max(1);
+    // Assumes that each tombstone hides a pair of average size.
+    let hidden = bytes / others * tombstones.min(others);
+    let is_much = tombstones >= TOMBSTONES_MIN || hidden >= TOMBSTONES_HIDDEN_BYTES_MIN;
+    is_much && tombstones >= entries / TOMBSTONES_SHARE
+}
+
+#[cfg(test)]
+mod tests;

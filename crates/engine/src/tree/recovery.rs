@@ -1,0 +1,120 @@
+//! Recovery of the current version when an engine opens.
+//!
+//! The manifest has all that the tree needs to know of a table, so a file is opened by its first
+//! read, and a block verified by each. Opening checks the size of every file, and the content of
+//! small ones as far as that takes no time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::error::{Result, damaged, io_error, read_error};
+use super::files::{FileFormat, FileGuard, FileStore, TABLES_DIR, TreeFile};
+use super::integrity::{check_whole, names};
+use super::legacy::LegacyTable;
+use super::legacy::manifest::{self as legacy, ManifestTable};
+use super::manifest::edits::{self, ManifestContent};
+use super::manifest::{CURRENT, StoredManifest};
+use super::table::Sstable;
+use super::version::{TreeFormat, TreeVersion};
+use crate::limits::{STARTUP_CHECK_BYTES, TABLE_BYTES_FULL_CHECK};
+
+/// Tables of a manifest, whose files have been checked.
+pub(super) enum CheckedTables {
+    Legacy(Vec<ManifestTable>),
+    Current(ManifestContent),
+}
+
+impl CheckedTables {
+    /// Checks the files of the tree in `directory`, and changes none.
+    pub(super) fn new(directory: &Path, manifest: &StoredManifest) -> Result<Self> {
+        let path_of = |id: u64| directory.join(TABLES_DIR).join(id.to_string());
+        if manifest.format == TreeFormat::Legacy {
+            let tables = legacy::list_tables(manifest)?;
+            tables.iter().try_for_each(|it| legacy::check_table(&path_of(it.id), it.checksum))?;
+            return Ok(Self::Legacy(tables));
+        }
+        let content = edits::replay(&manifest.bytes)
+            .ok_or_else(|| damaged(&manifest.path, "its list of tables cannot be read"))?;
+        let mut budget = STARTUP_CHECK_BYTES;
+        for (id, file) in content.files.iter().rev() {
+            let path = path_of(*id);
+            let size = path.metadata().map_err(|error| read_error(&path, error))?.len();
+            if size != file.size {
+                return Err(damaged(&path, &format!("it has {size} bytes, not {}", file.size)));
+            } else if file.format == FileFormat::Legacy {
+                legacy::check_table(&path, file.checksum)?;
+            } else if size <= TABLE_BYTES_FULL_CHECK.min(budget) {
+                // A tiny file still costs a seek.
+                budget = budget.saturating_sub(size.max(TABLE_BYTES_FULL_CHECK / 8));
+                check_whole(&path, file.checksum)?;
+            }
+        }
+        Ok(Self::Current(content))
+    }
+
+    pub(super) fn open(self, store: &Arc<FileStore>) -> Result<TreeVersion> {
+        let content = match self {
+            Self::Current(content) => content,
+            Self::Legacy(tables) => {
+                let mut version = TreeVersion::new(TreeFormat::Legacy);
+                for ManifestTable { id, height, checksum, base_seqno } in tables {
+                    let guard = FileGuard::existing(store, id);
+                    let table = Arc::new(LegacyTable::open(guard, checksum, base_seqno)?);
+                    if version.families[0].run(height).is_some_and(|it| it.overlaps(&table.span)) {
+                        return Err(damaged(&store.path_of(id), "it overlaps a table of its run"));
+                    }
+                    version.insert(height, &table);
+                }
+                return Ok(version);
+            }
+        };
+        let mut files = BTreeMap::new();
+        for (id, meta) in content.files {
+            let guard = FileGuard::existing(store, id);
+            let file = match meta.format {
+                FileFormat::Legacy => LegacyTable::open(guard, meta.checksum, 0)?.file,
+                _ => Arc::new(TreeFile { meta, legacy: None, guard }),
+            };
+            files.insert(id, file);
+        }
+        let mut version = TreeVersion::new(TreeFormat::Current);
+        for ((height, _), listed) in content.tables {
+            let blobs =
+                listed.blobs.iter().map(|(id, bytes)| (files[id].clone(), *bytes)).collect();
+            let (file, span, totals) = (files[&listed.file].clone(), listed.span, listed.totals);
+            version.insert(height, &Arc::new(Sstable { file, span, totals, blobs }));
+        }
+        Ok(version)
+    }
+}
+
+/// Removes the remains of interrupted work, and sets the id of the next file.
+pub(super) fn remove_unlisted(
+    store: &FileStore,
+    version: &TreeVersion,
+    manifest: &Path,
+) -> Result<()> {
+    let files = version.tables().flat_map(|(_, table)| table.files());
+    let listed = BTreeSet::from_iter(files.map(|(file, _)| file.id()));
+    let mut unlisted = Vec::new();
+    for id in names(&store.directory.join(TABLES_DIR))?.iter().flat_map(|it| it.parse::<u64>()) {
+        store.next_id.fetch_max(id.saturating_add(1), Ordering::Relaxed);
+        unlisted.extend((!listed.contains(&id)).then(|| store.path_of(id)));
+    }
+    for name in names(&store.directory)? {
+        if name != CURRENT && name != TABLES_DIR && !manifest.ends_with(&name) {
+            unlisted.push(store.directory.join(name));
+        }
+    }
+    // The last process may have died before it synced `current`. The version before must not come
+    // back after a power failure, when its files and the log have been removed.
+    let current = store.directory.join(CURRENT);
+    if !current.is_symlink() {
+        store.io("sync", &current, || fs::File::open(&current)?.sync_all())?;
+        store.sync_directory(&store.directory)?;
+    }
+    unlisted.iter().try_for_each(|it| fs::remove_file(it).map_err(|e| io_error("remove", it, e)))
+}

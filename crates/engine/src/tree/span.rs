@@ -1,0 +1,62 @@
+//! Stored keys, which begin with the byte of their family, and ranges of them.
+
+use bytes::Bytes;
+use kiva_base::KeyRange;
+
+use crate::Cf;
+
+/// Returns the stored form of a key.
+pub(crate) fn stored_key(cf: Cf, key: &[u8]) -> Vec<u8> {
+    [&[cf.byte()], key].concat()
+}
+
+/// Returns the family of a stored key.
+pub(crate) fn family_of(key: &[u8]) -> Option<Cf> {
+    Cf::from_byte(*key.first()?)
+}
+
+/// Stored keys from a start to before an end. Never unbounded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct KeySpan {
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
+}
+
+impl KeySpan {
+    /// All stored keys.
+    pub(crate) const ALL: Self = Self { start: Bytes::new(), end: Bytes::from_static(&[0xFF]) };
+
+    /// Returns the stored form of a range.
+    pub(crate) fn of(cf: Cf, range: &KeyRange) -> Self {
+        let end = range.end();
+        let end = if end.is_empty() { vec![cf.byte() + 1] } else { stored_key(cf, end) };
+        Self { start: stored_key(cf, range.start()).into(), end: end.into() }
+    }
+
+    /// Returns the smallest span with both keys.
+    pub(crate) fn inclusive(first: &[u8], last: &[u8]) -> Self {
+        Self { start: Bytes::copy_from_slice(first), end: kiva_base::successor(last) }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.start >= self.end
+    }
+
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.start < other.end && other.start < self.end
+    }
+
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.start <= other.start && other.end <= self.end
+    }
+
+    pub(crate) fn intersect(&self, other: &Self) -> Self {
+        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        Self { start: start.clone(), end: end.clone() }
+    }
+
+    /// Returns the smallest span that covers both.
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self { start: self.start.min(other.start), end: self.end.max(other.end) }
+    }
+}

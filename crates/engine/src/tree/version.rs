@@ -1,0 +1,144 @@
+//! Versions: the tables of the tree at one time.
+//!
+//! ```text
+//! height 7   [  ][  ][  ]      L0: a run per flush
+//!        6   [   ][  ][ ]
+//!        5                     L1
+//!        …
+//!        1   [ ][ ][ ][ ]      L5
+//!        0   [][][][][][]      L6, the last level
+//! ```
+//!
+//! Invariant: of two entries of a key, the one in the higher run is newer.
+
+use std::sync::Arc;
+
+use super::run::SortedRun;
+use super::span::family_of;
+use super::table::{Sstable, TableTotals};
+use crate::Cf;
+
+/// Position of a run, from the bottom.
+pub(crate) type Height = u64;
+
+/// Height of the lowest run of L0.
+pub(crate) const L0: Height = 6;
+
+/// Format that an engine writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TreeFormat {
+    /// [Format 2](super::legacy): whole tables, and one set of levels for all families.
+    Legacy,
+    Current,
+}
+
+/// Runs of a family, the highest first. None is empty.
+#[derive(Clone, Default)]
+pub(crate) struct Levels(pub(super) Vec<(Height, Arc<SortedRun>)>);
+
+/// Immutable set of tables. Its files exist as long as it does.
+#[derive(Clone)]
+pub(crate) struct TreeVersion {
+    pub(crate) format: TreeFormat,
+    pub(crate) families: [Levels; Cf::ALL.len()],
+}
+
+/// Difference between two versions. Removals come first.
+#[derive(Default)]
+pub(crate) struct VersionEdit {
+    pub(crate) removed: Vec<(Height, Arc<Sstable>)>,
+    pub(crate) added: Vec<(Height, Arc<Sstable>)>,
+}
+
+impl Levels {
+    pub(crate) fn runs(&self) -> impl Iterator<Item = &Arc<SortedRun>> {
+        self.0.iter().map(|(_, run)| run)
+    }
+
+    pub(crate) fn run(&self, height: Height) -> Option<&Arc<SortedRun>> {
+        self.0.iter().find(|(at, _)| *at == height).map(|(_, run)| run)
+    }
+
+    /// Returns the runs at or above a height, and those below.
+    pub(crate) fn split(&self, height: Height) -> [&[(Height, Arc<SortedRun>)]; 2] {
+        self.0.split_at(self.0.partition_point(|(at, _)| *at >= height)).into()
+    }
+
+    pub(crate) fn l0(&self) -> &[(Height, Arc<SortedRun>)] {
+        self.split(L0)[0]
+    }
+
+    pub(crate) fn totals(&self) -> TableTotals {
+        self.runs().map(|run| run.totals).sum()
+    }
+
+    fn edit(&mut self, height: Height, change: impl FnOnce(&mut SortedRun)) {
+        let position = self.0.partition_point(|(at, _)| *at > height);
+        if self.run(height).is_none() {
+            self.0.insert(position, (height, Arc::default()));
+        }
+        change(Arc::make_mut(&mut self.0[position].1));
+        self.0.retain(|(_, run)| run.count > 0);
+    }
+}
+
+impl TreeVersion {
+    pub(crate) fn new(format: TreeFormat) -> Self {
+        Self { format, families: Default::default() }
+    }
+
+    /// Returns the position in [`Self::families`] of the levels with a stored key.
+    pub(crate) fn family_index(&self, key: &[u8]) -> usize {
+        family_of(key).filter(|_| self.format == TreeFormat::Current).map_or(0, Cf::index)
+    }
+
+    pub(crate) fn levels_of(&self, key: &[u8]) -> &Levels {
+        &self.families[self.family_index(key)]
+    }
+
+    /// Returns all tables, from the top of each family.
+    pub(crate) fn tables(&self) -> impl DoubleEndedIterator<Item = (Height, &Arc<Sstable>)> {
+        let runs = self.families.iter().flat_map(|levels| &levels.0);
+        runs.flat_map(|(height, run)| run.tables().map(|table| (*height, table)))
+    }
+
+    /// Returns the largest number of L0 runs in a family.
+    pub(crate) fn l0_runs(&self) -> usize {
+        self.families.iter().map(|levels| levels.l0().len()).max().unwrap_or(0)
+    }
+
+    pub(crate) fn insert(&mut self, height: Height, table: &Arc<Sstable>) {
+        let family = self.family_index(&table.span.start);
+        self.families[family].edit(height, |run| run.insert(table.clone()));
+    }
+
+    pub(crate) fn remove(&mut self, height: Height, table: &Arc<Sstable>) {
+        let family = self.family_index(&table.span.start);
+        self.families[family].edit(height, |run| run.remove(table));
+    }
+}
+
+/// Builder of the next version, which records its edit.
+pub(crate) struct VersionBuilder {
+    pub(crate) version: TreeVersion,
+    pub(crate) edit: VersionEdit,
+}
+
+impl VersionBuilder {
+    pub(crate) fn new(base: &TreeVersion) -> Self {
+        Self { version: base.clone(), edit: VersionEdit::default() }
+    }
+
+    pub(crate) fn insert(&mut self, height: Height, table: Arc<Sstable>) {
+        self.version.insert(height, &table);
+        self.edit.added.push((height, table));
+    }
+
+    pub(crate) fn remove(&mut self, height: Height, table: &Arc<Sstable>) {
+        self.version.remove(height, table);
+        match self.edit.added.iter().position(|(_, added)| Arc::ptr_eq(added, table)) {
+            Some(position) => drop(self.edit.added.remove(position)),
+            None => self.edit.removed.push((height, table.clone())),
+        }
+    }
+}

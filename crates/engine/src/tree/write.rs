@@ -1,0 +1,159 @@
+//! The write path: batches are inserted into the memtable concurrently, and published in order.
+//!
+//! Each operation has a sequence number, so the last one on a key wins. Readers never use a number
+//! inside a batch, so all its operations become visible together. A range delete becomes deletes of
+//! the existing keys; [ingestions](super::ingest) remove large ranges.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kiva_base::KeyRange;
+use lsm_tree::SeqNo;
+
+use super::error::Result;
+use super::memtable::Memtable;
+use super::runtime::PoisonOnPanic;
+use super::snapshot::TreeSnapshot;
+use super::span::stored_key;
+use super::{Shared, lock};
+use crate::{EngineSnapshot, Op, Order, WriteBatch};
+
+/// State of the writers. None of its locks is held while a file is written.
+pub(super) struct WritePipeline {
+    /// Locked for reading until a batch is visible, and for writing to act between batches.
+    active: RwLock<Arc<Memtable>>,
+    next_seqno: AtomicU64,
+    /// Number of writers that wait for an earlier batch.
+    waiting: Mutex<usize>,
+    published: Condvar,
+}
+
+impl WritePipeline {
+    pub(super) fn new(active: Arc<Memtable>, seqno: SeqNo) -> Self {
+        let (waiting, published) = Default::default();
+        Self { active: active.into(), next_seqno: seqno.into(), waiting, published }
+    }
+
+    /// Wakes the writers that wait for a batch which will never be published.
+    pub(super) fn abort(&self) {
+        drop(lock(&self.waiting));
+        self.published.notify_all();
+    }
+
+    fn reserve(&self, count: usize) -> Range<SeqNo> {
+        let first = self.next_seqno.fetch_add(count as u64, Ordering::Relaxed);
+        first..first + count as u64
+    }
+}
+
+impl Shared {
+    pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
+        batch.check()?;
+        self.check_poison()?;
+        let active = &self.writers.active;
+        let size = if batch.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
+            // The keys in the ranges must not change.
+            let active = active.write().unwrap_or_else(PoisonError::into_inner);
+            self.insert(&active, batch, self.covered_keys(batch)?)?
+        } else {
+            self.insert(&active.read().unwrap_or_else(PoisonError::into_inner), batch, Vec::new())?
+        };
+        self.background.set_active_bytes(size);
+        if size >= self.store.options.memtable_bytes {
+            self.background.wait_for_memtable();
+            self.seal(self.store.options.memtable_bytes, 0)?;
+            self.background.request_flush();
+        }
+        Ok(())
+    }
+
+    /// Seals the active memtable if it has at least `bytes_min`. Returns the number of the one that
+    /// is active afterwards, and the first of `seqnos` sequence numbers between the two.
+    pub(super) fn seal(&self, bytes_min: u64, seqnos: usize) -> Result<(u64, SeqNo)> {
+        let mut active = self.writers.active.write().unwrap_or_else(PoisonError::into_inner);
+        self.check_poison()?;
+        if active.size() >= bytes_min.max(1) {
+            self.background.on_sealed(active.size());
+            *active = Memtable::new(active.number() + 1, self.store.options.memtable_bytes);
+            self.purge.push(self.views.update(|next| next.memtables.insert(0, active.clone())));
+        }
+        let reserved = self.writers.reserve(seqnos);
+        self.views.visible.store(reserved.end, Ordering::Release);
+        Ok((active.number(), reserved.start))
+    }
+
+    /// Inserts and publishes a batch, and returns the size of the memtable.
+    fn insert(
+        &self,
+        memtable: &Memtable,
+        batch: &WriteBatch,
+        covered: Vec<Vec<Bytes>>,
+    ) -> Result<u64> {
+        let _guard = PoisonOnPanic(self);
+        let (seqnos, mut covered) = (self.writers.reserve(batch.len()), covered.into_iter());
+        // A single allocation for all keys and values: they are freed together with the memtable.
+        let mut buffer = BytesMut::with_capacity(batch.size());
+        let mut copy = |parts: &[&[u8]]| {
+            parts.iter().for_each(|part| buffer.put_slice(part));
+            buffer.split().freeze()
+        };
+        for (op, seqno) in batch.ops().zip(seqnos.clone()) {
+            match op {
+                Op::Put { cf, key, value } => {
+                    memtable.insert(cf, copy(&[&[cf.byte()], key]), Some(copy(&[value])), seqno);
+                }
+                Op::Delete { cf, key } => {
+                    memtable.insert(cf, copy(&[&[cf.byte()], key]), None, seqno)
+                }
+                Op::DeleteRange { cf, .. } => {
+                    let keys = covered.next().expect("there is one list per range delete");
+                    keys.into_iter().for_each(|key| memtable.insert(cf, key, None, seqno));
+                }
+            }
+        }
+        self.publish(seqnos)?;
+        Ok(memtable.size())
+    }
+
+    /// Makes operations visible, after all earlier ones.
+    fn publish(&self, seqnos: Range<SeqNo>) -> Result<()> {
+        let mut waiting = lock(&self.writers.waiting);
+        while self.views.visible.load(Ordering::Acquire) < seqnos.start {
+            self.check_poison()?;
+            *waiting += 1;
+            waiting = self.writers.published.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            *waiting -= 1;
+        }
+        // A later batch does not wait for an empty one.
+        self.views.visible.fetch_max(seqnos.end, Ordering::Release);
+        if *waiting > 0 {
+            self.writers.published.notify_all();
+        }
+        Ok(())
+    }
+
+    /// Finds the stored keys that each range delete of the batch covers: those in the tree, and
+    /// those put earlier in the batch.
+    fn covered_keys(&self, batch: &WriteBatch) -> Result<Vec<Vec<Bytes>>> {
+        let (snapshot, mut lists) = (TreeSnapshot::new(&self.views), Vec::new());
+        for (position, op) in batch.ops().enumerate() {
+            let Op::DeleteRange { cf, start, end } = op else { continue };
+            // Only bytes from outside can have the end before the start.
+            let range = KeyRange::new(start.to_vec(), end.to_vec()).unwrap_or(KeyRange::EMPTY);
+            let (mut existing, mut keys) = (snapshot.iter(cf, &range, Order::Forward), Vec::new());
+            while let Some((key, _)) = existing.next_key()? {
+                keys.push(stored_key(cf, &key).into());
+            }
+            keys.extend(batch.ops().take(position).filter_map(|op| match op {
+                Op::Put { cf: of, key, .. } if of == cf && range.contains(key) => {
+                    Some(Bytes::from(stored_key(cf, key)))
+                }
+                _ => None,
+            }));
+            lists.push(keys);
+        }
+        Ok(lists)
+    }
+}

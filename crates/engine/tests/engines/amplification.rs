@@ -1,0 +1,133 @@
+//! Counts of bytes written, bytes kept and blocks read, in trees with small tables.
+
+use std::sync::Arc;
+
+use kiva_base::{Key, KeyRange, Timestamp, split_mix};
+use kiva_engine::stats::WriteJob;
+use kiva_engine::tree::{Options, TreeEngine};
+use kiva_engine::{Cf, Engine, Order, WriteBatch, without_disk_reads};
+use tempfile::TempDir;
+
+use crate::contract::harness::{noise, open_tree};
+
+fn options() -> Options {
+    Options { memtable_bytes: u64::MAX, table_bytes: 1 << 20, ..Options::default() }
+}
+
+fn create() -> (TempDir, TreeEngine) {
+    let directory = TempDir::new().expect("makes a directory");
+    let engine = open_tree(directory.path(), options());
+    (directory, engine)
+}
+
+fn written(engine: &TreeEngine) -> u64 {
+    engine.stats().written_bytes.iter().sum()
+}
+
+fn key(number: u32) -> Vec<u8> {
+    number.to_be_bytes().into()
+}
+
+/// Writes 128 KiB at a time, as a store does, and returns the bytes written per byte of values.
+fn write(engine: &TreeEngine, cf: Cf, keys: impl Iterator<Item = Vec<u8>>, size: usize) -> f64 {
+    let (keys, before, values) = (Vec::from_iter(keys), written(engine), noise(1, 128 << 10));
+    for keys in keys.chunks(values.len() / size) {
+        let mut batch = WriteBatch::new();
+        keys.iter().zip(values.chunks(size)).for_each(|(key, value)| batch.put(cf, key, value));
+        batch.put(Cf::Local, b"applied", &keys[0]);
+        engine.write(&batch).expect("writes");
+        engine.flush().expect("flushes");
+        engine.wait_for_compactions();
+    }
+    (written(engine) - before) as f64 / (keys.len() * size) as f64
+}
+
+fn count(engine: &TreeEngine) -> usize {
+    let mut pairs = engine.snapshot().iter(Cf::Default, &KeyRange::ALL, Order::Forward);
+    std::iter::from_fn(|| pairs.next().expect("reads")).count()
+}
+
+#[test]
+fn nearly_ascending_keys_are_written_once() {
+    let (_directory, engine) = create();
+    let amplification = write(&engine, Cf::Default, (3..12_000).map(|it| key(it ^ 7)), 256);
+    assert!(amplification < 1.2, "{amplification}");
+}
+
+#[test]
+fn overwrites_of_large_values_cost_little_writing_and_little_space() {
+    const KEYS: u32 = 4_000;
+    let (_directory, engine) = create();
+    write(&engine, Cf::Default, (0..KEYS).map(key), 1024);
+    let keys = (0..2 * KEYS).map(|it| key(split_mix::mix(it.into()) as u32 % KEYS));
+    let amplification = write(&engine, Cf::Default, keys, 1024);
+    let stats = engine.stats();
+    let space = stats.file_bytes as f64 / f64::from(KEYS * 1024);
+    assert!(amplification < 3.0 && space < 1.5, "{amplification} {space} {stats:?}");
+    assert_eq!(count(&engine), KEYS as usize);
+}
+
+#[test]
+fn a_range_is_replaced_without_tombstones_or_compactions() {
+    for size in [200, 2000] {
+        let (_directory, engine) = create();
+        let keys = 2_000_000 / size as u32;
+        write(&engine, Cf::Default, (0..keys).map(key), size);
+        let middle = [(Cf::Default, KeyRange::new(key(keys / 4), key(keys / 4 * 3)).unwrap())];
+        let (before, mut ingestion) = (written(&engine), engine.begin_ingestion());
+        for number in keys / 4..keys / 4 * 3 {
+            ingestion.add(Cf::Default, &key(number), Some(&noise(number, size))).unwrap();
+        }
+        ingestion.commit(&middle).unwrap();
+        engine.wait_for_compactions();
+        assert!(written(&engine) - before < 1_200_000, "{:?}", engine.stats());
+
+        let before = written(&engine);
+        engine.begin_ingestion().commit(&middle).unwrap();
+        engine.wait_for_compactions();
+        assert!(written(&engine) - before < 4096 && engine.stats().file_bytes < 1_200_000);
+        assert_eq!(count(&engine), keys as usize / 2);
+    }
+}
+
+#[test]
+fn tables_that_end_at_regions_leave_no_garbage_when_one_is_removed() {
+    let (_directory, engine) = create();
+    engine.set_region_ends(Arc::new(|key| Some(vec![0, 0, key[2] + 1].into())));
+    write(&engine, Cf::Default, (0..4096).map(key), 200);
+    engine.compact().unwrap();
+    engine.begin_ingestion().commit(&[(Cf::Default, KeyRange::prefix(vec![0, 0, 7]))]).unwrap();
+    let stats = engine.stats();
+    let collected = stats.written_bytes[WriteJob::GarbageCollection as usize];
+    assert_eq!((stats.garbage_bytes, collected, count(&engine)), (0, 0, 4096 - 256));
+}
+
+#[test]
+fn a_read_of_the_versions_of_a_key_skips_the_runs_without_it() {
+    let (_directory, engine) = create();
+    let name = |number| Key::from(split_mix::mix(number).to_string()).encode();
+    write(&engine, Cf::Write, (0..7 * 1024).map(|it| name(it).append_ts(Timestamp(5))), 128);
+    assert_eq!(engine.stats().l0_runs, 3);
+    for (first, exists, blocks_max) in [(3_500, true, 1_200), (10_000, false, 200)] {
+        let before = engine.stats().data_blocks_read;
+        for name in (first..first + 1000).map(name) {
+            let range = KeyRange::new(name.append_ts(Timestamp(9)), name.append_ts(Timestamp(0)));
+            let mut versions = engine.snapshot().iter(Cf::Write, &range.unwrap(), Order::Forward);
+            assert_eq!(versions.next().expect("reads").is_some(), exists);
+        }
+        assert!((1..blocks_max).contains(&(engine.stats().data_blocks_read - before)));
+    }
+}
+
+#[test]
+fn a_read_that_must_not_block_gives_up_until_its_data_is_cached() {
+    // The temporary directory may be in memory, where no read blocks.
+    let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let engine = open_tree(directory.path(), options());
+    write(&engine, Cf::Default, (0..100).map(key), 1024);
+    let get = || engine.snapshot().get(Cf::Default, &key(7)).ok().flatten();
+    let is_tmpfs = rustix::fs::statfs(directory.path()).unwrap().f_type == 0x0102_1994;
+    assert_eq!(without_disk_reads(get).is_some(), is_tmpfs);
+    let value = get().unwrap();
+    assert_eq!(without_disk_reads(get), Some(Some(value)));
+}
