@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
+use kiva_base::split_mix;
 use kiva_client::{Client, Key, KeyRange, KvPair, Options, Wire};
 use kiva_proto::kvrpcpb::ScanLockRequest;
 
@@ -84,7 +85,8 @@ async fn a_transaction_may_write_more_than_its_client_keeps() {
 /// Large values arrive in several responses, for clients that request them at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_may_exceed_one_response() {
-    let value = Bytes::from(vec![7; 5_000_000]);
+    // Noise, because a debug build takes seconds to decompress megabytes of one byte.
+    let value = Bytes::from_iter((0..625_000).flat_map(|it| split_mix::mix(it).to_le_bytes()));
     let keys: Vec<Key> = (0..13).map(key).collect();
     let check = |found: Vec<KvPair>| {
         assert!(found.iter().map(|pair| &pair.key).eq(&keys), "{} are found", found.len());
