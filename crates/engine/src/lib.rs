@@ -105,7 +105,7 @@ pub trait Engine: Send + Sync {
     /// reports a failure in the background.
     fn health(&self) -> Health;
 
-    /// How far flushes and compactions are behind: from 0, not at all, to 1, where a write stall is
+    /// Backlog of flushes and compactions: from 0, for none, to 1, where a write stall is
     /// near. The input of [`flow_control`]. Costs next to nothing.
     fn write_pressure(&self) -> f64 {
         0.0

@@ -14,7 +14,7 @@ use kiva_engine::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision}
 use kiva_raftstore::gc_watermark::GcWatermark;
 use kiva_txn::gc::CompactionGc;
 
-use crate::raw::has_expired;
+use crate::raw::{HEADER_SIZE_MAX, has_expired};
 
 /// Drops expired raw values, and versions below the GC watermark that no read needs.
 pub struct GcCompactionFilter {
@@ -44,8 +44,7 @@ impl GcCompactionFilter {
 
 impl CompactionFilterFactory for GcCompactionFilter {
     fn header_len(&self, cf: Cf) -> Option<usize> {
-        // The header of a raw value has its kind and its expiry.
-        (cf != Cf::Write).then_some(if self.api.has_ttl() { 1 + size_of::<u64>() } else { 0 })
+        (cf != Cf::Write).then_some(if self.api.has_ttl() { HEADER_SIZE_MAX } else { 0 })
     }
 
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {

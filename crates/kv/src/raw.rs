@@ -14,6 +14,7 @@ pub mod put;
 pub mod scan;
 pub mod value;
 
+pub(crate) use value::HEADER_SIZE_MAX;
 pub use value::{RawValue, has_expired};
 
 use kiva_api::store::RawPair;

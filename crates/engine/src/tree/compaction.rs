@@ -45,8 +45,8 @@ pub(crate) enum CompactionKind {
 /// Result of a search for a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CompactionOutcome {
+    /// One has run, or none is due.
     Done,
-    Idle,
     /// One is due and does not fit on the disk.
     OutOfSpace,
 }
@@ -133,7 +133,7 @@ impl Shared {
         let result = match job {
             Some(job) => self.run_compaction(job).map(|()| true),
             // The end of another compaction starts the next search.
-            None if !lacks_space || !is_alone => return Ok(CompactionOutcome::Idle),
+            None if !lacks_space || !is_alone => return Ok(CompactionOutcome::Done),
             None => {
                 drop(concurrent);
                 self.reclaim_once()
@@ -142,7 +142,7 @@ impl Shared {
         match result {
             Ok(true) => Ok(CompactionOutcome::Done),
             Ok(false) => Ok(CompactionOutcome::OutOfSpace),
-            Err(_) if self.background.is_closed() => Ok(CompactionOutcome::Idle),
+            Err(_) if self.background.is_closed() => Ok(CompactionOutcome::Done),
             // Another writer was faster.
             Err(error) if is_out_of_space(&error) => {
                 tracing::warn!(%error, "not enough disk space to compact tables");

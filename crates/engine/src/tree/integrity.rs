@@ -15,7 +15,8 @@ use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::error::{damaged, io_error};
-use super::manifest::StoredManifest;
+use super::files::TABLES_DIR;
+use super::manifest::{CURRENT, StoredManifest};
 use super::recovery::CheckedTables;
 use super::version::TreeFormat;
 use crate::EngineError;
@@ -143,7 +144,7 @@ fn link_all(original: &Path, link: &Path) -> io::Result<()> {
 /// Removes the remains of an unfinished creation, which cannot hold data yet.
 fn remove_incomplete(path: &Path) -> Result<(), EngineError> {
     let tree = path.join(TREE_DIR);
-    let tables = tree.join("tables");
+    let tables = tree.join(TABLES_DIR);
     if tables.exists() && !names(&tables)?.is_empty() {
         return Err(damaged(&path.join(MARKER), "it is missing, but the directory has data"));
     }
@@ -190,12 +191,12 @@ fn check_tree(engine: &Path) -> Result<ExistingTree, EngineError> {
     if !path.is_dir() {
         return Err(damaged(path, "the folder is missing"));
     }
-    let tables = path.join("tables");
+    let tables = path.join(TABLES_DIR);
     for name in names(path)? {
         let manifest = name.strip_prefix('v').is_some_and(is_number);
         // `current` is written under a temporary name of this form first.
         let unfinished = name.starts_with(".tmp");
-        if !(manifest || unfinished || ["current", "tables"].contains(&&name[..])) {
+        if !(manifest || unfinished || [CURRENT, TABLES_DIR].contains(&&name[..])) {
             return Err(EngineError::Foreign {
                 path: path.join(name),
                 reason: "unknown file name".to_owned(),

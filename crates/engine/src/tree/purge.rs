@@ -4,8 +4,9 @@
 //! takes milliseconds for the first and seconds for the second, where the file system discards
 //! blocks. So a replaced super version is kept here until it is unused.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
+use super::lock;
 use crate::limits::PURGE_INTERVAL;
 
 /// Replaced super version.
@@ -29,15 +30,15 @@ struct State {
 impl PurgeQueue {
     /// Adds a super version.
     pub(super) fn push(&self, version: Obsolete) {
-        self.lock().obsolete.push(version);
+        lock(&self.state).obsolete.push(version);
         self.changed.notify_one();
     }
 
     /// Releases those without a reader. Afterwards their tables are deleted.
     pub(super) fn purge(&self) {
-        let _only_purge = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
+        let _only_purge = lock(&self.purging);
         let unused: Vec<_> =
-            self.lock().obsolete.extract_if(.., |it| Arc::strong_count(it) == 1).collect();
+            lock(&self.state).obsolete.extract_if(.., |it| Arc::strong_count(it) == 1).collect();
         drop(unused);
     }
 
@@ -45,7 +46,7 @@ impl PurgeQueue {
     pub(super) fn run(&self) {
         loop {
             let is_idle = |state: &mut State| state.obsolete.is_empty() && !state.is_closed;
-            let state = self.changed.wait_while(self.lock(), is_idle);
+            let state = self.changed.wait_while(lock(&self.state), is_idle);
             let state = state.unwrap_or_else(PoisonError::into_inner);
             let waited = self.changed.wait_timeout_while(state, PURGE_INTERVAL, |it| !it.is_closed);
             if waited.unwrap_or_else(PoisonError::into_inner).0.is_closed {
@@ -57,11 +58,7 @@ impl PurgeQueue {
 
     /// Ends [`Self::run`].
     pub(super) fn close(&self) {
-        self.lock().is_closed = true;
+        lock(&self.state).is_closed = true;
         self.changed.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

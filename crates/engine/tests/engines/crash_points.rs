@@ -65,7 +65,7 @@ fn count_calls() -> usize {
     calls.len()
 }
 
-/// What a power failure takes back.
+/// Changes that a power failure takes back.
 #[derive(Default)]
 struct Unsynced {
     /// Content of files as of their last sync.

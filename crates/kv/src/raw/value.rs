@@ -17,6 +17,8 @@ use kiva_engine::Cf;
 const NEVER: u8 = 0;
 const EXPIRES: u8 = 1;
 const EXPIRY_SIZE: usize = 8;
+/// Size of the kind and the expiry: all that [`has_expired`] reads.
+pub(crate) const HEADER_SIZE_MAX: usize = 1 + EXPIRY_SIZE;
 
 /// Raw value with its expiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +51,7 @@ impl RawValue {
         if !api.has_ttl() {
             return self.value.clone();
         }
-        let mut bytes = Vec::with_capacity(1 + EXPIRY_SIZE + self.value.len());
+        let mut bytes = Vec::with_capacity(HEADER_SIZE_MAX + self.value.len());
         if self.expiry_s == 0 {
             bytes.push(NEVER);
         } else {
@@ -66,7 +68,7 @@ impl RawValue {
             return Ok(Self { value: bytes.clone(), expiry_s: 0 });
         }
         let expiry_s = decode_expiry(bytes)?;
-        let header = if expiry_s == 0 { 1 } else { 1 + EXPIRY_SIZE };
+        let header = if expiry_s == 0 { 1 } else { HEADER_SIZE_MAX };
         Ok(Self { value: bytes.slice(header..), expiry_s })
     }
 }

@@ -40,7 +40,7 @@ pub fn raise_cluster_version(
     let view = engine.snapshot();
     let known = load_cluster_version(&*view)?;
     if version <= known {
-        // A crash may have come between the two.
+        // A crash may have come between saving the version and upgrading the engine.
         return upgrade_engine(engine, known);
     }
     let mut batch = WriteBatch::new();

@@ -64,8 +64,9 @@ impl Shared {
             if live_bytes_if_sparse(&job)?.is_some_and(|bytes| bytes <= self.free_bytes() / 2) {
                 rewrites += usize::from(self.run_alone(|versions| {
                     let table = versions.current.levels_of(&key).run(height)?.table_of(&key)?;
-                    let is_unchanged =
-                        { job }.tables().all(|measured| Arc::ptr_eq(measured, table));
+                    let is_unchanged = job.tables().all(|measured| Arc::ptr_eq(measured, table));
+                    // Its version would keep the old file.
+                    drop(job);
                     is_unchanged.then(|| Compaction::rewrite(&versions.current, height, table))
                 })?);
             }
