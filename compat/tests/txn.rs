@@ -60,6 +60,15 @@ async fn a_transaction_reads_its_own_writes_and_others_read_them_after_commit(cl
     assert_eq!(latest(&client, key(2)).await, Some(Value::new()));
 }
 
+/// Each prewrite of the client names all keys, so together they exceed the share of a connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_transaction_commits_on_a_slow_disk() {
+    let cluster = Cluster::start_with(ApiVersion::V1, "[store]\nsync-delay-us = 250000");
+    let client = cluster.txn().await;
+    commit(&client, pairs(0..2 * KEYS)).await;
+    assert_eq!(latest(&client, key(KEYS)).await, Some(value(KEYS)));
+}
+
 /// Covers 4C-scan-all, 4C-scan-limit, 4C-scan-limit-zero and 4C-scan-empty.
 async fn thousands_of_keys_are_committed_and_scanned_page_by_page(cluster: &Cluster) {
     let client = cluster.txn().await;

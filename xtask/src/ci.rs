@@ -18,14 +18,17 @@ use anyhow::{Context, Result};
 use crate::{licenses, tidy};
 
 /// The steps by name, in the order they run.
-const STEPS: [&str; 6] = ["fmt", "tidy", "clippy", "doc", "test", "licenses"];
+const STEPS: [&str; 5] = ["fmt", "tidy", "clippy", "test", "licenses"];
 
 /// Environment variable with the seed of all property tests.
 const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 
+/// Environment variable with the number of tests that run at once.
+const TEST_THREADS: &str = "RUST_TEST_THREADS";
+
 #[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// Add the slow steps, from `features` on
+    /// Add the slow steps, from `doc` on
     #[arg(long)]
     full: bool,
     /// Steps to run
@@ -79,18 +82,17 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
         "fmt" => cargo(root, &["fmt", "--all", "--check"], &[]),
         "tidy" => tidy::run(root, true),
         "clippy" => {
-            let lint = ["clippy", "--workspace", "--all-targets", "--locked"];
+            let lint = ["clippy", "--workspace", "--all-targets", "--test=stress", "--locked"];
             cargo(root, &[&lint[..], &["--", "-D", "warnings"]].concat(), &[])
         }
-        "doc" => cargo(
-            root,
-            &["doc", "--workspace", "--no-deps", "--locked"],
-            &[("RUSTDOCFLAGS", "-D warnings")],
-        ),
         "test" => {
             // The same commit gets the same verdict. Without it random inputs are new each time.
             let seed = std::env::var(PROPERTY_SEED).unwrap_or_else(|_| "1".into());
-            cargo(root, &["test", "--workspace", "--locked"], &[(PROPERTY_SEED, &seed)])
+            // One more than cores, because tests with real processes mostly wait.
+            let threads = (std::thread::available_parallelism()?.get() + 1).to_string();
+            let threads = std::env::var(TEST_THREADS).unwrap_or(threads);
+            let environment = [(PROPERTY_SEED, &*seed), (TEST_THREADS, &threads)];
+            cargo(root, &["test", "--workspace", "--locked"], &environment)
         }
         "licenses" => licenses::run(root),
         slow => full::run_step(root, slow),

@@ -31,7 +31,7 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run fmt, tidy, clippy, doc, test and licenses, in this order
+    /// Run fmt, tidy, clippy, test and licenses, in this order
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
     Tidy {

@@ -1,5 +1,6 @@
 //! Servers that are measured, each a process of its own.
 
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -40,17 +41,22 @@ pub(crate) fn cluster(
     cluster.configure("store", config)?;
     cluster.start(Member(0))?;
     (0..stores).try_for_each(|index| cluster.start(Store(index)))?;
-    let is_whole = |region: &Value| {
-        let peers = region["peers"].as_array().map(Vec::as_slice).unwrap_or_default();
-        peers.iter().filter(|peer| peer["is_learner"] == false).count() == stores
-    };
     for _ in attempts() {
-        let regions = objects(&cluster.ctl(&["--json", "region", "list"])?)?;
-        if !regions.is_empty() && regions.iter().all(is_whole) {
+        if is_replicated(&cluster)? {
             return Ok(cluster);
         }
     }
     bail!("the regions do not get {stores} replicas")
+}
+
+/// Returns true if every region has a voter on each store.
+pub(crate) fn is_replicated(cluster: &ProcessCluster) -> Result<bool> {
+    let is_whole = |region: &Value| {
+        let peers = region["peers"].as_array().map(Vec::as_slice).unwrap_or_default();
+        peers.iter().filter(|peer| peer["is_learner"] == false).count() == cluster.store_count()
+    };
+    let regions = objects(&cluster.ctl(&["--json", "region", "list"])?)?;
+    Ok(!regions.is_empty() && regions.iter().all(is_whole))
 }
 
 /// Starts an etcd cluster on free ports, and waits until its members listen. Returns them, and
@@ -138,4 +144,12 @@ pub(crate) fn in_folder<T>(
     let outcome = work(&folder);
     let _ = fs::remove_dir_all(&folder);
     outcome
+}
+
+/// Returns the body of the response to a `GET`.
+pub(crate) fn http_get(address: &str, path: &str) -> Result<String> {
+    let (mut socket, mut response) = (TcpStream::connect(address)?, String::new());
+    write!(socket, "GET {path} HTTP/1.0\r\n\r\n")?;
+    socket.read_to_string(&mut response)?;
+    Ok(response.split_once("\r\n\r\n").context("no HTTP response")?.1.to_owned())
 }

@@ -7,6 +7,7 @@
 
 mod plot;
 mod rocksdb;
+mod runtime;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ const KEY_SIZE: u64 = 16;
 
 #[derive(clap::Parser)]
 pub(crate) struct Plan {
-    /// Binaries to compare, separated by commas [default: a build of this checkout]
+    /// Binaries to compare, of which the first is the client [default: a build of this checkout]
     #[arg(long, value_delimiter = ',')]
     binary: Vec<PathBuf>,
     /// Size of the data in MiB
@@ -47,6 +48,18 @@ pub(crate) struct Plan {
     /// Writes to Kiva, and to `db_bench` without and with blob files
     #[arg(long, value_delimiter = ',', default_value = "raw,txn,rocksdb,rocksdb-blobs")]
     modes: Vec<SustainedMode>,
+    /// Keys per write, for Kiva and for `db_bench`
+    #[arg(long, default_value_t = 1, value_parser = 1..=1024)]
+    batch: i64,
+    /// Writes per second to Kiva [default: as many as possible]
+    #[arg(long)]
+    rate: Option<u32>,
+    /// Setting of the stores, such as raft-loops=16
+    #[arg(long)]
+    set: Vec<String>,
+    /// Add a store at the end, unless there are three, and count what it writes
+    #[arg(long)]
+    add_store: bool,
     /// Directory for the plots, one for each size of values
     #[arg(long, default_value = "target")]
     plots: PathBuf,
@@ -72,6 +85,8 @@ struct SustainedRun {
     overwrite_bytes: f64,
     disk_bytes: f64,
     memory_mib: Option<f64>,
+    /// Further findings, a line each.
+    notes: Vec<String>,
 }
 
 impl Plan {
@@ -101,6 +116,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
             match result {
                 Ok(run) => {
                     print_row(&name, run.cells(plan, size));
+                    run.notes.iter().for_each(|note| println!("    {note}"));
                     curves.push((name, run.rates));
                 }
                 Err(error) => println!("{name}: {error:#}"),
@@ -108,8 +124,10 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         };
         for mode in &plan.modes {
             let (api, workloads) = match mode {
-                SustainedMode::Raw => ("raw", ["raw-get", "raw-put"]),
-                SustainedMode::Txn => ("txn", ["snapshot-scan", "txn-commit"]),
+                SustainedMode::Raw => ("raw", ["raw-get", "raw-put --batch-size"]),
+                SustainedMode::Txn => {
+                    ("txn", ["snapshot-scan --scan-limit 1", "txn-commit --txn-size"])
+                }
                 SustainedMode::Rocksdb | SustainedMode::RocksdbBlobs => {
                     let has_blobs = *mode == SustainedMode::RocksdbBlobs;
                     let name = if has_blobs { "db_bench with blob files" } else { "db_bench" };
@@ -121,9 +139,10 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
                 for binary in &binaries {
                     let name = binary.file_name().unwrap_or_default().display();
                     measure(format!("{name}, {api}, stores: {stores}"), &|folder| {
-                        let config = format!("[store]\nmemory-bytes = {}", plan.memory_mib << 20);
+                        let (memory, more) = (plan.memory_mib << 20, plan.set.join("\n"));
+                        let config = format!("[store]\nmemory-bytes = {memory}\n{more}");
                         let cluster = servers::cluster(binary, stores as usize, folder, &config)?;
-                        measure_kiva(plan, size, workloads, &cluster)
+                        measure_kiva(plan, size, workloads, &binaries[0], cluster)
                     });
                 }
             }
@@ -140,33 +159,114 @@ fn measure_kiva(
     plan: &Plan,
     size: u64,
     [load, overwrite]: [&str; 2],
-    cluster: &ProcessCluster,
+    client: &Path,
+    mut cluster: ProcessCluster,
 ) -> Result<SustainedRun> {
     let bench = |workload: &str, seconds: u64| {
         let (schedulers, keys) = (cluster.schedulers(), plan.keys(size));
+        let clients = (256 / plan.batch).max(32);
         let flags = format!(
             "--schedulers {schedulers} --workload {workload} --keys {keys} --value-size {size} \
-             --clients 256 --warmup 0 --seconds {seconds}"
+             --clients {clients} --warmup 0 --seconds {seconds}"
         );
-        RunningBench::start(&cluster.binary, &Vec::from_iter(flags.split(' ')))?.reports()
+        RunningBench::start(client, &Vec::from_iter(flags.split(' ')))?.reports()
     };
-    let empty = settle(cluster)?;
+    let empty = settle(&cluster)?;
     bench(load, 1)?;
-    let loaded = settle(cluster)?;
-    let mut seconds = bench(overwrite, plan.seconds)?;
+    let loaded = settle(&cluster)?;
+    let rate = plan.rate.map(|rate| format!(" --rate {rate}")).unwrap_or_default();
+    let overwrite = || bench(&format!("{overwrite} {}{rate}", plan.batch), plan.seconds);
+    let mut locks = runtime::CpuTimes::new();
+    add_lock_times(&cluster, -1.0, &mut locks)?;
+    let (seconds, threads) =
+        runtime::cpu_by_thread(cluster.process(Store(0)), plan.seconds, overwrite);
+    let mut seconds = seconds?;
+    add_lock_times(&cluster, 1.0, &mut locks)?;
     let total = seconds.pop().context("no figures")?;
     let number = |report: &Value, name: &str| report[name].as_f64().context("a figure is missing");
     let peaks =
         (0..cluster.store_count()).flat_map(|it| cluster.process(Store(it)).memory("VmHWM"));
-    Ok(SustainedRun {
-        rates: seconds.iter().map(|it| number(it, "operations")).collect::<Result<_>>()?,
+    let keys = |report: &Value| number(report, "operations").map(|it| it * plan.batch as f64);
+    let p99_ms = number(&total, "p99_us")? / 1e3;
+    let mut run = SustainedRun {
+        rates: seconds.iter().map(keys).collect::<Result<_>>()?,
         longest_ms: number(&total, "max_us")? / 1e3,
         errors: number(&total, "errors")?,
         load_bytes: loaded - empty,
-        overwrite_bytes: settle(cluster)? - loaded,
+        overwrite_bytes: settle(&cluster)? - loaded,
         disk_bytes: size_on_disk(&cluster.data_dir(Store(0))),
         memory_mib: peaks.reduce(f64::max),
-    })
+        notes: vec![
+            format!("CPU of a store per key: {}", runtime::describe(&threads, keys(&total)?)),
+            format!("p99 {p99_ms:.1} ms{}", counters(&cluster)?),
+        ],
+    };
+    if !locks.is_empty() {
+        run.notes.push(format!("under locks: {}", runtime::describe(&locks, keys(&total)?)));
+        run.notes.push(runtime::describe_ceiling(&threads, &locks, keys(&total)?));
+    }
+    if plan.add_store && cluster.store_count() < 3 {
+        let moved = add_store(&mut cluster)? / (plan.data_mib << 20) as f64;
+        run.notes.push(format!("bytes written per byte moved to a new store: {moved:.2}"));
+    }
+    Ok(run)
+}
+
+/// Returns the metrics of all stores.
+fn scrape(cluster: &ProcessCluster) -> Result<String> {
+    let mut metrics = String::new();
+    for store in servers::objects(&cluster.ctl(&["--json", "store", "list"])?)? {
+        metrics += &servers::http_get(
+            store["status_address"].as_str().context("no status address")?,
+            "/metrics",
+        )?;
+    }
+    Ok(metrics)
+}
+
+/// Adds the microseconds for which a store has held each lock, times `sign`.
+fn add_lock_times(
+    cluster: &ProcessCluster,
+    sign: f64,
+    times: &mut runtime::CpuTimes,
+) -> Result<()> {
+    for line in scrape(cluster)?.lines() {
+        let sample = line.strip_prefix("kiva_mutex_held_seconds_total{mutex=\"");
+        if let Some((name, seconds)) = sample.and_then(|it| it.split_once("\"} ")) {
+            let micros = 1e6 * seconds.parse::<f64>()? / cluster.store_count() as f64;
+            *times.entry(name.into()).or_default() += sign * micros;
+        }
+    }
+    Ok(())
+}
+
+/// Describes elections, stalls and delays of all stores, as far as their binary counts them.
+fn counters(cluster: &ProcessCluster) -> Result<String> {
+    let metrics = scrape(cluster)?;
+    let sum = |(label, name)| {
+        let samples = metrics.lines().filter(|line| line.starts_with(name));
+        let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).map(|sum| format!(", {sum:.1} {label}"))
+    };
+    let names = [
+        ("election timeouts", "kiva_raft_election_timeouts_total"),
+        ("s of write stalls", "kiva_engine_stall_seconds_total"),
+        ("s of delays by flow control", "kiva_flow_control_delay_seconds_total"),
+    ];
+    Ok(names.into_iter().filter_map(sum).collect())
+}
+
+/// Starts another store, and returns the bytes written until it has all regions.
+fn add_store(cluster: &mut ProcessCluster) -> Result<f64> {
+    let (before, stores) = (written_bytes(&cluster.data_dir(Store(0)))?, cluster.store_count() + 1);
+    cluster.start(Store(stores - 1))?;
+    for _ in 0..100 {
+        let (is_done, written) = (servers::is_replicated(cluster)?, settle(cluster)?);
+        if is_done {
+            return Ok(written * stores as f64 - before);
+        }
+    }
+    bail!("the regions do not get {stores} replicas")
 }
 
 /// Waits until the disk is nearly idle, and returns its written bytes per store.

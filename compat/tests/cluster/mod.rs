@@ -18,7 +18,12 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster and waits until it is ready.
     pub fn start(api: ApiVersion) -> Cluster {
-        Cluster { playground: Playground::start(api).expect("a playground starts") }
+        Self::start_with(api, "")
+    }
+
+    /// Starts a cluster with these lines in its configuration file.
+    pub fn start_with(api: ApiVersion, settings: &str) -> Cluster {
+        Cluster { playground: Playground::start_with(api, settings).expect("a playground starts") }
     }
 
     /// Returns the cluster's key encoding.

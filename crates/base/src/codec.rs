@@ -174,6 +174,7 @@ pub fn split_timestamp_desc(key: &[u8]) -> Result<(&[u8], Timestamp), DecodeErro
 }
 
 /// Appends `value` in seven-bit groups, least significant first, as protobuf does.
+#[inline]
 pub fn encode_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -191,8 +192,11 @@ pub const fn varint_len(value: u64) -> usize {
 #[inline]
 pub fn decode_varint(input: &[u8]) -> Result<(u64, &[u8]), DecodeError> {
     // Most numbers are small: lengths, and differences between successive values.
-    match input.split_first() {
-        Some((&byte, rest)) if byte < 0x80 => Ok((byte.into(), rest)),
+    match input {
+        [byte @ ..0x80, rest @ ..] => Ok(((*byte).into(), rest)),
+        [low, high @ ..0x80, rest @ ..] => {
+            Ok((u64::from(low & 0x7F) | u64::from(*high) << 7, rest))
+        }
         _ => decode_long_varint(input),
     }
 }

@@ -1,11 +1,11 @@
 //! Expected values of keys, according to their only writer.
 
-use std::collections::BTreeMap;
+use kiva_base::map::SeededMap;
 
 /// Writes of one client, by key.
 #[derive(Debug, Default)]
 pub(crate) struct Expectations {
-    keys: BTreeMap<u64, Expectation>,
+    keys: SeededMap<u64, Expectation>,
 }
 
 /// Possible values of a key.
@@ -31,7 +31,9 @@ impl Expectations {
 
     /// Returns the expected values by key.
     pub(crate) fn into_keys(self) -> impl Iterator<Item = (u64, Expectation)> {
-        self.keys.into_iter()
+        let mut keys = Vec::from_iter(self.keys);
+        keys.sort_unstable_by_key(|(index, _)| *index);
+        keys.into_iter()
     }
 }
 

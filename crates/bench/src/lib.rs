@@ -119,6 +119,9 @@ pub struct BenchArgs {
     /// Size of a value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     value_size: usize,
+    /// Keys per request, for raw-put on Kiva
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    batch_size: usize,
     /// Keys per transaction, for txn-commit
     #[arg(long, value_name = "N", default_value_t = 1)]
     txn_size: usize,
@@ -230,6 +233,7 @@ pub(crate) struct BenchPlan {
     /// Number of keys or accounts.
     keys: u64,
     value_size: usize,
+    batch_size: usize,
     txn_size: usize,
     spread: usize,
     commit: CommitArg,
@@ -284,6 +288,7 @@ impl BenchPlan {
                 _ => args.keys,
             },
             value_size: args.value_size,
+            batch_size: args.batch_size,
             txn_size: args.txn_size,
             spread: args.spread,
             commit: args.commit,
@@ -337,6 +342,14 @@ impl BenchPlan {
             (
                 self.scan_limit >= 1 && self.scan_limit <= 10_000,
                 "--scan-limit must be at least 1 and at most 10000",
+            ),
+            (
+                self.batch_size == 1 || is_kiva && self.workload == WorkloadName::RawPut,
+                "--batch-size needs --workload raw-put and --target kiva",
+            ),
+            (
+                (1..=own.clamp(1, 1024)).contains(&(self.batch_size as u64)),
+                "--batch-size must be at least 1, and at most 1024 and --keys divided by --clients",
             ),
             (self.txn_size >= 1, "--txn-size must be at least 1"),
             (

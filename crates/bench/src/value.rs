@@ -97,10 +97,9 @@ fn prefix(family: KeyFamily, seed: u64) -> [u8; 7] {
 /// Returns the value that the write `sequence` stores at key `index`: both numbers, followed by
 /// bytes derived from them.
 pub(crate) fn value(seed: u64, index: u64, sequence: u64, size: usize) -> Bytes {
-    let mut out = Vec::with_capacity(size + 8);
-    for word in words(seed, index, sequence).take(size.div_ceil(8)) {
-        out.extend_from_slice(&word.to_be_bytes());
-    }
+    let mut out = Vec::with_capacity(size.div_ceil(8));
+    out.extend(words(seed, index, sequence).take(size.div_ceil(8)).map(u64::to_be_bytes));
+    let mut out = out.into_flattened();
     out.truncate(size);
     out.into()
 }

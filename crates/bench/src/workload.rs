@@ -101,9 +101,12 @@ impl<'a> ClientWorkload<'a> {
     ) -> Result<OperationStats, CliError> {
         let mut done = OperationStats::default();
         match self.plan.workload {
+            WorkloadName::RawPut if self.plan.batch_size > 1 => {
+                self.write_many(target, self.plan.batch_size).await?
+            }
             WorkloadName::RawPut => self.put(target).await?,
             WorkloadName::RawGet => self.get(target).await?,
-            WorkloadName::TxnCommit => self.commit(target).await?,
+            WorkloadName::TxnCommit => self.write_many(target, self.plan.txn_size).await?,
             WorkloadName::Bank => done.conflicts = self.transfer(target).await?,
             WorkloadName::Scan | WorkloadName::SnapshotScan => {
                 done.pairs = self.scan(target).await?;
@@ -137,9 +140,9 @@ impl<'a> ClientWorkload<'a> {
         outcome
     }
 
-    async fn commit(&mut self, target: &BenchTarget) -> Result<(), CliError> {
-        let mut indexes = Vec::with_capacity(self.plan.txn_size);
-        while indexes.len() < self.plan.txn_size {
+    async fn write_many(&mut self, target: &BenchTarget, count: usize) -> Result<(), CliError> {
+        let (family, mut indexes) = (self.plan.workload.family(), Vec::with_capacity(count));
+        while indexes.len() < count {
             let index = self.own_index(indexes.len() % self.plan.spread);
             if !indexes.contains(&index) {
                 indexes.push(index);
@@ -148,11 +151,20 @@ impl<'a> ClientWorkload<'a> {
         self.sequence += 1;
         let (seed, size, sequence) = (self.plan.seed, self.plan.value_size, self.sequence);
         let pair = |&index: &u64| {
-            let key = value::key(KeyFamily::Txn, seed, index);
+            let key = value::key(family, seed, index);
             (key, value::value(seed, index, sequence, size))
         };
-        let outcome = target.commit(indexes.iter().map(pair).collect()).await;
-        self.record_outcome(&indexes, sequence, &outcome);
+        let pairs = indexes.iter().map(pair).collect();
+        let outcome = match family {
+            KeyFamily::Raw => target.put_many(family, pairs).await,
+            KeyFamily::Txn | KeyFamily::Account => target.commit(pairs).await,
+        };
+        if outcome.is_err() && family == KeyFamily::Raw {
+            // A raw batch is not atomic: some regions may have written their part.
+            indexes.iter().for_each(|&index| self.findings.writes.record_unknown(index, sequence));
+        } else {
+            self.record_outcome(&indexes, sequence, &outcome);
+        }
         outcome
     }
 

@@ -71,6 +71,8 @@ pub mod large_txn;
 
 mod own_writes;
 
+mod bulk_load;
+
 pub mod committer;
 pub mod resolver;
 

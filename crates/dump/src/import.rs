@@ -66,7 +66,7 @@ pub struct ImportArgs {
     /// Write raw keys, the default
     #[arg(long, conflicts_with = "txn")]
     raw: bool,
-    /// Write transactional keys, in one transaction per thousand rows
+    /// Write transactional keys, in transactions of up to a thousand rows
     #[arg(long)]
     txn: bool,
     /// Column family of raw keys
@@ -206,15 +206,7 @@ impl ImportSink {
                 results.into_iter().collect::<Result<(), _>>()?;
             }
             Self::Txn(client) => {
-                let mut transaction = client.begin().await?;
-                for (_, pair) in pairs {
-                    transaction.put(pair.key, pair.value);
-                }
-                // The process may exit next, so the secondaries are committed here.
-                let committed = transaction.commit_primary().await?;
-                if let Some(secondaries) = committed.and_then(|committed| committed.secondaries) {
-                    secondaries.await;
-                }
+                client.bulk_put(pairs.into_iter().map(|(_, pair)| pair).collect()).await?;
             }
             Self::Nowhere => {}
         }

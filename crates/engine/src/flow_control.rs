@@ -23,9 +23,10 @@ const DRIFT_SECONDS: f64 = 15.0;
 const PRESSURE_SECONDS: f64 = 1.0;
 /// Seconds over which the rate of the writers is averaged.
 const RATE_SECONDS: f64 = 4.0;
-/// Lowest limit in bytes per second, and the lowest to start with: pressure has other causes too.
-const RATE_MIN: f64 = (1 << 20) as f64;
-const START_RATE_MIN: f64 = 8.0 * RATE_MIN;
+/// Usual lowest limit in bytes per second.
+pub const RATE_MIN: u64 = 1 << 20;
+/// A limit starts at this many times the lowest one at least: pressure has other causes too.
+const START_FACTOR: f64 = 8.0;
 /// Interval between adjustments.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Delays below this are left to later writes: a timer is no more exact.
@@ -34,8 +35,9 @@ const DELAY_MIN: Duration = Duration::from_millis(2);
 const BURST: Duration = Duration::from_millis(50);
 
 /// Rate limiter for the writers of one engine.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WriteThrottle {
+    rate_min: f64,
     adjusted: Moment,
     /// Bytes since the last adjustment.
     bytes: u64,
@@ -51,6 +53,12 @@ pub struct WriteThrottle {
 }
 
 impl WriteThrottle {
+    /// Creates a throttle that always admits `rate_min` bytes per second, which is not zero.
+    pub fn new(rate_min: u64) -> Self {
+        let (adjusted, bytes, rate, pressure, base, limit, paid_until) = Default::default();
+        Self { rate_min: rate_min as f64, adjusted, bytes, rate, pressure, base, limit, paid_until }
+    }
+
     /// Returns the current limit in bytes per second.
     pub fn limit(&self) -> Option<u64> {
         self.limit.map(|limit| limit as u64)
@@ -87,13 +95,13 @@ impl WriteThrottle {
         self.pressure += (pressure - self.pressure) * (seconds / PRESSURE_SECONDS).min(1.0);
         let error = GAIN * (PRESSURE_TARGET - self.pressure);
         let is_pressed = self.pressure >= PRESSURE_START;
-        let start = self.rate.max(START_RATE_MIN);
+        let start = self.rate.max(START_FACTOR * self.rate_min);
         // The limit ends when it no longer binds, not at the first relief.
         let base = self.base.filter(|base| is_pressed || base * exp(error) < 2.0 * self.rate);
         let drift = exp(error * seconds.min(1.0) / DRIFT_SECONDS);
         let base = base.or(is_pressed.then_some(start));
-        self.base = base.map(|base| (base * drift).clamp(RATE_MIN, 2.0 * start));
-        self.limit = self.base.map(|base| (base * exp(error)).max(RATE_MIN));
+        self.base = base.map(|base| (base * drift).clamp(self.rate_min, 2.0 * start));
+        self.limit = self.base.map(|base| (base * exp(error)).max(self.rate_min));
     }
 }
 
@@ -111,7 +119,7 @@ mod tests {
     /// Offers a rate in MiB/s to an engine that stalls at a backlog of 1 GiB, and works it off in
     /// steps of 64 MiB. Returns the rate and the pressure of each second.
     fn simulate(offered: f64, capacity: impl Fn(u64) -> f64) -> Vec<(f64, f64)> {
-        let (mut throttle, mut now) = (WriteThrottle::default(), Moment::default());
+        let (mut throttle, mut now) = (WriteThrottle::new(RATE_MIN), Moment::default());
         let (mut backlog, mut progress, mut seconds) = (0.0_f64, 0.0, vec![(0.0, 0.0); 300]);
         while let Some(second) = seconds.get_mut(now.elapsed().as_secs() as usize) {
             let wait = throttle.admit(1 << 18, backlog / 1024.0, now, Duration::MAX).unwrap();
@@ -146,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_refused_write_costs_later_ones_nothing() {
-        let (mut throttle, second) = (WriteThrottle::default(), Duration::from_secs(1));
+        let (mut throttle, second) = (WriteThrottle::new(RATE_MIN), Duration::from_secs(1));
         let mut admit =
             |at| throttle.admit(16 * MIB as usize, 0.55, Moment::after_start(at), second);
         let waits = [1, 1, 1, 3].map(|at| admit(at * second));

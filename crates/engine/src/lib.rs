@@ -127,6 +127,12 @@ pub trait EngineSnapshot: Send + Sync {
     /// another.
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter>;
 
+    /// Iterates forward without filling the block cache, for background work that reads a range
+    /// once. It would evict the blocks of clients, and fragment the heap with other sizes.
+    fn iter_uncached(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
+        self.iter(cf, range, Order::Forward)
+    }
+
     /// False if the family is certainly empty. Costs next to nothing.
     fn may_contain(&self, _cf: Cf) -> bool {
         true

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Largest key in bytes, without the family byte: memtables and blocks count in 16 bits.
+/// Largest key in bytes, without the family byte: blocks count in 16 bits.
 pub const KEY_SIZE_MAX: usize = 64 * 1024 - 2;
 
 /// Largest value in bytes. Bounds the memory allocated while one record is decoded.
@@ -14,11 +14,21 @@ pub const FRAME_SIZE_MAX: usize = VALUE_SIZE_MAX + 1024 * 1024;
 /// Default memtable size: about one output table of a compaction.
 pub const MEMTABLE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Bytes of a memtable for each 64 bits of its Bloom filter. The smallest entries get 12 bits.
+/// Bytes of a memtable for each 64 bits of its Bloom filter. The smallest entries get 16 bits.
 pub const MEMTABLE_BYTES_PER_FILTER_WORD: u64 = 512;
 
 /// Largest Bloom filter of a memtable, in words of 64 bits: 16 MiB.
 pub const MEMTABLE_FILTER_WORDS_MAX: u64 = 2 * 1024 * 1024;
+
+/// Range tombstones that fill a memtable. Every read compares its key with them.
+pub const RANGE_TOMBSTONES_MAX: u64 = 64;
+
+/// Least bytes that a key counts for when a range delete is compared with the size of a table. So
+/// more than 4,096 keys get a range tombstone, however small they are.
+pub const RANGE_DELETE_KEY_WEIGHT: u64 = 1024;
+
+/// Versions of a key that a scan of a memtable steps over, at about the cost of one search.
+pub const STEPS_BEFORE_SEEK: usize = 8;
 
 /// Sealed memtables at which the engine reports a slowdown. Writes block when the active one is
 /// full, too.
@@ -72,8 +82,8 @@ pub const GARBAGE_SHARE_URGENT: f64 = 0.33;
 /// Share of garbage that may stay when space is reclaimed on request.
 pub const GARBAGE_SHARE_RECLAIM: f64 = 0.1;
 
-/// One pass of garbage collection takes up to 1/8 of all files.
-pub const GC_BATCH_SHARE: u64 = 8;
+/// One pass of garbage collection takes up to 1/6 of all files.
+pub const GC_BATCH_SHARE: u64 = 6;
 
 /// Most files considered for one pass of garbage collection. Bounds the cost of a pick.
 pub const GC_BATCH_FILES_MAX: usize = 4096;
@@ -118,8 +128,11 @@ pub const PRESSURE_URGENT: f64 = 0.2;
 /// Work of a compaction between two pauses: a few milliseconds.
 pub const PACING_STEP_BYTES: usize = 1024 * 1024;
 
-/// Pause of a compaction without any urgency, relative to its work.
-pub const PACING_PAUSE_FACTOR: f64 = 3.0;
+/// Threads that compactions without any urgency keep busy.
+pub const PACING_THREADS_MIN: f64 = 0.25;
+
+/// Time over which the pace follows the garbage: longer than a pass that frees some.
+pub const PACING_WINDOW: Duration = Duration::from_secs(8);
 
 /// Longest pause of a compaction, so that it notices urgency soon.
 pub const PACING_PAUSE_MAX: Duration = Duration::from_millis(100);

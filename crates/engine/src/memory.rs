@@ -145,7 +145,7 @@ impl MemoryEngine {
         self.shared.write().write_pressure = pressure;
     }
 
-    /// Makes all gets count as [disk reads](crate::without_disk_reads), or none.
+    /// Makes all reads count as [disk reads](crate::without_disk_reads), or none.
     pub fn set_cache_cold(&self, is_cold: bool) {
         self.shared.write().is_cache_cold = is_cold;
     }
@@ -480,6 +480,9 @@ struct RemainingRange {
 impl Iter for MemoryIter {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
         if self.read_ahead.is_empty() {
+            if self.pinned.shared.read().is_cache_cold {
+                crate::non_blocking::check_disk_read()?;
+            }
             self.read_chunk();
         }
         Ok(self.read_ahead.pop_front())

@@ -12,7 +12,7 @@
 //! | `files`, `reader`, `cache`, `output`, `purge` | files: reading, writing, deleting |
 //! | `run`, `version`, `version_set`, `file_usage`, `excise` | the set of tables and its edits |
 //! | `super_version`, `snapshot`, `merging_iter`, `cursor` | the read path |
-//! | `write`, `memtable`, `flush`, `ingest` | the write path |
+//! | `write`, `memtable`, `skip_list`, `flush`, `gaps`, `ingest` | the write path |
 //! | `compaction`, `background`, `runtime` | background work, pacing and write stalls |
 //! | `integrity`, `recovery` | opening |
 //!
@@ -36,6 +36,7 @@ mod flush;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
+mod gaps;
 mod ingest;
 mod integrity;
 mod legacy;
@@ -51,6 +52,7 @@ mod recovery;
 mod run;
 mod runtime;
 mod sharded;
+mod skip_list;
 mod snapshot;
 mod span;
 mod super_version;

@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{EncodedKey, KeyRange, Timestamp};
+use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_txn::flaw::{self, TxnFlaw};
 
 use crate::max_ts::MaxTs;
@@ -165,8 +166,8 @@ impl InFlightWrite {
 }
 
 impl Shared {
-    fn writes(&self) -> MutexGuard<'_, BTreeMap<Bytes, Arc<InFlightWrite>>> {
-        self.writes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn writes(&self) -> SampledGuard<MutexGuard<'_, BTreeMap<Bytes, Arc<InFlightWrite>>>> {
+        StoreLock::AsyncCommits.sample(self.writes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -236,6 +236,11 @@ pub trait WriteCommand: Command {
     /// Returns the encoded keys to latch from the snapshot until the batch is applied.
     fn latches(&self, api: ApiVersion) -> Vec<EncodedKey>;
 
+    /// Returns true if the decision takes too long for the thread of a connection.
+    fn is_long(&self) -> bool {
+        false
+    }
+
     /// Returns the class for admission control.
     fn class(&self) -> AdmissionClass {
         AdmissionClass::Write
@@ -265,7 +270,7 @@ pub trait WriteCommand: Command {
 /// Write command that is too large for one log entry.
 pub trait MultiEntryWrite: Command<Reply = ()> {
     /// State between two batches.
-    type Progress: Send;
+    type Progress: Clone + Send;
 
     /// Returns the next batch, which may be empty; `None` at the end. `progress` is `None` before
     /// the first batch.

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{EncodedKey, KeyRange, LockInfo, RaftTerm, Region, RegionId, Timestamp};
 use kiva_engine::{Cf, EngineError, Op, WriteBatch};
+use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, RegionScan, SafeTsEstimate};
 use kiva_raftstore::router::ReadView;
 
@@ -306,8 +307,9 @@ impl ConcurrencyManager {
         });
     }
 
-    fn leader_regions(&self) -> MutexGuard<'_, BTreeMap<RegionId, LeaderRegion>> {
-        self.shared.leader_regions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leader_regions(&self) -> SampledGuard<MutexGuard<'_, BTreeMap<RegionId, LeaderRegion>>> {
+        StoreLock::LeaderRegions
+            .sample(self.shared.leader_regions.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Scans the locks of a region in the background.

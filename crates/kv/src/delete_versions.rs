@@ -77,9 +77,9 @@ fn batch_end(view: &RegionView<'_>, range: &KeyRange) -> Result<Option<Bytes>, E
     let mut ends = Vec::new();
     for &cf in client_families(view.api) {
         let mut stored = view.snapshot.iter(cf, range, Order::Forward);
-        let Some((first, _)) = stored.next()? else { continue };
+        let Some((first, _)) = stored.next_key()? else { continue };
         let mut count = 1;
-        while let Some((key, _)) = stored.next()? {
+        while let Some((key, _)) = stored.next_key()? {
             count += 1;
             if count > DELETE_RANGE_KEYS_MAX {
                 let encoded_key = encoded_key_of(cf, &key);

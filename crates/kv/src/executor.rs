@@ -7,6 +7,7 @@
 //! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
 //! for the metrics and the slow query log.
 
+mod delete_range;
 mod flow_control;
 mod lock;
 mod raw_snapshot;
@@ -36,13 +37,12 @@ use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{Isolation, Outcome, ReadRules};
 
-use crate::admission::{Admission, AdmissionClass, AdmissionPermit};
+use crate::admission::{Admission, AdmissionPermit};
 use crate::api_check::ApiCheck;
 use crate::async_commit::InFlightFilter;
 use crate::cancellation::{CancellableSnapshot, CancellationToken};
 use crate::command::{
-    Command, CommandContext, KeyAccess, MultiEntryWrite, ReadCommand, ReadStats, RegionView,
-    WriteCommand,
+    Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
 use crate::concurrency_manager::ConcurrencyManager;
 #[cfg(feature = "sql")]
@@ -159,7 +159,7 @@ impl Executor {
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             replicates_sql_locks: options.replicates_sql_locks,
             raw_snapshots: Arc::default(),
-            flow_control: Default::default(),
+            flow_control: flow_control::FlowControl::new(options.write_rate_min),
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
@@ -471,7 +471,7 @@ impl Executor {
         }
     }
 
-    /// Runs the decision of a write on this thread; `None` if it needs the disk.
+    /// Runs the decision of a write on this thread; `None` if it is long or needs the disk.
     fn try_decide<C: WriteCommand>(
         &self,
         ctx: &CommandContext,
@@ -480,7 +480,7 @@ impl Executor {
         max_ts: Timestamp,
     ) -> Option<Result<Outcome<C::Reply>, Error>> {
         let view = RegionView { max_ts, ..self.shared.region_view(view, &ctx.rules) };
-        without_disk_reads(|| decide(command, view))
+        if command.is_long() { None } else { without_disk_reads(|| decide(command, view)) }
     }
 
     /// Runs the decision of a write on the pool, and returns the command with it.
@@ -497,52 +497,6 @@ impl Executor {
             decide(&command, view).map(|outcome| (command, outcome))
         });
         Box::pin(async { deciding.await? })
-    }
-
-    /// Deletes a range in batches, each with exclusive latches and a log entry of its own. Batches
-    /// applied before a failure stay, and the error then says that the result is unknown.
-    pub async fn delete_range<C: MultiEntryWrite>(
-        &self,
-        ctx: &CommandContext,
-        command: C,
-    ) -> Result<(), Error> {
-        let (mut has_applied, count) = (false, self.error_counter(command.kind()));
-        let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
-            Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
-            deleted => deleted,
-        };
-        deleted.inspect_err(count)
-    }
-
-    async fn delete_batches<C: MultiEntryWrite>(
-        &self,
-        ctx: &CommandContext,
-        command: C,
-        has_applied: &mut bool,
-    ) -> Result<(), Error> {
-        let _admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
-        let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
-        let mut progress = None;
-        let replica = self.shared.check_access(ctx, Access::Write, false, &command)?;
-        loop {
-            timer.enter_stage(CommandStage::Latches);
-            let latches = self
-                .shared
-                .with_deadline(ctx, self.shared.latches.acquire(LatchScope::All))
-                .await?;
-            timer.enter_stage(CommandStage::View);
-            let view = self.shared.with_deadline(ctx, replica.read_view()).await??;
-            self.shared.check_deadline(ctx)?;
-            timer.enter_stage(CommandStage::Execute);
-            let next =
-                command.next_batch(&mut progress, &self.shared.region_view(&view, &ctx.rules))?;
-            let Some(batch) = next else { return Ok(()) };
-            timer.enter_stage(CommandStage::Replication);
-            if let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
-                replica.propose(view.term, batch, guard).await?;
-                *has_applied = true;
-            }
-        }
     }
 }
 

@@ -14,7 +14,7 @@
 //!
 //! [`GcWatermark`]: kiva_raftstore::gc_watermark::GcWatermark
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{KeyRange, RegionId, Timestamp};
@@ -53,8 +53,8 @@ impl GcWorker {
             .await??;
         let mut removed = 0;
         let regions = router.regions();
-        self.clean_regions
-            .retain(|region, _| regions.iter().any(|status| status.region.id == *region));
+        let ids = BTreeSet::from_iter(regions.iter().map(|status| status.region.id));
+        self.clean_regions.retain(|region, _| ids.contains(region));
         for status in regions.iter().filter(|status| !status.region.peers.is_empty()) {
             let region = &status.region;
             let state = meta::load_apply_state(&*router.engine().snapshot(), region.id);

@@ -1,9 +1,9 @@
 //! Bulk import: sorted pairs are uploaded to a file, and then ingested through the Raft log.
 //!
 //! An [`Upload`] changes no data, and is neither replicated nor durable: a client whose upload is
-//! missing sends it again. [`Importer::ingest`] writes it chunk by chunk with ordinary proposals,
-//! so it is not atomic. After an error some of its pairs may be committed, and a repetition writes
-//! the same versions again. Decision 18 has the reasons.
+//! missing sends it again. [`Importer::ingest`] proposes it in large entries, which each replica
+//! writes straight to tables. It is not atomic: after an error some pairs may be committed, and a
+//! repetition writes the same versions again. Decision 18 has the reasons.
 
 mod commands;
 mod ingest;
@@ -21,7 +21,7 @@ use kiva_base::{Epoch, Moment, RegionError, RegionId};
 use crate::command::CommandContext;
 use crate::error::{Error, Failure, Refusal};
 use crate::executor::Executor;
-use crate::limits::UPLOAD_IDLE_MAX;
+use crate::limits::{IMPORT_ENTRIES_AT_ONCE, UPLOAD_IDLE_MAX};
 pub use upload::Upload;
 use upload::UploadFile;
 
@@ -50,6 +50,8 @@ struct Shared {
     /// Path of new files, locked while it exists.
     path: Mutex<PathBuf>,
     usage: Arc<Usage>,
+    /// Semaphore for log entries in flight.
+    slots: [futures_util::lock::Mutex<()>; IMPORT_ENTRIES_AT_ONCE],
     /// Complete uploads, with the time of their last use.
     complete: Mutex<BTreeMap<UploadId, (Arc<UploadFile>, Moment)>>,
 }
@@ -66,7 +68,8 @@ impl Importer {
     pub fn new(executor: Executor, directory: PathBuf, bytes_max: u64) -> Self {
         let usage = Arc::new(Usage { files: 0.into(), bytes: 0.into(), bytes_max });
         let path = Mutex::new(directory.join(FILE_NAME));
-        Self { executor, shared: Arc::new(Shared { path, usage, complete: Mutex::default() }) }
+        let (slots, complete) = Default::default();
+        Self { executor, shared: Arc::new(Shared { path, usage, slots, complete }) }
     }
 
     /// Begins an upload. Returns `None` if this store has no use for it, because the region is led
@@ -104,7 +107,7 @@ impl Importer {
         let missing =
             || RegionError::Other("this store does not have the upload: repeat it".into());
         let file = file.ok_or_else(missing)?;
-        let ingested = ingest::ingest(&self.executor, ctx.clone(), &file).await;
+        let ingested = ingest::ingest(&self.executor, ctx.clone(), &file, &self.shared.slots).await;
         if let Err(Error::Unknown | Error::Region(RegionError::ServerIsBusy { .. })) = ingested {
             self.keep(id, file);
         } else {

@@ -25,6 +25,7 @@ use std::task::{Context, Poll, Waker};
 
 use kiva_base::EncodedKey;
 use kiva_base::map::{self, SeededMap, SeededState};
+use kiva_metrics::{SampledGuard, StoreLock};
 
 /// Keys for which a command needs latches.
 #[derive(Debug, Clone, Copy)]
@@ -192,8 +193,8 @@ impl Drop for LatchGuard {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, LatchQueues> {
-        self.queues.lock().expect("no panic while the queues are locked")
+    fn lock(&self) -> SampledGuard<MutexGuard<'_, LatchQueues>> {
+        StoreLock::Latches.sample(self.queues.lock().expect("no panic while the queues are locked"))
     }
 }
 

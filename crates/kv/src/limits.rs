@@ -22,8 +22,8 @@ pub const RESPONSE_SIZE_MAX: usize = 60 * 1024 * 1024;
 /// Largest proposed batch in bytes. Bounds the memory that a slow replica can pin.
 pub const ENTRY_SIZE_MAX: usize = kiva_raftstore::limits::ENTRY_SIZE_MAX;
 
-/// Most keys that one log entry of a range deletion covers, since the engine may write a tombstone
-/// for each.
+/// Most keys that one log entry of a range deletion covers, since writers wait while they are
+/// read. The engine takes this many as one range tombstone, except in its legacy format.
 pub const DELETE_RANGE_KEYS_MAX: usize = 10_000;
 
 /// Size at which such an entry ends as well: if some pairs in the range stay, it lists each deleted
@@ -115,11 +115,16 @@ pub const PRIMARY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// First retry delay of such a check, doubled each time.
 pub(crate) const PRIMARY_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Most pairs of an import in one log entry. Their batch is built on the thread of a connection, in
-/// about a millisecond.
+/// Size up to which the chunks of an upload share a log entry, and so a table.
+pub(crate) const IMPORT_ENTRY_BYTES: usize = 7 * 1024 * 1024;
+
+/// Such entries that a store has in flight. Each takes about three times its size in memory.
+pub(crate) const IMPORT_ENTRIES_AT_ONCE: usize = 2;
+
+/// Most pairs in a chunk of an upload.
 pub(crate) const IMPORT_CHUNK_PAIRS: usize = 4 * 1024;
 
-/// Bytes of keys and values at which such an entry ends as well. An upload buffers this much.
+/// Bytes of keys and values at which a chunk ends as well. An upload buffers this much.
 pub(crate) const IMPORT_CHUNK_BYTES: usize = 256 * 1024;
 
 /// Longest pause of writes for a raw snapshot. It has to cover two round trips of the client.
@@ -175,6 +180,7 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
 }
 
 const _: () = assert!(2 * DELETE_RANGE_BYTES_MAX < ENTRY_SIZE_MAX);
+const _: () = assert!(IMPORT_ENTRY_BYTES < ENTRY_SIZE_MAX);
 // A pair is stored with its key twice, and with less than 100 other bytes.
 const _: () =
     assert!(3 * IMPORT_CHUNK_BYTES + 100 * IMPORT_CHUNK_PAIRS + VALUE_SIZE_MAX < ENTRY_SIZE_MAX);

@@ -16,6 +16,8 @@ pub struct Options {
     /// Memory for writes in flight, in bytes; further writes are rejected. At most the proposal
     /// quota of `raftstore`. Default 64 MiB.
     pub write_memory_max: usize,
+    /// Lowest limit of flow control in bytes per second. Default 1 MiB.
+    pub write_rate_min: u64,
     /// Memory for unsent results of long reads, in bytes; further reads are rejected. Point reads
     /// have half as much in addition. Default 64 MiB.
     pub read_memory_max: usize,
@@ -43,6 +45,7 @@ impl Options {
             seed,
             slow_query_threshold: None,
             write_memory_max: 64 * MIB,
+            write_rate_min: kiva_engine::flow_control::RATE_MIN,
             read_memory_max: 64 * MIB,
             response_size_max: RESPONSE_SIZE_MAX,
             replicates_pessimistic_locks: false,

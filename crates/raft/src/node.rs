@@ -203,6 +203,16 @@ impl Node {
         self.state.forgoes_lease = true;
     }
 
+    /// Changes the limits of [`Config`] on entries in memory, for groups that share a budget.
+    /// `bytes` may be in flight to each follower, and as many being applied. An append, the
+    /// committed entries of a [`Ready`], and the cache have a sixteenth each.
+    pub fn set_window(&mut self, bytes: usize) {
+        let (config, part) = (&mut self.state.config, (bytes / 16).max(1));
+        (config.inflight_bytes_max, config.applying_bytes_max) = (bytes, bytes);
+        (config.append_bytes_max, config.apply_bytes_max, config.tail_bytes_max) =
+            (part, part, part);
+    }
+
     /// Transfers leadership to a voter. On the leader, its own id abandons a transfer in progress.
     /// A follower forwards the request.
     ///

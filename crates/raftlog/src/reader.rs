@@ -65,6 +65,14 @@ impl RegionLog {
         lock(&self.region).last()
     }
 
+    /// Returns true if the entries after `after`, up to `last`, have more than `bytes`.
+    pub fn exceeds(&self, after: Index, last: Index, bytes: u64) -> bool {
+        let region = lock(&self.region);
+        let indexes = after.max(region.start().index).0 + 1..=last.min(region.last().index).0;
+        let mut slots = indexes.filter_map(|index| region.slot(Index(index)));
+        slots.try_fold(bytes, |left, slot| left.checked_sub(slot.size().into())).is_none()
+    }
+
     /// Returns the known damage.
     pub fn damage(&self) -> Option<Damage> {
         lock(&self.region).damage()

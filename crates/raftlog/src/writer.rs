@@ -4,6 +4,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, TryLockError};
 
+use kiva_metrics::{SampledGuard, StoreLock};
+
 use crate::batch::{BatchItem, LogBatch};
 use crate::disk::DiskFile;
 use crate::format::{
@@ -301,8 +303,9 @@ impl Shared {
         Ok(prepared)
     }
 
-    pub(crate) fn writer(&self) -> MutexGuard<'_, SegmentWriter> {
-        self.writer.lock().expect("a panic during a log write stops the store")
+    pub(crate) fn writer(&self) -> SampledGuard<MutexGuard<'_, SegmentWriter>> {
+        StoreLock::Log
+            .sample(self.writer.lock().expect("a panic during a log write stops the store"))
     }
 
     fn write_at(&self, segment: &Segment, offset: u64, bytes: &[u8]) -> Result<(), LogWriteError> {

@@ -1,4 +1,4 @@
-//! The apply loop: the only writer of user data.
+//! The apply loop: the writer of user data, but for snapshots and bulk writes.
 //!
 //! Committed entries arrive in log order per region. The entries of one iteration, over all
 //! regions, become one engine batch (or a few large ones). The batch includes the applied index of
@@ -44,7 +44,7 @@ use state_ring::ApplyStateRing;
 ///
 /// Invariants:
 /// - Between calls, `state` of every region equals that in the engine's newest snapshot, unless the
-///   peer was removed.
+///   peer was removed or is paused.
 /// - A removed region applies nothing until its data is deleted.
 pub struct ApplyLoop {
     store: StoreId,
@@ -158,8 +158,14 @@ impl ApplyLoop {
                 }
                 ApplyMsg::Remove(region) => {
                     self.write_batch()?;
-                    if let Some(delegate) = self.regions.remove(&region) {
-                        state_ring::save_removed(region, delegate, &mut self.batch);
+                    if let Some(mut delegate) = self.regions.remove(&region) {
+                        state_ring::leave(region, &mut delegate, &mut self.batch);
+                    }
+                }
+                ApplyMsg::Pause(region) => {
+                    self.write_batch()?;
+                    if let Some(delegate) = self.regions.get_mut(&region) {
+                        state_ring::leave(region, delegate, &mut self.batch);
                     }
                 }
                 ApplyMsg::ComputeSafeTs(fresh, led) => {

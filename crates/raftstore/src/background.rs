@@ -14,6 +14,7 @@ use kiva_raft::EntryId;
 
 use crate::digest::{DigestFilter, compute_digest};
 use crate::flaw::{StoreFlaw, StoreFlaws};
+use crate::ingest::ingest;
 use crate::message::{ApplyResult, BackgroundTask, EntryView, StoreMsg};
 use crate::meta::{self, ApplyState, MergeState, MetaError, RegionRecord};
 use crate::observer::RegionScan;
@@ -63,6 +64,10 @@ impl BackgroundTask {
                 }
                 let _paused = gc_watermark.pause_gc();
                 install_snapshot(engine, record, last, &file, flaws)
+            }
+            Self::Ingest { region, entry, state } => {
+                let written = ingest(engine, region, &entry, state)?;
+                Ok(ApplyResult::Ingested { region, state, written })
             }
             Self::FlushSplit(new_peers) => {
                 engine.flush()?;

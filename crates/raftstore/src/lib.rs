@@ -82,6 +82,7 @@ pub mod digest;
 pub mod flashback;
 pub mod flaw;
 pub mod gc_watermark;
+mod ingest;
 pub mod limits;
 pub mod load;
 pub mod log_gc;

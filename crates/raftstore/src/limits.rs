@@ -39,6 +39,21 @@ pub const LOAD_SAMPLES_MAX: usize = 64;
 /// It then gets the missing entries instead of a snapshot.
 pub const LOG_RETENTION_TICKS: u32 = 1_200;
 
+/// Number of entries that makes a truncation of the log worth an entry of its own.
+pub const COMPACT_ENTRIES_MIN: u64 = 50;
+
+/// The same in bytes, for large entries.
+pub const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
+
+/// A replica may always lag by 1/256 of the log's limit: by default, a full window.
+pub const LAG_SHARE: u64 = 256;
+
+/// Most bytes of a region's entries in flight to a follower: a gigabit link with 130 ms of latency.
+pub const WINDOW_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Split checks in a row that are skipped because the tables of the region have not grown.
+pub const SPLIT_CHECKS_SKIPPED_MAX: u8 = 15;
+
 /// Ticks between reports of a region with at least a hundredth of the load limit: ten seconds of 50
 /// ms, so that hot regions are found while they are hot.
 pub const HOT_REGION_REPORT_TICKS: u64 = 200;
@@ -85,6 +100,12 @@ pub const BATCHED_WRITES_MAX: usize = 256 * 1024;
 /// Size limit of one batch for the engine, in bytes. A batch is one critical section of the
 /// engine's writer.
 pub const APPLY_BATCH_MAX: usize = 1024 * 1024;
+
+/// Size from which a write of committed versions is worth tables of its own, and their syncs.
+pub const INGEST_BYTES_MIN: usize = 4 * 1024 * 1024;
+
+/// Least number of pairs in such a write. Fewer are a transaction with large values.
+pub const INGEST_PAIRS_MIN: usize = 64;
 
 /// Bytes of entries applied between checks of the engine's health. Less than the engine accepts
 /// between its first warning and a write stall: a memtable.

@@ -125,7 +125,10 @@ pub fn open(
             mailbox: mailbox.clone(),
         })
         .collect();
-    loops.iter_mut().for_each(|pair| pair.store.set_lost_peers(lost_peers.clone()));
+    for (number, pair) in loops.iter_mut().enumerate() {
+        pair.store.share_store(number, mailboxes.len());
+        pair.store.set_lost_peers(lost_peers.clone());
+    }
     for (region, tombstone) in &tombstones {
         loops[loop_of(*region, loop_count)].store.add_tombstones([(*region, *tombstone)]);
     }

@@ -31,6 +31,13 @@ pub struct Options {
     /// Applied entries kept for slow followers; a follower further behind gets a snapshot. Default
     /// 128,000.
     pub log_entries_max: u64,
+    /// Size of the store's log above which slow followers get snapshots sooner. Default 4 GiB.
+    pub log_bytes_max: u64,
+    /// Selects the encoded commands that bypass the memtable. Default: the writes of imports.
+    pub is_bulk_write: fn(&[u8]) -> bool,
+    /// Bytes of entries that this store has in flight to another one, and that wait for its engine.
+    /// Each region has one entry at least. Default 64 MiB.
+    pub entry_memory_max: usize,
     /// Ticks between reports of an unchanged region. Default 1,200: a minute.
     pub report_ticks: u64,
     /// Ticks without a leader after which a peer asks the scheduler if it was removed. Default
@@ -52,7 +59,7 @@ pub struct Options {
     /// random writes to 4,096 regions, nearly all have a newer state before their slot is reused,
     /// and reading all slots takes a millisecond.
     pub apply_ring_slots: u16,
-    /// Ticks between consistency checks of a store loop, which compares all replicas of one region
+    /// Ticks between consistency checks of a store, which compares all replicas of one region
     /// each time. Default 1,200: a minute. Each check reads the whole region.
     pub consistency_check_ticks: u64,
     /// Creates the filter for data that may expire before a time, in milliseconds since 1970.
@@ -96,6 +103,9 @@ impl Options {
             quorum_reads: false,
             log_gc_ticks: 60,
             log_entries_max: 128_000,
+            log_bytes_max: 4 << 30,
+            is_bulk_write: crate::ingest::is_bulk_write,
+            entry_memory_max: 64 << 20,
             report_ticks: 1_200,
             stale_peer_check_ticks: 6_000,
             safe_ts_ticks: 20,

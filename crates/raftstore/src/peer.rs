@@ -24,6 +24,8 @@
 //! touches, and its size is limited at compile time. The parts of a peer around it begin or end
 //! with their hot fields, as their docs say.
 
+mod backlog;
+mod committed;
 mod consistency_check;
 mod disk_stall;
 mod flaw;
@@ -50,7 +52,7 @@ use futures_channel::oneshot;
 use kiva_base::{Epoch, KeyRange, Moment, Peer, RegionError, RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raft::{
-    Config, EntryId, Index, LogWrite, Node, NodeId, OpenError, ReadMode, Receipt, RoleName,
+    Body, Config, EntryId, Index, LogWrite, Node, NodeId, OpenError, ReadMode, Receipt, RoleName,
     SnapshotOutcome,
 };
 use kiva_raftlog::{RegionLog, Tombstone};
@@ -64,10 +66,11 @@ use crate::message::{
 };
 use crate::meta::{ApplyState, RegionRecord, node_id};
 use crate::observer::RegionObserver;
-use crate::options::Options;
+use crate::options::{NEVER_TICKS, Options};
 use crate::proposal::{ProposalQueue, WriteProposal};
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::snapshot::ReceivedSnapshot;
+use committed::IngestPhase;
 use consistency_check::ConsistencyCheck;
 use disk_stall::DiskStallDetector;
 use follower_read::FollowerReads;
@@ -108,6 +111,10 @@ pub(crate) struct PeerFsm {
     /// became a member.
     last_seen_epoch: Epoch,
     gc_watermark: Arc<GcWatermark>,
+    /// True while too much of the log is not applied; see [`backlog`].
+    drops_appends: bool,
+    /// Committed entries that wait for an ingestion.
+    held_entries: VecDeque<kiva_raft::Entry>,
     flaws: StoreFlaws,
     engine: Arc<dyn Engine>,
     merge_progress: MergeProgress,
@@ -129,6 +136,7 @@ struct HotState {
     is_dirty: bool,
     /// True if the iteration brought more than progress of writes.
     has_events: bool,
+    ingest: IngestPhase,
     /// Index of the last proposed entry that may change the range.
     last_range_change: Index,
     /// Apply progress, as last reported by the apply loop.
@@ -218,6 +226,8 @@ struct PeerClock {
     interval: Duration,
     /// Ticks since a leader was last known.
     leaderless_ticks: u64,
+    /// True if the leader has been silent for two election timeouts, and cannot be hibernating.
+    is_leader_gone: bool,
     /// Tick at which this peer was first seen not to lead any more.
     deposed_at: Option<u64>,
     /// Tick of the last message from a member of the group.
@@ -308,6 +318,7 @@ impl PeerFsm {
             nominal: now,
             interval: options.tick,
             leaderless_ticks: 0,
+            is_leader_gone: false,
             deposed_at: None,
             last_message_at: 0,
             ticks_until_report: 0,
@@ -324,6 +335,7 @@ impl PeerFsm {
             observer: None,
             pending_writes: Vec::new(),
             proposals: ProposalQueue::new(options.flaws),
+            ingest: IngestPhase::Idle,
             phase: PeerPhase::Normal,
             published: None,
         };
@@ -339,6 +351,8 @@ impl PeerFsm {
             unlisted_peers: BTreeMap::new(),
             last_seen_epoch: Epoch::default(),
             gc_watermark,
+            drops_appends: false,
+            held_entries: VecDeque::new(),
             flaws: options.flaws,
             removals: Removals::default(),
             engine,
@@ -377,6 +391,10 @@ impl PeerFsm {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.node.is_leader()
+    }
+
+    pub(crate) fn knows_leader(&self) -> bool {
+        self.node.leader().is_some()
     }
 
     /// Returns true while the peer has no data.
@@ -459,13 +477,11 @@ impl PeerFsm {
         self.retry_snapshots();
         self.clock.ticks_until_report = self.clock.ticks_until_report.saturating_sub(1);
         self.track_load(options);
-        if self.node.is_leader() && self.clock.ticks.is_multiple_of(options.log_gc_ticks) {
-            self.maybe_compact_log(options);
-        }
         // Learners never campaign, so they would trust their last leader forever: a learner that
         // was removed during a partition would never ask whether it still exists.
         let is_silent =
             self.clock.ticks > self.clock.last_message_at + 2 * u64::from(options.election_ticks);
+        self.clock.is_leader_gone = is_silent && options.hibernate_ticks == NEVER_TICKS;
         if self.node.is_leader() || (self.node.leader().is_some() && !is_silent) {
             self.clock.leaderless_ticks = 0;
             return None;
@@ -493,11 +509,12 @@ impl PeerFsm {
 
     /// Steps the Raft node with a message of another member.
     pub(crate) fn step(&mut self, from: Peer, epoch: Epoch, message: kiva_raft::Message) {
-        if self.is_destroying() {
+        if self.is_destroying() || self.drops_appends && matches!(message.body, Body::Append { .. })
+        {
             return;
         }
         self.last_seen_epoch = self.last_seen_epoch.max(epoch);
-        self.clock.last_message_at = self.clock.ticks;
+        (self.clock.last_message_at, self.clock.is_leader_gone) = (self.clock.ticks, false);
         self.learn_sender(from);
         let (region_id, peer_id) = (self.region.get(), self.peer.id.get());
         let name = message.body.name();
@@ -603,6 +620,9 @@ impl PeerFsm {
                 self.advance_safe_ts();
                 self.send_held_replies(out);
             }
+            ApplyResult::Ingested { state, written, .. } => {
+                self.on_ingested(state, written, options, out)
+            }
             ApplyResult::SnapshotInstalled { record, state, size } => {
                 out.apply.push(ApplyMsg::Register(record.clone(), state));
                 self.hot.state = state;
@@ -639,6 +659,7 @@ impl PeerFsm {
     /// waiters of the writes are answered by the apply loop.
     pub(crate) fn has_pending_work(&self) -> bool {
         self.node.has_ready()
+            || self.hot.ingest == IngestPhase::Waiting
             || self.reads.has_confirmed()
             || self.follower_reads.has_delayed()
             || self.hot.published.is_none_or(|published| published.is_serving != self.is_serving())
@@ -707,6 +728,7 @@ impl PeerFsm {
             self.read_delegate.invalidate();
         }
         self.hot.phase = phase;
+        self.drop_held_entries();
         self.incoming_snapshot = None;
         let gone = RegionError::RegionNotFound { region: self.region.get() };
         self.refuse_pending_writes(&gone);
@@ -750,7 +772,10 @@ impl PeerFsm {
         let is_serving = self.is_serving();
         let published = PublishedState {
             term: self.node.term(),
-            leader: self.node.leader(),
+            leader: self
+                .node
+                .leader()
+                .filter(|_| self.node.is_leader() || !self.clock.is_leader_gone),
             is_serving,
             epoch: self.record.is_some().then(|| self.members.epoch()),
         };

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_channel::oneshot;
 use kiva_base::RegionError;
 use kiva_engine::WriteBatch;
+use kiva_metrics::{SampledGuard, StoreLock};
 
 /// Overhead of a write besides its batch: its waiter, its latches, and its place in queues.
 const WRITE_BYTES: usize = 512;
@@ -108,8 +109,8 @@ impl Shared {
         QuotaPermit { of: Some(self.clone()), bytes }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> SampledGuard<MutexGuard<'_, State>> {
+        StoreLock::ProposalQuota.sample(self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn release(self: &Arc<Self>, bytes: usize) {

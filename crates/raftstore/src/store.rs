@@ -94,6 +94,8 @@ pub struct StoreLoop {
     hibernation: Hibernation,
     /// True from the resignation of a leader because of the disk until the next sync ends.
     is_disk_stalled: bool,
+    /// Number of peers with entries in flight at the last tick.
+    busy_peers: usize,
     next_tick: Moment,
     /// Nominal moment of the last tick.
     last_tick: Moment,
@@ -158,6 +160,7 @@ impl StoreLoop {
             merged_sources: BTreeMap::new(),
             hibernation: Hibernation::default(),
             is_disk_stalled: false,
+            busy_peers: 0,
             next_tick,
             last_tick: now,
             observer: None,
@@ -167,6 +170,14 @@ impl StoreLoop {
             last_checked: None,
             out: Outbox::default(),
         }
+    }
+
+    /// Makes this one of `count` loops, which share the limits of a store and take turns to check.
+    pub(crate) fn share_store(&mut self, number: usize, count: usize) {
+        let interval = self.options.consistency_check_ticks;
+        self.ticks_until_check = interval.saturating_mul(number as u64 + 1);
+        self.options.consistency_check_ticks = interval.saturating_mul(count as u64);
+        self.options.entry_memory_max /= count;
     }
 
     /// Opens a peer from its metadata, after a split or a restart. The only voter of a group
@@ -643,6 +654,7 @@ impl StoreLoop {
         let region = match &applied {
             ApplyResult::PeerDestroyed { region } => return self.on_peer_destroyed(*region),
             ApplyResult::Entries { region, .. }
+            | ApplyResult::Ingested { region, .. }
             | ApplyResult::DigestComputed { region, .. }
             | ApplyResult::SplitChecked { region, .. }
             | ApplyResult::MergeStepDone { region, .. } => *region,
@@ -700,7 +712,7 @@ impl StoreLoop {
                 peer.mark_dirty(&mut self.dirty);
                 self.on_merge(&record);
             }
-            ApplyResult::Entries { .. } => {
+            ApplyResult::Entries { .. } | ApplyResult::Ingested { .. } => {
                 // A removed peer is destroyed once a member confirms that the group knows.
                 peer.on_applied(applied, &self.options, &mut self.out);
                 if !is_plain || peer.has_pending_work() {

@@ -1,5 +1,7 @@
 //! Durations of the work that writes wait for.
 
+use std::sync::atomic::AtomicU64;
+
 use kiva_metrics::AtomicHistogram;
 
 /// Durations since the start of a store, recorded by its [runtime](crate::runtime).
@@ -13,4 +15,6 @@ pub struct ReplicaTimings {
     pub apply: AtomicHistogram,
     /// Periods in which committed entries waited for a stalled engine.
     pub write_stall: AtomicHistogram,
+    /// Number of times that a peer has lost its leader, or its quorum, by a timeout.
+    pub election_timeouts: AtomicU64,
 }

@@ -15,6 +15,7 @@ use axum::response::IntoResponse;
 use kiva_api::admission::AdmissionClass;
 use kiva_base::RegionError;
 use serde_json::json;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use crate::access;
@@ -42,6 +43,8 @@ pub struct BufferedBytes(pub usize);
 #[derive(Default)]
 struct CallState {
     held: Option<HeldMemory>,
+    /// Place among the decoded requests of the connection.
+    turn: Option<OwnedSemaphorePermit>,
     /// Size of the largest message, which the buffer of a stream keeps to its end.
     buffer_size: usize,
     /// Reason why the request was not read to its end.
@@ -139,6 +142,21 @@ impl CallMemory {
         }
     }
 
+    /// Like [`Self::reserve`] for a complete message. A large one counts already, and so may wait.
+    pub(crate) async fn reserve_decoded(
+        self: Arc<Self>,
+        size: usize,
+        memory: usize,
+    ) -> Result<(), Status> {
+        if size >= LARGE_MESSAGE_SIZE_MIN && !self.is_client_streaming() && !self.is_between_nodes()
+        {
+            self.state().turn = None;
+            let turn = self.connection.wait_for_fields(memory - size).await;
+            self.state().turn = turn;
+        }
+        self.reserve(size, memory)
+    }
+
     /// Releases the decoded messages of a stream that waits for its next one. Returns true if the
     /// call still holds memory.
     pub(crate) fn release_messages(&self) -> bool {
@@ -172,6 +190,7 @@ impl CallMemory {
     pub(crate) fn finish(&self, response: Response<Body>) -> Response<Body> {
         let mut state = self.state();
         state.held.take_if(|_| !self.is_client_streaming());
+        state.turn = None;
         let Some(refusal) = state.refusal.take() else {
             if let Some(&BufferedBytes(size @ COUNTED_BUFFER_SIZE_MIN..)) =
                 response.extensions().get()

@@ -20,12 +20,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kiva_api::admission::{Admission, AdmissionClass, AdmissionPermit};
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, Moment, RegionError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{
     ANONYMOUS_MEMORY_MAX, BUFFER_MEMORY_MIN, CONNECTION_ALLOWANCE, CONTENDED_TRANSFER_TIMEOUT,
-    LARGE_MESSAGE_SIZE_MIN, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT, UNREAD_FACTOR_MAX,
+    FIELD_WAIT_MAX, LARGE_MESSAGE_SIZE_MIN, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
+    UNREAD_FACTOR_MAX,
 };
 
 /// Memory limits of one port.
@@ -72,6 +74,8 @@ pub struct ConnectionMemory {
     long_reads: AtomicUsize,
     buffers: AtomicUsize,
     port_buffers: Arc<AtomicUsize>,
+    /// Queue of the large requests that are about to be decoded.
+    field_bytes: Arc<Semaphore>,
     unread: Mutex<UnreadResponses>,
     has_unread: Notify,
     has_read: Notify,
@@ -134,6 +138,7 @@ impl PortMemory {
         };
         Arc::new(ConnectionMemory {
             admission: admission.clone(),
+            field_bytes: Semaphore::new(field_bytes_max(admission)).into(),
             kind,
             nodes: self.nodes.clone(),
             clock: self.clock.clone(),
@@ -148,6 +153,10 @@ impl PortMemory {
             has_read: Notify::new(),
         })
     }
+}
+
+fn field_bytes_max(admission: &Admission) -> usize {
+    (admission.bytes_max(AdmissionClass::IncomingRequest) / 4).min(u32::MAX as usize)
 }
 
 impl ConnectionMemory {
@@ -177,6 +186,14 @@ impl ConnectionMemory {
     pub fn has_room_for_request(&self, size: usize) -> bool {
         let class = AdmissionClass::IncomingRequest;
         self.fits_share(class, size) && !self.admission.is_full(class)
+    }
+
+    /// Waits in line for memory for the fields of a request. The other half of the share stays for
+    /// requests that arrive meanwhile. `None` after [`FIELD_WAIT_MAX`].
+    pub(crate) async fn wait_for_fields(&self, size: usize) -> Option<OwnedSemaphorePermit> {
+        let permits = size.min(field_bytes_max(&self.admission)) as u32;
+        let turn = self.field_bytes.clone().acquire_many_owned(permits);
+        with_timeout(&*self.clock, FIELD_WAIT_MAX, turn).await?.ok()
     }
 
     /// Returns true if others are refused for memory of a class, and this connection has some.

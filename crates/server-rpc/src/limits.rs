@@ -26,6 +26,10 @@ pub const NODE_FIELDS_FACTOR: usize = 4;
 /// ones take less memory than the state of their request.
 pub const COUNTED_CHUNK_SIZE_MIN: usize = 1024;
 
+/// Longest wait of a request with many fields for others of its connection. Clients have given up
+/// by then.
+pub const FIELD_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// Minimum size at which the fields of a request are counted. A smaller one takes 32 KiB at most
 /// once it is decoded.
 pub const INSPECTED_MESSAGE_SIZE_MIN: usize = 512;

@@ -6,7 +6,9 @@
 //! fields too. An HTTP body counts by the bytes that have arrived.
 //!
 //! A request beyond the limits is refused before its handler has it. So is one whose client stops
-//! sending in the middle.
+//! sending in the middle. A request that lacks only the memory for its fields first waits for
+//! others of its connection: TiKV's Rust client repeats all keys of a transaction in each of 16
+//! concurrent prewrites, and does not retry on a busy server.
 
 mod runtime;
 
@@ -53,6 +55,8 @@ pub(crate) struct CountedRequest<B: ArrivingBody> {
     /// Bytes of an HTTP body so far.
     http_size: usize,
     wait: Option<ClientWait>,
+    /// Last chunk of a request that waits for memory.
+    held_back: Option<BoxFuture<'static, Result<Frame<Bytes>, Status>>>,
 }
 
 /// Wait for the rest of a message.
@@ -73,12 +77,21 @@ pub(crate) struct MessageMeter {
     size: usize,
     left: usize,
     fields: Option<FieldCounter>,
+    /// Memory of the complete message once it is decoded, until that is reserved.
+    decoded: Option<usize>,
 }
 
 impl<B: ArrivingBody> CountedRequest<B> {
     /// Adds accounting to a body.
     pub(crate) fn new(body: B, call: Arc<CallMemory>) -> Self {
-        Self { body: Some(body), call, meter: MessageMeter::default(), http_size: 0, wait: None }
+        Self {
+            body: Some(body),
+            call,
+            meter: MessageMeter::default(),
+            http_size: 0,
+            wait: None,
+            held_back: None,
+        }
     }
 
     fn on_chunk(&mut self, chunk: &[u8]) -> Result<(), Status> {
@@ -91,7 +104,7 @@ impl<B: ArrivingBody> CountedRequest<B> {
             }
         }
         if self.call.is_grpc {
-            return self.meter.feed(chunk, &self.call);
+            return self.meter.count(chunk, &self.call);
         }
         // The gateway counts the objects of a stream one by one.
         if self.call.is_client_streaming() {
@@ -150,10 +163,20 @@ impl<B: ArrivingBody> HttpBody for CountedRequest<B> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Some(held_back) = &mut self.held_back {
+            let frame = ready!(held_back.as_mut().poll(context));
+            self.held_back = None;
+            return Poll::Ready(Some(frame.map_err(BoxError::from)));
+        }
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         match Pin::new(body).poll_frame(context) {
             Poll::Ready(Some(Ok(frame))) => {
                 let counted = frame.data_ref().map_or(Ok(()), |chunk| self.on_chunk(chunk));
+                if let Some(memory) = self.meter.decoded.take() {
+                    let reserved = self.call.clone().reserve_decoded(self.meter.size, memory);
+                    self.held_back = Some(Box::pin(async { reserved.await.map(|()| frame) }));
+                    return self.poll_frame(context);
+                }
                 Poll::Ready(Some(counted.map(|()| frame).map_err(BoxError::from)))
             }
             Poll::Ready(end) => {
@@ -165,10 +188,13 @@ impl<B: ArrivingBody> HttpBody for CountedRequest<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(HttpBody::is_end_stream)
+        self.held_back.is_none() && self.body.as_ref().is_none_or(HttpBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
+        if self.held_back.is_some() {
+            return SizeHint::new();
+        }
         self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), HttpBody::size_hint)
     }
 }
@@ -192,8 +218,19 @@ impl<B: ArrivingBody> Drop for CountedRequest<B> {
 
 impl MessageMeter {
     /// Reads the next chunk. Fails if a message in it is refused.
-    pub(crate) fn feed(&mut self, mut chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
+    pub(crate) fn feed(&mut self, chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
+        self.count(chunk, call)?;
+        self.reserve_decoded(call)
+    }
+
+    fn reserve_decoded(&mut self, call: &CallMemory) -> Result<(), Status> {
+        self.decoded.take().map_or(Ok(()), |memory| call.reserve(self.size, memory))
+    }
+
+    /// Like [`Self::feed`], but leaves the fields of a message that ends the chunk to the caller.
+    fn count(&mut self, mut chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
         while !chunk.is_empty() {
+            self.reserve_decoded(call)?;
             if self.left == 0 {
                 let (new, rest) = chunk.split_at(chunk.len().min(HEADER_SIZE - self.header_read));
                 self.header[self.header_read..][..new.len()].copy_from_slice(new);
@@ -239,10 +276,10 @@ impl MessageMeter {
             return Err(call.refuse(too_many_fields()));
         }
         let decoded = fields * FIELD_MEMORY;
-        if self.left > 0 || decoded < LARGE_MESSAGE_SIZE_MIN {
-            return Ok(());
+        if self.left == 0 && decoded >= LARGE_MESSAGE_SIZE_MIN {
+            self.decoded = Some(self.size + decoded);
         }
-        call.reserve(self.size, self.size + decoded)
+        Ok(())
     }
 }
 

@@ -50,6 +50,12 @@ pub struct StoreConfig {
     pub grpc_threads: usize,
     /// Threads for scans and other long reads; 0 means one per core.
     pub read_threads: usize,
+    /// Loops that replicate and apply, each for a share of the regions; 0 means one per four cores.
+    pub raft_loops: usize,
+    /// Threads for compactions; 0 means one per two cores, and at least three.
+    pub compaction_threads: usize,
+    /// Rate limit of all outgoing snapshots; 0 means none. Default 100 MiB.
+    pub snapshot_bytes_per_second: u64,
     /// Total memory budget, without the binary, which takes some 16 MiB. The default, 0, is half
     /// of the cgroup's limit, or else a quarter of the machine's memory; for a cluster in one
     /// process 1 GiB at most. On a dedicated machine assign most of its memory.
@@ -101,6 +107,9 @@ impl Default for StoreConfig {
             labels: BTreeMap::new(),
             grpc_threads: 0,
             read_threads: 0,
+            raft_loops: 0,
+            compaction_threads: 0,
+            snapshot_bytes_per_second: kiva_server_transport::limits::SNAPSHOT_BYTES_PER_SECOND,
             memory_bytes: 0,
             cache_bytes: None,
             memtable_bytes: None,
@@ -140,9 +149,12 @@ impl StoreConfig {
         if self.labels.keys().any(String::is_empty) {
             return Err(invalid("store.labels", "has a label without a name"));
         }
-        for (field, threads) in
-            [("store.grpc-threads", self.grpc_threads), ("store.read-threads", self.read_threads)]
-        {
+        for (field, threads) in [
+            ("store.grpc-threads", self.grpc_threads),
+            ("store.read-threads", self.read_threads),
+            ("store.raft-loops", self.raft_loops),
+            ("store.compaction-threads", self.compaction_threads),
+        ] {
             if threads > THREADS_MAX {
                 return Err(invalid(field, format!("is {threads}, expected 0 to {THREADS_MAX}")));
             }

@@ -9,7 +9,6 @@
 //! 5. serve, then send heartbeats
 
 mod config_json;
-mod engine_metrics;
 mod health;
 mod metrics;
 mod runtime;

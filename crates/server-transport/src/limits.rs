@@ -26,8 +26,8 @@ pub const LINK_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest backoff. A failed attempt costs some packets.
 pub const LINK_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Longest wait for a busy receiver of a snapshot. After it the leader is told of the failure and
-/// takes a newer snapshot: the old one pins data that the engine could delete.
+/// Longest wait of a snapshot for its turn, and for a busy receiver. After it the leader is told of
+/// the failure and takes a newer snapshot: the old one pins data that the engine could delete.
 pub const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Default rate limit of outgoing snapshots in bytes per second, over all of them: most of a

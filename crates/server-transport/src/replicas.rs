@@ -30,7 +30,7 @@ pub const LOG_FOLDER: &str = "log";
 /// Folder of etcd's group in the directory of a scheduler member.
 pub const ETCD_FOLDER: &str = "etcd";
 /// Folder of snapshots that are being received or wait to be installed.
-pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
+pub const SNAPSHOT_FOLDER: &str = "snapshots";
 
 /// Running replicas of a store or a scheduler member.
 pub struct RunningReplicas {

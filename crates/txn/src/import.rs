@@ -5,7 +5,7 @@
 //! writes the same records again.
 
 use bytes::Bytes;
-use kiva_base::{EncodedKey, Key, Timestamp};
+use kiva_base::{EncodedKey, Key, Timestamp, codec};
 use kiva_engine::WriteBatch;
 
 use crate::limits::SHORT_VALUE_SIZE_MAX;
@@ -23,6 +23,16 @@ pub struct WriteVersions {
     pub commit_ts: Timestamp,
     /// Keys in ascending order, each with its value, or `None` for a delete.
     pub pairs: Vec<(Key, Option<Bytes>)>,
+}
+
+impl WriteVersions {
+    /// Returns an upper bound of the bytes that a pair takes in the batch.
+    pub fn stored_size(key: &[u8], value: &[u8]) -> usize {
+        /// Timestamps, tags and lengths.
+        const RECORD_OVERHEAD: usize = 28;
+        let records = if value.len() <= SHORT_VALUE_SIZE_MAX { 1 } else { 2 };
+        records * (codec::encoded_len(key.len()) + RECORD_OVERHEAD) + value.len()
+    }
 }
 
 impl Requirements for WriteVersions {

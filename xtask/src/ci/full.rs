@@ -12,8 +12,18 @@ use super::cargo;
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
-pub(super) const STEPS: [&str; 8] =
-    ["features", "packages", "compat", "upgrade", "drills", "limits", "failover", "seeded-bugs"];
+pub(super) const STEPS: [&str; 10] = [
+    "doc",
+    "features",
+    "packages",
+    "compat",
+    "upgrade",
+    "drills",
+    "limits",
+    "failover",
+    "simulations",
+    "seeded-bugs",
+];
 
 /// Commits from which a cluster can be upgraded, the oldest first.
 const RELEASES: [&str; 2] = ["797f41b", "c654ccd2"];
@@ -34,6 +44,11 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
     };
     let run_cargo = |line: &str| cargo(root, &Vec::from_iter(line.split(' ')), &[]);
     match step {
+        "doc" => cargo(
+            root,
+            &["doc", "--workspace", "--no-deps", "--locked"],
+            &[("RUSTDOCFLAGS", "-D warnings")],
+        ),
         "features" => run_cargo("clippy --locked -p kiva --no-default-features -- -D warnings"),
         "packages" => passes(script(root, "packaging/check")?.arg(binary(root)?)),
         "compat" => compat::run(root),
@@ -41,6 +56,16 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "drills" => drills(root),
         "limits" => run_task(&["limits"]),
         "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
+        "simulations" => {
+            // With the features of the next step, so that both share a build.
+            let line = "test --locked --features seeded-bugs -p kiva-testkit --release \
+                --test cluster --test stress";
+            cargo(
+                root,
+                &Vec::from_iter(line.split(' ')),
+                &[("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3")],
+            )
+        }
         "seeded-bugs" => all(SEEDED_BUGS, |tests| {
             run_cargo(&format!("test --locked --features seeded-bugs {tests}"))
         }),

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use kiva_launcher::Process;
 use serde_json::Value;
 
-use super::heartbeats::{self, http_get};
+use super::heartbeats;
 use super::{Plan, median, spread, time};
 use crate::servers::{self, RunningBench};
 
@@ -95,7 +95,9 @@ impl<'a> Members<'a> {
 }
 
 fn is_leader(address: &str) -> Result<bool> {
-    Ok(http_get(address, "/metrics")?.lines().any(|line| line == "etcd_server_is_leader 1"))
+    Ok(servers::http_get(address, "/metrics")?
+        .lines()
+        .any(|line| line == "etcd_server_is_leader 1"))
 }
 
 fn last(reports: &[Value], name: &str) -> Result<f64> {

@@ -1,19 +1,13 @@
 //! Client that sends heartbeats of a store to a scheduler, as gRPC messages over HTTP/1.1.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-/// Returns the body of the response to a `GET`.
-pub(super) fn http_get(address: &str, path: &str) -> Result<String> {
-    let (mut socket, mut response) = (TcpStream::connect(address)?, String::new());
-    write!(socket, "GET {path} HTTP/1.0\r\n\r\n")?;
-    socket.read_to_string(&mut response)?;
-    Ok(response.split_once("\r\n\r\n").context("no HTTP response")?.1.to_owned())
-}
+use crate::servers::http_get;
 
 /// Sends one heartbeat of the first store after the other. Returns a report like `kiva bench`.
 #[expect(clippy::disallowed_methods, reason = "it measures real time")]

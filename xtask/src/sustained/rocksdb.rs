@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use super::{KEY_SIZE, Plan, SustainedRun, size_on_disk, written_bytes};
 
-const FLAGS: &str = "--batch_size=64 --write_buffer_size=67108864 --max_write_buffer_number=4 \
+const FLAGS: &str = "--write_buffer_size=67108864 --max_write_buffer_number=4 \
     --max_background_jobs=3 --level_compaction_dynamic_level_bytes=1 --bytes_per_sync=1048576 \
     --target_file_size_base=67108864 --compression_type=lz4 --min_level_to_compress=2 \
     --compression_ratio=1 --bloom_bits=10 --cache_index_and_filter_blocks=1 \
@@ -32,11 +32,11 @@ pub(super) fn measure(
         let output = kiva_launcher::output(command.args(flags.split(' ')).current_dir(folder));
         Ok((output.context("db_bench is in Debian's package rocksdb-tools")?, written()? - before))
     };
-    let (_, load_bytes) = run("--benchmarks=fillseq,waitforcompaction")?;
+    let (_, load_bytes) = run("--benchmarks=fillseq,waitforcompaction --batch_size=64")?;
     let (report, overwrite_bytes) = run(&format!(
         "--benchmarks=overwrite,waitforcompaction --use_existing_db=1 --duration={} \
-         --report_interval_seconds=1 --report_file=rates.csv",
-        plan.seconds
+         --report_interval_seconds=1 --report_file=rates.csv --batch_size={}",
+        plan.seconds, plan.batch
     ))?;
     let rates = fs::read_to_string(folder.join("rates.csv"))?;
     let longest = report.split_whitespace().skip_while(|word| *word != "Max:").nth(1);
@@ -48,5 +48,6 @@ pub(super) fn measure(
         overwrite_bytes,
         disk_bytes: size_on_disk(folder),
         memory_mib: None,
+        notes: Vec::new(),
     })
 }

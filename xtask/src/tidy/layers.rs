@@ -30,7 +30,7 @@ const TABLE: &[Row] = &[
     row("engine", "base"),
     row("txn", "base api engine"),
     row("coprocessor", "base api engine txn"),
-    row("raftlog", "base raft"),
+    row("raftlog", "base metrics raft"),
     row("raftstore", "base proto metrics raft engine raftlog"),
     row("kv", "base metrics api engine txn coprocessor raftstore"),
     row("scheduler", "base auth proto metrics api engine raftlog raftstore"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kiva_api::store::KvReply;
 use kiva_base::{Key, KeyError, RegionError};
-use kiva_client::{Client, CommitError, CommitModes};
+use kiva_client::{Client, CommitError, CommitModes, KvPair};
 
 use crate::lost_answers::lose_commit_answer;
 use crate::resolver::crash_in_commit;
@@ -39,6 +39,30 @@ fn a_transaction_of_one_request_commits_in_one_phase() {
     for _ in 0..10 {
         world.run(commit(&client, &["a"])).unwrap();
     }
+}
+
+#[test]
+fn a_bulk_put_commits_each_region_in_one_phase_and_leaves_no_lock_after_a_split() {
+    let world = World::txn(&["g"]);
+    let client = world.fast_client();
+    let pair = |(key, value): (&'static str, &'static str)| KvPair {
+        key: key.into(),
+        value: value.into(),
+    };
+    let pairs = [("z", "old"), ("a", "1"), ("h", "2"), ("z", "3")].map(pair);
+    world.run(client.bulk_put(pairs.to_vec())).unwrap();
+    let mut trace = Vec::from_iter(world.requests().into_iter().filter(|it| it.starts_with('s')));
+    trace.sort();
+    assert_eq!(
+        trace,
+        ["s1 KvPrewrite r1 a primary=a one phase", "s2 KvPrewrite r2 h z primary=h one phase"]
+    );
+    assert_eq!(world.pairs(9), pairs[1..]);
+
+    world.state().split(2, 9, Key::from("p").encode().0);
+    world.run(client.bulk_put(pairs[..3].to_vec())).unwrap();
+    assert!(world.locks().is_empty());
+    assert_eq!(world.pairs(9)[2], pairs[0]);
 }
 
 #[test]

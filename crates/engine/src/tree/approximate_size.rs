@@ -5,7 +5,7 @@
 //! decimal digits, as decimals. So the estimate is off by less than a table per level and bound,
 //! and needs no read. A tombstone subtracts the pair that it hides in another table.
 
-use super::span::KeySpan;
+use super::span::{KeySpan, common_prefix_len};
 use super::version::Levels;
 use crate::Size;
 
@@ -38,7 +38,7 @@ fn position(key: &[u8], first: &[u8], last: &[u8]) -> f64 {
     if key > last {
         return 1.0;
     }
-    let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    let shared = common_prefix_len(first, last);
     // The keys are read as fractions: in base 256, or in base 10 where all three have a digit.
     let (mut low, mut at, mut high) = (0.0, 0.0, 0.0);
     let mut weight = 1.0;

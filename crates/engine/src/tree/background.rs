@@ -15,7 +15,7 @@ use super::compaction::picker::CompactionBacklog;
 use super::{lock, runtime};
 use crate::limits::{
     COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_RUNS_URGENT,
-    SEALED_MEMTABLES_MAX,
+    PACING_THREADS_MIN, PACING_WINDOW, PRESSURE_URGENT, SEALED_MEMTABLES_MAX,
 };
 use crate::stats::{EngineStats, StallCause};
 
@@ -45,6 +45,8 @@ struct State {
     idle_generation: u64,
     busy_threads: usize,
     backlog: CompactionBacklog,
+    /// Moving average of the urgency, with the time of its last update.
+    mean_urgency: Option<(f64, Instant)>,
     /// Statistics of the current version, and of the stalls that have ended.
     stats: EngineStats,
     /// True while compactions do not fit on the disk. Waiting for them would keep out the deletes
@@ -119,10 +121,32 @@ impl Background {
         f64::from_bits(self.pressure.load(Ordering::Relaxed)).max(of_flushes).min(1.0)
     }
 
+    /// Returns true if the next memtable has a quarter of its size already.
+    pub(super) fn is_flush_late(&self) -> bool {
+        self.unflushed_bytes() / 5 >= self.memtable_bytes / 4
+    }
+
     /// See [`CompactionBacklog::urgency`].
     pub(super) fn urgency(&self) -> f64 {
         let is_awaited = self.unpaced.load(Ordering::Relaxed) > 0;
         if is_awaited { 1.0 } else { lock(&self.state).backlog.urgency }
+    }
+
+    /// Returns the pause of a compaction relative to its work, so that all of them together keep
+    /// as many of `threads` busy as the urgency calls for.
+    pub(super) fn pause_factor(&self, threads: usize) -> f64 {
+        let (mut state, now) = (lock(&self.state), runtime::now());
+        // Garbage is found and freed in steps, and can wait a while. Write pressure cannot.
+        let CompactionBacklog { urgency, pressure, .. } = state.backlog;
+        let (mean, updated) = state.mean_urgency.get_or_insert((urgency, now));
+        let weight = (now - std::mem::replace(updated, now)).div_duration_f64(PACING_WINDOW);
+        *mean += (urgency - *mean) * weight.min(1.0);
+        // A flush that is a whole memtable behind needs the disk first.
+        let yields = self.unflushed_bytes() / 2 >= self.memtable_bytes;
+        let urgency = (pressure / PRESSURE_URGENT).max(if yields { 0.0 } else { *mean });
+        let wanted = PACING_THREADS_MIN * (threads as f64 / PACING_THREADS_MIN).powf(urgency);
+        let is_awaited = self.unpaced.load(Ordering::Relaxed) > 0;
+        if is_awaited { 0.0 } else { (state.busy_threads as f64 / wanted - 1.0).max(0.0) }
     }
 
     /// Runs compactions at full speed until the guard is dropped.
@@ -240,5 +264,28 @@ pub(super) struct UnpacedGuard<'a>(&'a AtomicUsize);
 impl Drop for UnpacedGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_share_a_pace_that_follows_the_backlog_and_yields_to_flushes() {
+        for (running, urgency, pressure, sealed_bytes, pause) in [
+            (1, 0.0, 0.0, 0, 3.0),
+            (2, 0.0, 0.0, 0, 7.0),
+            (2, 0.5, 0.0, 100, 1.0),
+            (2, 0.5, 0.0, 200, 7.0),
+            (4, 1.0, 0.2, 200, 0.0),
+        ] {
+            let background = Background::new(100);
+            let backlog = CompactionBacklog { debt_bytes: 0, pressure, urgency };
+            background.on_version(EngineStats::default(), backlog, 0);
+            background.on_sealed(sealed_bytes);
+            (0..running).for_each(|_| _ = background.begin_compaction());
+            assert!((background.pause_factor(4) - pause).abs() < 1e-6, "{running} {urgency}");
+        }
     }
 }

@@ -26,6 +26,7 @@ impl<'a> BlobPointer<'a> {
         out.extend_from_slice(self.header);
     }
 
+    #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut fields = ByteReader(bytes);
         let (file, handle) = (fields.varint()?, FrameHandle::decode(&mut fields)?);

@@ -12,6 +12,7 @@
 use bytes::Bytes;
 
 use super::encoding::{ByteReader, put_varints};
+use super::span::common_prefix_len;
 use crate::limits::{BLOCK_SIZE, FRAME_SIZE_MAX};
 
 /// Meaning of the value of an entry.
@@ -35,8 +36,7 @@ pub(crate) struct BlockBuilder {
 impl BlockBuilder {
     /// Adds an entry above all earlier ones.
     pub(crate) fn add(&mut self, key: &[u8], kind: ValueKind, value: &[u8]) {
-        let common = key.iter().zip(&self.last_key).take_while(|(a, b)| a == b).count();
-        let shared = if self.count == 0 { 0 } else { common };
+        let shared = if self.count == 0 { 0 } else { common_prefix_len(key, &self.last_key) };
         let suffix = &key[shared..];
         let sizes = [shared, suffix.len(), value.len() << 2 | kind as usize];
         put_varints(&mut self.bytes, sizes.map(|size| size as u64));

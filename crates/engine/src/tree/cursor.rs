@@ -9,10 +9,11 @@ use lsm_tree::{InternalValue, SeqNo};
 use super::blob::BlobPointer;
 use super::block::ValueKind;
 use super::error::Result;
-use super::files::TreeFile;
-use super::memtable::{Memtable, VersionedEntries};
+use super::legacy::VersionedEntries;
+use super::memtable::MemtableCursor;
 use super::reader::BlockReader;
 use super::run::SortedRun;
+use super::skip_list::MemtableEntry;
 use super::span::KeySpan;
 use super::table::{ScanState, Sstable, TableCursor};
 use crate::Order;
@@ -21,7 +22,8 @@ use crate::Order;
 pub(super) enum StoredValue<'a> {
     Inline(&'a [u8]),
     Tombstone,
-    Blob(&'a Arc<TreeFile>, BlobPointer<'a>),
+    /// Separated value: the table that refers to it, its pointer, and the bytes of that.
+    Blob(&'a Sstable, BlobPointer<'a>, &'a [u8]),
 }
 
 impl StoredValue<'_> {
@@ -30,8 +32,14 @@ impl StoredValue<'_> {
         match self {
             Self::Inline(value) => Some(value.len()),
             Self::Tombstone => None,
-            Self::Blob(_, pointer) => Some(pointer.value_len),
+            Self::Blob(_, pointer, _) => Some(pointer.value_len),
         }
+    }
+}
+
+impl<'a> From<&'a MemtableEntry> for StoredValue<'a> {
+    fn from(entry: &'a MemtableEntry) -> Self {
+        if entry.is_tombstone { Self::Tombstone } else { Self::Inline(entry.value()) }
     }
 }
 
@@ -44,28 +52,20 @@ pub(super) struct RunCursor {
 
 enum CursorPosition {
     Table(TableCursor),
-    /// In a memtable or a legacy table.
-    Versioned(InternalValue, NewestEntries),
+    Memtable(MemtableCursor),
+    Legacy(InternalValue, NewestEntries),
 }
 
-/// Filter for the newest visible entry of each key.
+/// Filter for the newest entry of each key in a legacy table.
 struct NewestEntries {
-    entries: Peekable<VersionedEntries<'static>>,
+    entries: Peekable<VersionedEntries>,
     /// Far bound of the scan.
     limit: Bytes,
-    visible: SeqNo,
 }
 
 impl RunCursor {
-    /// Opens a cursor at the first entry below a sequence number; `None` if the scan has none.
-    pub(super) fn of_memtable(
-        memtable: &Arc<Memtable>,
-        visible: SeqNo,
-        scan: &ScanState,
-    ) -> Result<Option<Self>> {
-        let entries = memtable.clone().entries(&scan.span, scan.order);
-        let first = NewestEntries::open(entries, &scan.span, visible, scan.order)?;
-        Ok(first.map(|at| Self { at, rest: None }))
+    pub(super) fn of_memtable(cursor: MemtableCursor) -> Self {
+        Self { at: CursorPosition::Memtable(cursor), rest: None }
     }
 
     /// Opens a cursor at the first entry; `None` if the scan has none.
@@ -74,7 +74,7 @@ impl RunCursor {
             None => TableCursor::open(table, scan)?.map(CursorPosition::Table),
             Some(legacy) => {
                 let span = scan.span.intersect(&table.span);
-                NewestEntries::open(legacy.entries(&span, scan)?, &span, SeqNo::MAX, scan.order)?
+                NewestEntries::open(legacy.entries(&span, scan)?, &span, scan.order)?
             }
         };
         Ok(first.map(|at| Self { at, rest: None }))
@@ -112,7 +112,8 @@ impl RunCursor {
     pub(super) fn advance(&mut self, scan: &mut ScanState) -> Result<bool> {
         let has_moved = match &mut self.at {
             CursorPosition::Table(cursor) => cursor.advance(scan)?,
-            CursorPosition::Versioned(entry, rest) => {
+            CursorPosition::Memtable(cursor) => cursor.advance(scan),
+            CursorPosition::Legacy(entry, rest) => {
                 rest.next(&entry.key.user_key, scan.order)?.map(|next| *entry = next).is_some()
             }
         };
@@ -129,7 +130,8 @@ impl RunCursor {
     pub(super) fn key(&self) -> &[u8] {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.key(),
-            CursorPosition::Versioned(entry, _) => &entry.key.user_key,
+            CursorPosition::Memtable(cursor) => cursor.key(),
+            CursorPosition::Legacy(entry, _) => &entry.key.user_key,
         }
     }
 
@@ -137,7 +139,8 @@ impl RunCursor {
     pub(super) fn shared_key(&self) -> Bytes {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.shared_key(),
-            CursorPosition::Versioned(entry, _) => entry.key.user_key.clone().into(),
+            CursorPosition::Memtable(cursor) => cursor.entry().shared_key(),
+            CursorPosition::Legacy(entry, _) => entry.key.user_key.clone().into(),
         }
     }
 
@@ -145,7 +148,8 @@ impl RunCursor {
     pub(super) fn seqno(&self) -> SeqNo {
         match &self.at {
             CursorPosition::Table(_) => 0,
-            CursorPosition::Versioned(entry, _) => entry.key.seqno,
+            CursorPosition::Memtable(cursor) => cursor.entry().seqno,
+            CursorPosition::Legacy(entry, _) => entry.key.seqno,
         }
     }
 
@@ -156,12 +160,12 @@ impl RunCursor {
                 (ValueKind::Inline, value) => StoredValue::Inline(value),
                 (ValueKind::Tombstone, _) => StoredValue::Tombstone,
                 (ValueKind::Blob, value) => {
-                    let (file, pointer) = cursor.table.pointer(value)?;
-                    StoredValue::Blob(file, pointer)
+                    StoredValue::Blob(&cursor.table, cursor.table.pointer(value)?, value)
                 }
             },
-            CursorPosition::Versioned(entry, _) if entry.is_tombstone() => StoredValue::Tombstone,
-            CursorPosition::Versioned(entry, _) => StoredValue::Inline(&entry.value),
+            CursorPosition::Memtable(cursor) => cursor.entry().into(),
+            CursorPosition::Legacy(entry, _) if entry.is_tombstone() => StoredValue::Tombstone,
+            CursorPosition::Legacy(entry, _) => StoredValue::Inline(&entry.value),
         })
     }
 
@@ -170,7 +174,8 @@ impl RunCursor {
     pub(super) fn read_value(&self, reader: &mut BlockReader) -> Result<Option<Bytes>> {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.read_value(reader),
-            CursorPosition::Versioned(entry, _) => {
+            CursorPosition::Memtable(cursor) => Ok(cursor.entry().shared_value()),
+            CursorPosition::Legacy(entry, _) => {
                 Ok((!entry.is_tombstone()).then(|| entry.value.clone().into()))
             }
         }
@@ -179,15 +184,14 @@ impl RunCursor {
 
 impl NewestEntries {
     fn open(
-        entries: VersionedEntries<'static>,
+        entries: VersionedEntries,
         span: &KeySpan,
-        visible: SeqNo,
         order: Order,
     ) -> Result<Option<CursorPosition>> {
         let (_, limit) = order.orient(&span.start, &span.end);
-        let mut rest = Self { entries: entries.peekable(), limit: limit.clone(), visible };
+        let mut rest = Self { entries: entries.peekable(), limit: limit.clone() };
         // No stored key is empty.
-        Ok(rest.next(&[], order)?.map(|first| CursorPosition::Versioned(first, rest)))
+        Ok(rest.next(&[], order)?.map(|first| CursorPosition::Legacy(first, rest)))
     }
 
     /// Returns the entry of the key after `current`.
@@ -201,11 +205,11 @@ impl NewestEntries {
                 Order::Forward => key == current,
                 // Newer entries follow. An error may be in place of one, and is returned next.
                 Order::Reverse => self.entries.peek().is_some_and(|next| match next {
-                    Ok(next) => *next.key.user_key == *key && next.key.seqno < self.visible,
+                    Ok(next) => *next.key.user_key == *key,
                     Err(_) => true,
                 }),
             };
-            if entry.key.seqno < self.visible && !is_hidden {
+            if !is_hidden {
                 return Ok(Some(entry));
             }
         }

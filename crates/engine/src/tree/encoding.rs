@@ -6,6 +6,7 @@ use kiva_base::codec::{decode_varint, encode_varint};
 use super::span::KeySpan;
 
 /// Appends numbers as varints.
+#[inline]
 pub(crate) fn put_varints<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| encode_varint(number, out));
 }

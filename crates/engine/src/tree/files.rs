@@ -37,6 +37,8 @@ pub(crate) struct FileStore {
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
     pub(crate) is_in_memory: bool,
+    /// True if the running flush has started late. It then syncs each file only once.
+    pub(crate) is_flush_late: AtomicBool,
     pub(crate) next_id: AtomicU64,
     /// Keeps the directory locked while any file may be read or deleted.
     _lock: File,
@@ -60,6 +62,7 @@ impl FileStore {
             reads: Sharded::new(ReadCounters::default),
             written: Default::default(),
             is_in_memory: os::is_in_memory(&lock),
+            is_flush_late: false.into(),
             next_id: AtomicU64::new(0),
             _lock: lock,
             directory,
@@ -196,11 +199,19 @@ impl FrameWriter {
         self.written + self.buffer.len() as u64
     }
 
+    /// Leaves the next frame uncompressed.
+    pub(crate) fn skip_compression(&mut self) {
+        self.encoder.backoff = self.encoder.backoff.max(1);
+    }
+
     pub(crate) fn append(&mut self, content: &[u8]) -> Result<FrameHandle> {
         let offset = self.size();
         self.encoder.encode(content, self.guard.id, offset, &mut self.buffer);
         if self.buffer.len() >= WRITE_BUFFER_BYTES {
-            self.write(self.size() - self.synced >= self.guard.store.options.bytes_per_sync)?;
+            let store = &self.guard.store;
+            let hurries =
+                self.job == WriteJob::Flush && store.is_flush_late.load(Ordering::Relaxed);
+            self.write(!hurries && self.size() - self.synced >= store.options.bytes_per_sync)?;
         }
         Ok(FrameHandle { offset, len: (self.size() - offset) as usize })
     }

@@ -28,6 +28,7 @@ impl FrameHandle {
         put_varints(out, [self.offset, self.len as u64]);
     }
 
+    #[inline]
     pub(crate) fn decode(fields: &mut ByteReader<'_>) -> Option<Self> {
         let (offset, len) = (fields.varint()?, fields.size()?);
         (len <= FRAME_SIZE_MAX && offset < 1 << 48).then_some(Self { offset, len })
@@ -45,7 +46,7 @@ pub(crate) struct FrameEncoder {
     /// Number of attempts that have failed in a row.
     failures: u32,
     /// Number of frames before the next attempt.
-    backoff: u32,
+    pub(super) backoff: u32,
 }
 
 impl FrameEncoder {

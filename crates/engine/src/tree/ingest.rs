@@ -2,7 +2,8 @@
 //!
 //! Earlier writes are flushed first, so that a crash leaves a prefix here too. Writers never wait:
 //! what they write meanwhile is newer than the ingestion. Replaced ranges are excised, and tables
-//! within them go to the last level. The legacy format has no bounds, and gets tombstones instead.
+//! within them or in gaps go to the last level. The legacy format has no bounds, and gets
+//! tombstones instead.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use kiva_base::KeyRange;
 
 use super::cursor::StoredValue;
 use super::error::Result;
+use super::gaps;
 use super::output::RunWriter;
 use super::snapshot::TreeSnapshot;
 use super::span::{KeySpan, stored_key};
@@ -56,11 +58,13 @@ impl Ingestion for TreeIngestion {
         shared.flush_before(active, &flushing)?;
         shared.background.wait_for_l0();
 
+        let filled = if replaced.is_empty() { filled_gaps(&shared, &runs[0]) } else { Vec::new() };
         let mut versions = lock(&shared.versions);
         let mut next = VersionBuilder::new(&versions.current);
         for (cf, range) in replaced {
             versions.excise(&mut next, &KeySpan::of(*cf, range));
         }
+        filled.iter().for_each(|gap| versions.excise(&mut next, gap));
         for (run, seqno) in runs.into_iter().zip(first_seqno..) {
             let legacy = run.iter().filter_map(|table| table.file.legacy.as_ref());
             legacy.for_each(|table| table.base_seqno.store(seqno, Ordering::Relaxed));
@@ -69,6 +73,14 @@ impl Ingestion for TreeIngestion {
         // Still under the lock: running compactions would excise the ranges.
         shared.commit(&mut versions, next, 0).map_err(|error| shared.fail(error))
     }
+}
+
+/// Returns the spans of large tables that fall into [gaps]. They stay empty until the next flush.
+fn filled_gaps(shared: &Shared, run: &[Arc<Sstable>]) -> Vec<KeySpan> {
+    let (version, options) = (&shared.views.current().version, &shared.store.options);
+    let large = run.iter().filter(|it| it.totals.data_bytes() >= options.small_table_bytes());
+    let is_gap = |span: &_| version.format != TreeFormat::Legacy && gaps::is_gap(span, version);
+    large.map(|table| table.span.clone()).filter(is_gap).collect()
 }
 
 fn writer(shared: &Shared) -> RunWriter {

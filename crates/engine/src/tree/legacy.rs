@@ -17,11 +17,13 @@ use lsm_tree::{Cache, Checksum, CompressionType, InternalValue, SeqNo, Slice, Ta
 use super::error::{Result, damaged, io_error, read_error};
 use super::files::{FileFormat, FileGuard, FileMeta, FileStore, TreeFile};
 use super::lock;
-use super::memtable::VersionedEntries;
 use super::span::KeySpan;
 use super::table::{Lookup, ScanState, Sstable, TableTotals};
 use crate::stats::WriteJob;
 use crate::{EngineError, Order};
+
+/// Entries by key and then newest first, or in the reverse of that order.
+pub(super) type VersionedEntries = Box<dyn Iterator<Item = Result<InternalValue>> + Send>;
 
 /// Block cache of the library, which is freed with its last table.
 pub(crate) struct LegacyCache {
@@ -92,11 +94,7 @@ impl LegacyTable {
     }
 
     /// Returns the entries of a span in the order of a scan. They may pass its end.
-    pub(crate) fn entries(
-        &self,
-        span: &KeySpan,
-        scan: &ScanState,
-    ) -> Result<VersionedEntries<'static>> {
+    pub(crate) fn entries(&self, span: &KeySpan, scan: &ScanState) -> Result<VersionedEntries> {
         let (table, path) = (&self.table, self.table.path.clone());
         let base_seqno = self.base_seqno.load(Ordering::Relaxed);
         let adapt = move |entry: lsm_tree::Result<InternalValue>| {

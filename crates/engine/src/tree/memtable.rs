@@ -1,63 +1,71 @@
-//! Memtable: the library's concurrent skip list, with a Bloom filter.
+//! Memtable: a skip list with a Bloom filter and range tombstones.
 //!
-//! Most keys are in no memtable. A search of the skip list costs some twenty cache misses, the
-//! filter one.
+//! Most keys are in no memtable. A search of the skip list costs a dozen cache misses, the filter
+//! one. A range tombstone hides all older entries in its range, here and below, until the flush
+//! [excises](super::excise) them. So tables have none.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use lsm_tree::{InternalValue, SeqNo, ValueType};
+use lsm_tree::SeqNo;
 
 use super::bloom::KeyHash;
-use super::error::Result;
+use super::skip_list::{KeyStart, MemtableEntry, NODE_SIZE, NodeNumber, SkipList, key_start};
 use super::span::KeySpan;
-use super::table::Lookup;
+use super::table::{Lookup, ScanState};
 use crate::limits::{
-    BLOB_SIZE_MIN, KEY_SIZE_MAX, MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX,
+    BLOB_SIZE_MIN, MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX,
+    STEPS_BEFORE_SEEK,
 };
 use crate::{Cf, Order};
 
 const _: () = assert!(Cf::ALL.len() <= u8::BITS as usize, "each family has a bit");
 
-/// Entries by key and then newest first, or in the reverse of that order.
-pub(super) type VersionedEntries<'a> = Box<dyn Iterator<Item = Result<InternalValue>> + Send + 'a>;
-
 /// Entries with their sequence numbers. All bits are set before the write becomes visible.
 pub(super) struct Memtable {
-    entries: lsm_tree::Memtable,
+    number: u64,
+    entries: SkipList,
+    /// Starts of ranges as keys, and their ends as values.
+    range_tombstones: OnceLock<SkipList>,
     /// Allocated for the first entry.
     filter: OnceLock<Box<[AtomicU64]>>,
     words: usize,
     /// A bit for each family with an entry.
     families: AtomicU8,
+    size: AtomicU64,
     separable_bytes: AtomicU64,
-}
-
-self_cell::self_cell! {
-    /// Entries of a memtable, which they keep alive.
-    struct MemtableEntries {
-        owner: Arc<Memtable>,
-        #[covariant]
-        dependent: VersionedEntries,
-    }
+    hidden_bytes: AtomicU64,
 }
 
 impl Memtable {
     /// Creates a memtable that will have about `bytes`. Numbers ascend.
     pub(super) fn new(number: u64, bytes: u64) -> Arc<Self> {
         let words = (bytes / MEMTABLE_BYTES_PER_FILTER_WORD).clamp(1, MEMTABLE_FILTER_WORDS_MAX);
-        let (entries, words) = (lsm_tree::Memtable::new(number), words as usize);
-        let (filter, families, separable_bytes) = Default::default();
-        Arc::new(Self { entries, filter, words, families, separable_bytes })
+        Arc::new(Self {
+            number,
+            entries: SkipList::new(),
+            range_tombstones: OnceLock::new(),
+            filter: OnceLock::new(),
+            words: words as usize,
+            families: 0.into(),
+            size: 0.into(),
+            separable_bytes: 0.into(),
+            hidden_bytes: 0.into(),
+        })
     }
 
     pub(super) fn number(&self) -> u64 {
-        self.entries.id()
+        self.number
     }
 
     pub(super) fn size(&self) -> u64 {
-        self.entries.size()
+        self.size.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of tables under its range tombstones, which its flush will free.
+    pub(super) fn hidden_bytes(&self) -> u64 {
+        self.hidden_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes of values that are large enough for a blob file.
@@ -66,20 +74,55 @@ impl Memtable {
     }
 
     /// Inserts a stored key with a value or a tombstone.
-    pub(super) fn insert(&self, cf: Cf, key: Bytes, value: Option<Bytes>, seqno: SeqNo) {
+    pub(super) fn insert(&self, cf: Cf, entry: MemtableEntry) {
         // Reading a shared word is cheaper than writing it.
         if !self.has_family(cf) {
             self.families.fetch_or(1 << cf.index(), Ordering::Relaxed);
         }
-        let hash = KeyHash::of_key(&key);
+        let hash = KeyHash::of_key(entry.key());
         let filter = self.filter.get_or_init(|| (0..self.words).map(|_| 0.into()).collect());
         filter[hash.bucket(self.words)].fetch_or(bits(hash), Ordering::Relaxed);
-        let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
-        let value = value.unwrap_or_default();
-        if value.len() >= BLOB_SIZE_MIN {
-            self.separable_bytes.fetch_add(value.len() as u64, Ordering::Relaxed);
+        if entry.value().len() >= BLOB_SIZE_MIN {
+            self.separable_bytes.fetch_add(entry.value().len() as u64, Ordering::Relaxed);
         }
-        self.entries.insert(InternalValue::from_components(key, value, seqno, kind));
+        self.size.fetch_add((NODE_SIZE + entry.bytes.len()) as u64, Ordering::Relaxed);
+        self.entries.insert(entry);
+    }
+
+    /// Inserts a range tombstone. Every read checks it, so it counts as a share of the memtable.
+    pub(super) fn delete_range(&self, span: &KeySpan, seqno: SeqNo, hidden_bytes: u64) {
+        let (bytes, key_len) = ([&*span.start, &span.end].concat().into(), span.start.len() as u32);
+        let tombstone = MemtableEntry { bytes, key_len, seqno, is_tombstone: true };
+        self.range_tombstones.get_or_init(SkipList::new).insert(tombstone);
+        let share = self.words as u64 * MEMTABLE_BYTES_PER_FILTER_WORD / RANGE_TOMBSTONES_MAX;
+        self.size.fetch_add(share, Ordering::Relaxed);
+        self.hidden_bytes.fetch_add(hidden_bytes, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn has_range_tombstones(&self) -> bool {
+        self.range_tombstones.get().is_some()
+    }
+
+    /// Returns the range tombstones with their sequence numbers, in the order of their starts.
+    pub(super) fn range_tombstones(&self) -> impl Iterator<Item = (Range<&[u8]>, SeqNo)> {
+        let all = self.range_tombstones.get().into_iter().flat_map(|list| list.level(0));
+        all.map(|it| (it.key()..it.value(), it.seqno))
+    }
+
+    /// Returns the sequence number of the newest range tombstone over a key that is below
+    /// `visible`, or zero.
+    #[inline]
+    pub(super) fn deleted_at(&self, key: &[u8], visible: SeqNo) -> SeqNo {
+        let over = self.range_tombstones().filter(|it| it.1 < visible && it.0.contains(&key));
+        over.map(|(_, seqno)| seqno).max().unwrap_or(0)
+    }
+
+    /// Divides all keys into up to `count` spans with about equally many entries.
+    pub(super) fn partition(&self, count: usize) -> Vec<KeySpan> {
+        let sample = Vec::from_iter(self.entries.level(3));
+        let cuts = sample.iter().step_by(sample.len().div_ceil(count).max(1)).skip(1);
+        KeySpan::ALL.cut_at(cuts.map(|entry| entry.key().to_vec().into()))
     }
 
     pub(super) fn has_family(&self, cf: Cf) -> bool {
@@ -93,39 +136,100 @@ impl Memtable {
         hash.is_none_or(|hash| word(hash) & bits(hash) == bits(hash))
     }
 
-    /// Looks up the newest entry of a key below a sequence number.
-    pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> Lookup {
-        let found = self.entries.get(key, seqno)?;
-        Some((!found.is_tombstone()).then(|| found.value.into()))
+    /// Looks up the newest entry of a key among some sequence numbers.
+    pub(super) fn get(&self, key: &[u8], seqnos: &Range<SeqNo>) -> Lookup {
+        let found = self.entries.entry(self.entries.seek(key, seqnos.end.checked_sub(1)?).1)?;
+        (found.key() == key && found.seqno >= seqnos.start).then(|| found.shared_value())
+    }
+}
+
+/// Cursor at the newest entry of a key among some sequence numbers.
+pub(super) struct MemtableCursor {
+    memtable: Arc<Memtable>,
+    seqnos: Range<SeqNo>,
+    at: NodeNumber,
+    /// In a reverse scan: a node of the key before.
+    before: NodeNumber,
+    /// Start of the key at which the span ends.
+    end: KeyStart,
+}
+
+impl MemtableCursor {
+    /// Opens a cursor at the first entry; `None` if the scan has none.
+    pub(super) fn open(
+        memtable: &Arc<Memtable>,
+        seqnos: Range<SeqNo>,
+        scan: &ScanState,
+    ) -> Option<Self> {
+        let (bound, _) = scan.order.orient(&scan.span.start, &scan.span.end);
+        let (before, at) = memtable.entries.seek(bound, SeqNo::MAX);
+        let mut cursor =
+            Self { memtable: memtable.clone(), seqnos, at, before, end: key_start(&scan.span.end) };
+        cursor.settle(scan).map(|()| cursor)
     }
 
-    /// Returns the entries of a span. They may pass its far end.
-    pub(super) fn entries(
-        self: Arc<Self>,
-        span: &KeySpan,
-        order: Order,
-    ) -> VersionedEntries<'static> {
-        let (bound, _) = order.orient(&span.start, &span.end);
-        // The library takes no longer key. No entry lies between the oldest one of the shortened
-        // bound, which has sequence number 1 at least, and the bound itself.
-        let len = bound.len().min(1 + KEY_SIZE_MAX);
-        let seqno = if len < bound.len() { 0 } else { SeqNo::MAX };
-        let bound = InternalValue::new_tombstone(bound.slice(..len), seqno).key;
-        let mut entries = MemtableEntries::new(self, |memtable| {
-            let list = &memtable.entries.items;
-            let entry = |key, value| Ok(InternalValue { key, value });
-            match order {
-                Order::Forward => Box::new(
-                    list.range(bound..).map(move |it| entry(it.key().clone(), it.value().clone())),
-                ),
-                Order::Reverse => Box::new(
-                    list.range(..bound)
-                        .rev()
-                        .map(move |it| entry(it.key().clone(), it.value().clone())),
-                ),
+    #[inline]
+    pub(super) fn entry(&self) -> &MemtableEntry {
+        self.memtable.entries.entry(self.at).expect("the cursor is at an entry")
+    }
+
+    /// Returns the key. Not inlined, so that the comparison of two cursors can be.
+    #[inline(never)]
+    pub(super) fn key(&self) -> &[u8] {
+        self.entry().key()
+    }
+
+    /// Moves to the next key. Returns false at the end.
+    #[inline]
+    pub(super) fn advance(&mut self, scan: &ScanState) -> bool {
+        if scan.order == Order::Forward {
+            if let Some((next, entry)) = self.memtable.entries.next_key(self.at, &self.end)
+                && self.seqnos.contains(&entry.seqno)
+            {
+                self.at = next;
+                return true;
             }
-        });
-        Box::new(std::iter::from_fn(move || entries.with_dependent_mut(|_, it| it.next())))
+            self.at = self.skip_versions(self.at, self.entry().key(), 0);
+        }
+        self.settle(scan).is_some()
+    }
+
+    /// Finds the next key with a visible entry: from `at` on, or in reverse from `before` on.
+    fn settle(&mut self, scan: &ScanState) -> Option<()> {
+        let (list, newest) = (&self.memtable.entries, self.seqnos.end.checked_sub(1)?);
+        if scan.order == Order::Forward {
+            loop {
+                let entry = list.entry(self.at).filter(|it| *it.key() < *scan.span.end)?;
+                if self.seqnos.contains(&entry.seqno) {
+                    return Some(());
+                }
+                let wanted = if entry.seqno > newest { newest } else { 0 };
+                self.at = self.skip_versions(self.at, entry.key(), wanted);
+            }
+        }
+        loop {
+            let key = list.entry(self.before).filter(|it| *it.key() >= *scan.span.start)?.key();
+            (self.before, self.at) = list.seek(key, SeqNo::MAX);
+            if list.entry(self.at)?.seqno > newest {
+                self.at = self.skip_versions(self.at, key, newest);
+            }
+            let found = list.entry(self.at).filter(|it| it.key() == key);
+            if found.is_some_and(|it| self.seqnos.contains(&it.seqno)) {
+                return Some(());
+            }
+        }
+    }
+
+    /// Returns the first node after `at` that is no version of its key above `seqno`.
+    fn skip_versions(&self, mut at: NodeNumber, key: &[u8], seqno: SeqNo) -> NodeNumber {
+        let list = &self.memtable.entries;
+        for _ in 0..STEPS_BEFORE_SEEK {
+            at = list.next(at);
+            if list.entry(at).is_none_or(|it| it.seqno <= seqno || it.key() != key) {
+                return at;
+            }
+        }
+        list.seek(key, seqno).1
     }
 }
 
@@ -144,7 +248,11 @@ mod tests {
         let memtable = Memtable::new(0, 1 << 20);
         let mut count = 0;
         while memtable.size() < 1 << 20 {
-            memtable.insert(Cf::Lock, key(count).into(), None, 1);
+            let bytes = key(count).into();
+            memtable.insert(
+                Cf::Lock,
+                MemtableEntry { bytes, key_len: 5, seqno: 1, is_tombstone: true },
+            );
             count += 1;
         }
         let has = |it: &u32| memtable.may_contain(Cf::Lock, Some(KeyHash::of_key(&key(*it))));

@@ -49,6 +49,12 @@ impl MergingIter {
         Ok(all)
     }
 
+    /// Starts over in another span, without sources.
+    pub(super) fn restart(&mut self, span: KeySpan) {
+        self.cursors.clear();
+        (self.scan.span, self.sources, self.has_started, self.may_be_tied) = (span, 0, false, true);
+    }
+
     /// Adds a source that is older than those before; `None` if it is empty.
     pub(super) fn add(&mut self, cursor: Option<RunCursor>) {
         if let Some(cursor) = cursor {

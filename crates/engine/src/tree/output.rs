@@ -36,8 +36,8 @@ pub(super) struct RunWriter {
     /// Bytes of large values that are expected, or were added. Few are not worth a blob file.
     pub(super) separable_bytes: u64,
     pub(super) region_ends: Option<RegionEnds>,
-    /// A key at which a table ends in any case.
-    pub(super) split_key: Option<Bytes>,
+    /// Keys at which a table ends in any case.
+    pub(super) split_keys: Vec<Bytes>,
     next_level: Option<Arc<SortedRun>>,
     open: Option<OpenTable>,
     tables: Vec<Arc<Sstable>>,
@@ -72,7 +72,7 @@ impl RunWriter {
             table_bytes: (bytes / LAST_LEVEL_TABLES).clamp(least, most),
             separable_bytes: 0,
             region_ends: None,
-            split_key: None,
+            split_keys: Vec::new(),
             next_level: None,
             open: None,
             tables: Vec::new(),
@@ -102,8 +102,8 @@ impl RunWriter {
             }
             AnyTableWriter::Current(writer) => writer,
         };
-        if let StoredValue::Blob(file, pointer) = value {
-            return writer.add_reference(key, file, pointer);
+        if let StoredValue::Blob(source, pointer, encoded) = value {
+            return writer.add_reference(key, source, pointer, encoded);
         }
         if let Some((value, header_len)) = inline.zip(table.header_len)
             && value.len() >= BLOB_SIZE_MIN
@@ -165,8 +165,8 @@ impl RunWriter {
         let cf = family_of(key).filter(|cf| !matches!(cf, Cf::Lock | Cf::Local));
         let filter = store.options.compaction_filter.as_ref();
         let header_len = cf.and_then(|cf| filter.map_or(Some(0), |it| it.header_len(cf)));
-        let split_key = self.split_key.iter().filter(|it| ***it > *key).cloned();
-        let end = split_key.fold(Bytes::from(vec![key[0] + 1]), Ord::min);
+        let split_keys = self.split_keys.iter().filter(|it| ***it > *key).cloned();
+        let end = split_keys.fold(Bytes::from(vec![key[0] + 1]), Ord::min);
         let mut below = self.next_level.iter().flat_map(|run| run.tables_from(key));
         let overlap_end = below.nth(OVERLAPPING_TABLES_MAX).map(|table| table.span.start.clone());
         Ok(OpenTable { writer, header_len, raw_bytes: 0, end, overlap_end, has_region_end: false })

@@ -40,6 +40,11 @@ impl BlockReader {
         Self { bypasses_cache: true, ..Self::default() }
     }
 
+    /// Creates a reader that adds nothing to the cache.
+    pub(crate) fn without_fill() -> Self {
+        Self { filled: u64::MAX, ..Self::default() }
+    }
+
     pub(crate) fn bypasses_cache(&self) -> bool {
         self.bypasses_cache
     }

@@ -6,9 +6,8 @@ use std::thread::{self, Builder, JoinHandle};
 use std::time::Instant;
 
 use super::Shared;
-use super::background::Background;
 use super::compaction::CompactionOutcome;
-use crate::limits::{PACING_PAUSE_FACTOR, PACING_PAUSE_MAX, PACING_STEP_BYTES};
+use crate::limits::{PACING_PAUSE_MAX, PACING_STEP_BYTES};
 
 /// Background threads of one engine.
 #[derive(Default)]
@@ -74,14 +73,14 @@ pub(super) fn now() -> Instant {
 /// After each step it pauses for a multiple of the time that the step took: the less, the more
 /// urgent compactions are. That settles at the pace of the writers on any disk, without a setting.
 pub(super) struct CompactionPacer<'a> {
-    background: &'a Background,
+    shared: &'a Shared,
     step_began: Instant,
     bytes: usize,
 }
 
 impl<'a> CompactionPacer<'a> {
-    pub(super) fn new(background: &'a Background) -> Self {
-        Self { background, step_began: now(), bytes: 0 }
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        Self { shared, step_began: now(), bytes: 0 }
     }
 
     /// Counts an entry of this size.
@@ -89,12 +88,12 @@ impl<'a> CompactionPacer<'a> {
         // A small entry costs more than its bytes.
         self.bytes += bytes + 256;
         if self.bytes >= PACING_STEP_BYTES {
-            let factor = PACING_PAUSE_FACTOR * (1.0 - self.background.urgency());
+            let Shared { background, store, .. } = self.shared;
+            let factor = background.pause_factor(store.options.compaction_threads());
             if factor > 0.0 {
-                self.background
-                    .sleep((now() - self.step_began).mul_f64(factor).min(PACING_PAUSE_MAX));
+                background.sleep((now() - self.step_began).mul_f64(factor).min(PACING_PAUSE_MAX));
             }
-            *self = Self::new(self.background);
+            *self = Self::new(self.shared);
         }
     }
 }

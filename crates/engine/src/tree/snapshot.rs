@@ -1,5 +1,7 @@
 //! Snapshots and iterators: views of the tree that are limited to one family.
 
+use std::ops::Range;
+
 use bytes::{Buf, Bytes};
 use kiva_base::KeyRange;
 use lsm_tree::SeqNo;
@@ -7,6 +9,7 @@ use lsm_tree::SeqNo;
 use super::bloom::KeyHash;
 use super::cursor::RunCursor;
 use super::error::Result;
+use super::memtable::MemtableCursor;
 use super::merging_iter::{MergedEntry, MergingIter};
 use super::reader::BlockReader;
 use super::span::{KeySpan, stored_key};
@@ -31,13 +34,48 @@ impl TreeSnapshot {
         Self { view: current.current(), seqno: 0 }
     }
 
-    fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<()> {
+    fn scan(&self, cf: Cf, range: &KeyRange, order: Order, reader: BlockReader) -> Box<dyn Iter> {
+        let scan = ScanState::new(KeySpan::of(cf, range), order, reader);
+        let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened };
+        let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
+        Box::new(TreeIter { entries: MergingIter::new(scan), cf, rest: None, state, snapshot })
+    }
+
+    /// Returns the sequence numbers that are visible at a key. Tables count as zero.
+    fn visible_at(&self, key: &[u8]) -> Range<SeqNo> {
+        let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
+        deleting.map(|it| it.deleted_at(key, self.seqno)).max().unwrap_or(0)..self.seqno
+    }
+
+    /// Ends a scan at the first bound of a range tombstone, and returns the rest of its span.
+    fn cut_at_tombstone(&self, ScanState { span, order, .. }: &mut ScanState) -> Option<KeySpan> {
+        let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
+        let ranges = deleting.flat_map(|memtable| memtable.range_tombstones());
+        let bounds = ranges.flat_map(|(range, _)| [range.start, range.end]);
+        let inner = bounds.filter(|bound| *span.start < **bound && **bound < *span.end);
+        let cut = if *order == Order::Forward { inner.min() } else { inner.max() };
+        let cut = Bytes::copy_from_slice(cut?);
+        let low = KeySpan { start: span.start.clone(), end: cut.clone() };
+        let (first, rest) = order.orient(low, KeySpan { start: cut, end: span.end.clone() });
+        *span = first;
+        Some(rest)
+    }
+
+    /// Opens the sources for the first part of a scan, and returns the span that remains.
+    fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<Option<KeySpan>> {
+        let rest = self.cut_at_tombstone(&mut entries.scan);
+        let visible = self.visible_at(&entries.scan.span.start);
         for memtable in &self.view.memtables {
-            if self.seqno > 0 && memtable.may_contain(cf, entries.scan.prefix) {
-                entries.add(RunCursor::of_memtable(memtable, self.seqno, &entries.scan)?);
+            if memtable.may_contain(cf, entries.scan.prefix) {
+                let cursor = MemtableCursor::open(memtable, visible.clone(), &entries.scan);
+                entries.add(cursor.map(RunCursor::of_memtable));
             }
         }
-        self.view.version.levels_of(&[cf.byte()]).runs().try_for_each(|run| entries.add_run(run))
+        if visible.start == 0 {
+            let levels = self.view.version.levels_of(&[cf.byte()]);
+            levels.runs().try_for_each(|run| entries.add_run(run))?;
+        }
+        Ok(rest)
     }
 }
 
@@ -55,10 +93,11 @@ impl EngineSnapshot for TreeSnapshot {
             return Ok(None);
         }
         let key = stored_key(cf, key);
-        let hash = KeyHash::of_key(&key);
+        let (hash, visible) = (KeyHash::of_key(&key), self.visible_at(&key));
         let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
-        if let Some(found) = memtables.find_map(|memtable| memtable.get(&key, self.seqno)) {
-            return Ok(found);
+        let found = memtables.find_map(|memtable| memtable.get(&key, &visible));
+        if found.is_some() || visible.start > 0 {
+            return Ok(found.flatten());
         }
         let mut reader = BlockReader::default();
         let mut tables = self.view.version.levels_of(&key).runs().flat_map(|it| it.table_of(&key));
@@ -68,22 +107,26 @@ impl EngineSnapshot for TreeSnapshot {
     }
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
-        let scan = ScanState::new(KeySpan::of(cf, range), order, BlockReader::default());
-        let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened(cf) };
-        let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
-        Box::new(TreeIter { entries: MergingIter::new(scan), state, snapshot })
+        self.scan(cf, range, order, BlockReader::default())
+    }
+
+    fn iter_uncached(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
+        self.scan(cf, range, Order::Forward, BlockReader::without_fill())
     }
 }
 
 struct TreeIter {
     entries: MergingIter,
+    cf: Cf,
+    /// Span that follows that of `entries`.
+    rest: Option<KeySpan>,
     state: IterState,
     /// Dropped after the cursors, which therefore are not the last owners of a table.
     snapshot: TreeSnapshot,
 }
 
 enum IterState {
-    Unopened(Cf),
+    Unopened,
     Open,
     Ended,
 }
@@ -97,19 +140,25 @@ impl TreeIter {
     ) -> Result<Option<(Bytes, T)>> {
         // An error ends the iteration.
         match std::mem::replace(&mut self.state, IterState::Ended) {
-            IterState::Unopened(cf) => self.snapshot.open_cursors(cf, &mut self.entries)?,
+            IterState::Unopened => {
+                self.rest = self.snapshot.open_cursors(self.cf, &mut self.entries)?
+            }
             IterState::Open => {}
             IterState::Ended => return Ok(None),
         }
-        while let Some(mut entry) = self.entries.next()? {
-            if let Some(found) = read(&mut entry)? {
-                let mut key = entry.cursor.shared_key();
-                key.advance(1);
-                self.state = IterState::Open;
-                return Ok(Some((key, found)));
+        loop {
+            while let Some(mut entry) = self.entries.next()? {
+                if let Some(found) = read(&mut entry)? {
+                    let mut key = entry.cursor.shared_key();
+                    key.advance(1);
+                    self.state = IterState::Open;
+                    return Ok(Some((key, found)));
+                }
             }
+            let Some(rest) = self.rest.take() else { return Ok(None) };
+            self.entries.restart(rest);
+            self.rest = self.snapshot.open_cursors(self.cf, &mut self.entries)?;
         }
-        Ok(None)
     }
 }
 

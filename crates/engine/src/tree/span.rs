@@ -15,6 +15,13 @@ pub(crate) fn family_of(key: &[u8]) -> Option<Cf> {
     Cf::from_byte(*key.first()?)
 }
 
+/// Returns the number of bytes with which both keys begin. Compares whole words first.
+pub(crate) fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
+    let words = one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0);
+    let len = 8 * words.take_while(|(a, b)| a == b).count();
+    len + one[len..].iter().zip(&other[len..]).take_while(|(a, b)| a == b).count()
+}
+
 /// Stored keys from a start to before an end. Never unbounded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct KeySpan {
@@ -53,6 +60,13 @@ impl KeySpan {
     pub(crate) fn intersect(&self, other: &Self) -> Self {
         let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
         Self { start: start.clone(), end: end.clone() }
+    }
+
+    /// Divides the span at ascending keys within it.
+    pub(crate) fn cut_at(self, keys: impl Iterator<Item = Bytes>) -> Vec<Self> {
+        let mut start = self.start;
+        let until = |end: Bytes| Self { start: std::mem::replace(&mut start, end.clone()), end };
+        keys.chain([self.end]).map(until).collect()
     }
 
     /// Returns the smallest span that covers both.

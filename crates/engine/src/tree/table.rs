@@ -90,10 +90,15 @@ impl Sstable {
         Some(&self.blobs[position].0)
     }
 
-    /// Decodes the value of a [`ValueKind::Blob`], and finds its file.
-    pub(crate) fn pointer<'a>(&self, value: &'a [u8]) -> Result<(&Arc<TreeFile>, BlobPointer<'a>)> {
-        let found = BlobPointer::decode(value).and_then(|it| Some((self.blob_file(it.file)?, it)));
-        found.ok_or_else(|| malformed(&self.file))
+    /// Decodes the value of a [`ValueKind::Blob`].
+    #[inline]
+    pub(crate) fn pointer<'a>(&self, value: &'a [u8]) -> Result<BlobPointer<'a>> {
+        BlobPointer::decode(value).ok_or_else(|| malformed(&self.file))
+    }
+
+    /// Returns the file that one of its pointers leads to.
+    pub(crate) fn file_of(&self, pointer: &BlobPointer<'_>) -> Result<&Arc<TreeFile>> {
+        self.blob_file(pointer.file).ok_or_else(|| malformed(&self.file))
     }
 
     /// Looks up a key within the bounds.
@@ -175,8 +180,8 @@ impl Sstable {
             (ValueKind::Inline, _) => Ok(Some(block.shared_value(position))),
             (ValueKind::Tombstone, _) => Ok(None),
             (ValueKind::Blob, value) => {
-                let (file, pointer) = self.pointer(value)?;
-                reader.bytes(file, pointer.handle).map(Some)
+                let pointer = self.pointer(value)?;
+                reader.bytes(self.file_of(&pointer)?, pointer.handle).map(Some)
             }
         }
     }

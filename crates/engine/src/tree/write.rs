@@ -1,8 +1,8 @@
 //! The write path: batches are inserted into the memtable concurrently, and published in order.
 //!
 //! Each operation has a sequence number, so the last one on a key wins. Readers never use a number
-//! inside a batch, so all its operations become visible together. A range delete becomes deletes of
-//! the existing keys; [ingestions](super::ingest) remove large ranges.
+//! inside a batch, so all its operations become visible together. A small range delete becomes
+//! deletes of the existing keys, and a large one a [range tombstone](super::memtable).
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,13 +12,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kiva_base::KeyRange;
 use lsm_tree::SeqNo;
 
+use super::approximate_size::approximate;
 use super::error::Result;
 use super::memtable::Memtable;
 use super::runtime::PoisonOnPanic;
+use super::skip_list::MemtableEntry;
 use super::snapshot::TreeSnapshot;
-use super::span::stored_key;
+use super::span::{KeySpan, stored_key};
+use super::version::TreeFormat;
 use super::{Shared, lock};
-use crate::{EngineSnapshot, Op, Order, WriteBatch};
+use crate::limits::RANGE_DELETE_KEY_WEIGHT;
+use crate::{Cf, EngineSnapshot, Op, Order, WriteBatch};
 
 /// State of the writers. None of its locks is held while a file is written.
 pub(super) struct WritePipeline {
@@ -28,6 +32,14 @@ pub(super) struct WritePipeline {
     /// Number of writers that wait for an earlier batch.
     waiting: Mutex<usize>,
     published: Condvar,
+}
+
+/// Keys that a range delete removes.
+enum CoveredKeys {
+    /// Stored keys, each of which gets a tombstone.
+    Listed(Vec<Bytes>),
+    /// All keys of a span, with their approximate size in tables.
+    Span(KeySpan, u64),
 }
 
 impl WritePipeline {
@@ -56,7 +68,11 @@ impl Shared {
         let size = if batch.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
             // The keys in the ranges must not change.
             let active = active.write().unwrap_or_else(PoisonError::into_inner);
-            self.insert(&active, batch, self.covered_keys(batch)?)?
+            let size = self.insert(&active, batch, self.covered_keys(batch)?)?;
+            if active.has_range_tombstones() {
+                self.background.request_flush();
+            }
+            size
         } else {
             self.insert(&active.read().unwrap_or_else(PoisonError::into_inner), batch, Vec::new())?
         };
@@ -89,7 +105,7 @@ impl Shared {
         &self,
         memtable: &Memtable,
         batch: &WriteBatch,
-        covered: Vec<Vec<Bytes>>,
+        covered: Vec<CoveredKeys>,
     ) -> Result<u64> {
         let _guard = PoisonOnPanic(self);
         let (seqnos, mut covered) = (self.writers.reserve(batch.len()), covered.into_iter());
@@ -100,17 +116,22 @@ impl Shared {
             buffer.split().freeze()
         };
         for (op, seqno) in batch.ops().zip(seqnos.clone()) {
+            let insert = |cf, bytes: Bytes, value_len: Option<usize>| {
+                let key_len = (bytes.len() - value_len.unwrap_or(0)) as u32;
+                let is_tombstone = value_len.is_none();
+                memtable.insert(cf, MemtableEntry { bytes, key_len, seqno, is_tombstone });
+            };
             match op {
                 Op::Put { cf, key, value } => {
-                    memtable.insert(cf, copy(&[&[cf.byte()], key]), Some(copy(&[value])), seqno);
+                    insert(cf, copy(&[&[cf.byte()], key, value]), Some(value.len()))
                 }
-                Op::Delete { cf, key } => {
-                    memtable.insert(cf, copy(&[&[cf.byte()], key]), None, seqno)
-                }
-                Op::DeleteRange { cf, .. } => {
-                    let keys = covered.next().expect("there is one list per range delete");
-                    keys.into_iter().for_each(|key| memtable.insert(cf, key, None, seqno));
-                }
+                Op::Delete { cf, key } => insert(cf, copy(&[&[cf.byte()], key]), None),
+                Op::DeleteRange { cf, .. } => match covered.next().expect("one per range delete") {
+                    CoveredKeys::Listed(keys) => {
+                        keys.into_iter().for_each(|it| insert(cf, it, None))
+                    }
+                    CoveredKeys::Span(span, bytes) => memtable.delete_range(&span, seqno, bytes),
+                },
             }
         }
         self.publish(seqnos)?;
@@ -136,24 +157,41 @@ impl Shared {
 
     /// Finds the stored keys that each range delete of the batch covers: those in the tree, and
     /// those put earlier in the batch.
-    fn covered_keys(&self, batch: &WriteBatch) -> Result<Vec<Vec<Bytes>>> {
-        let (snapshot, mut lists) = (TreeSnapshot::new(&self.views), Vec::new());
+    fn covered_keys(&self, batch: &WriteBatch) -> Result<Vec<CoveredKeys>> {
+        let mut lists = Vec::new();
         for (position, op) in batch.ops().enumerate() {
             let Op::DeleteRange { cf, start, end } = op else { continue };
             // Only bytes from outside can have the end before the start.
             let range = KeyRange::new(start.to_vec(), end.to_vec()).unwrap_or(KeyRange::EMPTY);
-            let (mut existing, mut keys) = (snapshot.iter(cf, &range, Order::Forward), Vec::new());
-            while let Some((key, _)) = existing.next_key()? {
-                keys.push(stored_key(cf, &key).into());
+            let mut covered = self.existing_keys(cf, &range)?;
+            if let CoveredKeys::Listed(keys) = &mut covered {
+                keys.extend(batch.ops().take(position).filter_map(|op| match op {
+                    Op::Put { cf: of, key, .. } if of == cf && range.contains(key) => {
+                        Some(Bytes::from(stored_key(cf, key)))
+                    }
+                    _ => None,
+                }));
             }
-            keys.extend(batch.ops().take(position).filter_map(|op| match op {
-                Op::Put { cf: of, key, .. } if of == cf && range.contains(key) => {
-                    Some(Bytes::from(stored_key(cf, key)))
-                }
-                _ => None,
-            }));
-            lists.push(keys);
+            lists.push(covered);
         }
         Ok(lists)
+    }
+
+    /// Lists the keys of a range, unless they amount to a table. The legacy format cannot excise.
+    fn existing_keys(&self, cf: Cf, range: &KeyRange) -> Result<CoveredKeys> {
+        let version = &self.views.current().version;
+        let mut existing = TreeSnapshot::new(&self.views).iter(cf, range, Order::Forward);
+        let (mut keys, mut weight) = (Vec::new(), 0);
+        while let Some((key, value_len)) = existing.next_key()? {
+            keys.push(stored_key(cf, &key).into());
+            weight += RANGE_DELETE_KEY_WEIGHT.max(value_len as u64);
+            if weight > self.store.options.table_bytes_min() && version.format != TreeFormat::Legacy
+            {
+                let span = KeySpan::of(cf, range);
+                let size = approximate(version.levels_of(&span.start), &span);
+                return Ok(CoveredKeys::Span(span, size.bytes));
+            }
+        }
+        Ok(CoveredKeys::Listed(keys))
     }
 }

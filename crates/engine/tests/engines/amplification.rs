@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kiva_base::{Key, KeyRange, Timestamp, split_mix};
 use kiva_engine::stats::WriteJob;
 use kiva_engine::tree::{Options, TreeEngine};
-use kiva_engine::{Cf, Engine, Order, WriteBatch, without_disk_reads};
+use kiva_engine::{Cf, Engine, EngineSnapshot, Order, WriteBatch, without_disk_reads};
 use tempfile::TempDir;
 
 use crate::contract::harness::{noise, open_tree};
@@ -91,6 +91,62 @@ fn a_range_is_replaced_without_tombstones_or_compactions() {
 }
 
 #[test]
+fn a_large_range_delete_hides_older_keys_at_once_and_frees_them_at_the_flush() {
+    let (_directory, engine) = create();
+    write(&engine, Cf::Default, (0..10_000).map(key), 200);
+    engine.compact().unwrap();
+    let (before, earlier, mut batch) = (written(&engine), engine.snapshot(), WriteBatch::new());
+    batch.put(Cf::Default, &key(3_000), b"older");
+    for (start, end) in [(2_500, 5_000), (4_000, 7_500)] {
+        batch.delete_range(Cf::Default, &KeyRange::new(key(start), key(end)).unwrap());
+    }
+    batch.put(Cf::Default, &key(4_500), b"newer");
+    engine.write(&batch).unwrap();
+    let has = |view: &dyn EngineSnapshot, it| view.get(Cf::Default, &key(it)).unwrap().is_some();
+    assert!(has(&*earlier, 2_500) && has(&*engine.durable_snapshot().unwrap(), 2_500));
+    drop(earlier);
+    for _ in 0..2 {
+        let mut numbers = vec![2_499, 2_500, 3_000, 4_500, 7_499, 7_500];
+        numbers.retain(|number| has(&*engine.snapshot(), *number));
+        assert_eq!((numbers, count(&engine)), (vec![2_499, 4_500, 7_500], 5_001));
+        engine.flush().unwrap();
+    }
+    engine.wait_for_compactions();
+    let stats = engine.stats();
+    let collected = stats.written_bytes[WriteJob::GarbageCollection as usize];
+    assert!(written(&engine) - before - collected < 4096, "{stats:?}");
+    assert!(stats.file_bytes < 1_200_000, "{stats:?}");
+}
+
+#[test]
+fn concurrent_imports_between_other_keys_go_straight_to_the_last_level() {
+    let (_directory, engine) = create();
+    let old = |it: u32| key((it % 3) << 24 | (split_mix::mix(it.into()) % 300) as u32);
+    let imported = |it: u32| key((it % 2) << 24 | 1 << 23 | it);
+    write(&engine, Cf::Default, (0..9_000).map(old), 16);
+    let before = count(&engine);
+    let keys = (0..25_500).map(|it| if it % 51 == 0 { old(it / 51) } else { imported(it) });
+    let amplification = write(&engine, Cf::Default, keys, 256);
+    assert!(amplification < 1.3, "{amplification} {:?}", engine.stats());
+    assert_eq!(count(&engine), before + 25_000);
+}
+
+#[test]
+fn an_ingestion_goes_to_the_last_level_if_it_falls_between_the_keys_of_a_table() {
+    let (_directory, engine) = create();
+    write(&engine, Cf::Default, [0, 1_001, 9_000].map(key).into_iter(), 16);
+    engine.compact().unwrap();
+    for (halves, l0_runs, keys) in [(1..301, 0, 303), (400..700, 1, 603)] {
+        let mut ingestion = engine.begin_ingestion();
+        for half in halves {
+            ingestion.add(Cf::Default, &key(2 * half), Some(&noise(half, 128))).unwrap();
+        }
+        ingestion.commit(&[]).unwrap();
+        assert_eq!((engine.stats().l0_runs, count(&engine)), (l0_runs, keys));
+    }
+}
+
+#[test]
 fn tables_that_end_at_regions_leave_no_garbage_when_one_is_removed() {
     let (_directory, engine) = create();
     engine.set_region_ends(Arc::new(|key| Some(vec![0, 0, key[2] + 1].into())));
@@ -100,6 +156,17 @@ fn tables_that_end_at_regions_leave_no_garbage_when_one_is_removed() {
     let stats = engine.stats();
     let collected = stats.written_bytes[WriteJob::GarbageCollection as usize];
     assert_eq!((stats.garbage_bytes, collected, count(&engine)), (0, 0, 4096 - 256));
+}
+
+#[test]
+fn a_background_scan_leaves_the_block_cache_alone() {
+    let (_directory, engine) = create();
+    write(&engine, Cf::Default, (0..500).map(key), 1024);
+    let before = engine.stats().cache_bytes;
+    let mut pairs = engine.snapshot().iter_uncached(Cf::Default, &KeyRange::ALL);
+    assert_eq!(std::iter::from_fn(|| pairs.next().unwrap()).count(), 500);
+    assert_eq!(engine.stats().cache_bytes, before);
+    assert!(count(&engine) == 500 && engine.stats().cache_bytes > before + 500 * 1024);
 }
 
 #[test]

@@ -25,6 +25,9 @@ fn step(engine: &dyn Engine, number: u32) -> Result<(), EngineError> {
         return ingestion.commit(&[(Cf::Default, range("b", "e"))]);
     }
     let mut batch = WriteBatch::new();
+    if number == STEPS - 1 {
+        batch.delete_range(Cf::Default, &range("b", ""));
+    }
     for key in [b'a', b'b' + number as u8, b'z'] {
         batch.put(Cf::Default, &[key], &noise(number, 1500));
     }
@@ -35,7 +38,7 @@ fn step(engine: &dyn Engine, number: u32) -> Result<(), EngineError> {
 fn run(path: &Path, hook: impl Fn(&str, &Path) -> io::Result<()> + Send + Sync + 'static) -> u32 {
     drop(TreeEngine::open(path, Options::default()).expect("opens"));
     let io_hook = Some(Arc::new(move |action, path: &Path| hook(action, path)) as _);
-    let options = Options { io_hook, threads: 1, table_bytes: 64 << 10, ..Options::default() };
+    let options = Options { io_hook, threads: 1, table_bytes: 32 << 10, ..Options::default() };
     let Ok(engine) = TreeEngine::open(path, options) else { return 0 };
     let fails = |it: &u32| step(&engine, *it).map(|()| engine.wait_for_compactions()).is_err();
     (0..STEPS).find(fails).unwrap_or(STEPS)

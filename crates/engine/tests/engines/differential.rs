@@ -76,6 +76,7 @@ fn step() -> impl Strategy<Value = Step> {
     let range = (key(), key()).prop_map(|(a, b)| range(a.clone().min(b.clone()), a.max(b)));
     prop_oneof![
         8 => vec(change(), 0..8).prop_map(Step::Write),
+        1 => vec(change(), 100..300).prop_map(Step::Write),
         2 => (0..4_usize).prop_map(Step::Thin),
         2 => (btree_map((cf(), key()), prop::option::of(value()), 0..12), vec((cf(), range), 0..3))
             .prop_map(|(items, ranges)| Step::Ingest(items, ranges)),
@@ -151,14 +152,16 @@ fn compare(
         let found = snapshot.get(cf, key).expect("reads");
         prop_assert_eq!(found.as_ref(), Some(value));
     }
-    let missing = snapshot.get(cf, b"missing").expect("reads");
-    prop_assert_eq!(missing, None);
+    let others = [&b"missing"[..], b"", b"\0", b"d", b"l", range.start(), range.end()];
+    for key in others.into_iter().filter(|key| !model.contains_key(&(cf, key.to_vec()))) {
+        prop_assert_eq!(snapshot.get(cf, key).expect("reads"), None);
+    }
     Ok(())
 }
 
 fn open(directory: &TempDir) -> TreeEngine {
     let options = Options {
-        threads: 1,
+        threads: 3,
         // Small enough that memtables are flushed in the middle of a history.
         memtable_bytes: 4096,
         table_bytes: 16 * 1024,
@@ -202,6 +205,7 @@ proptest! {
     #[test]
     fn the_tree_engine_reads_like_a_map(steps in vec(step(), 1..60)) {
         run(&steps)?;
+        run(&[&[Step::Upgrade], &steps[..]].concat())?;
     }
 }
 

@@ -22,6 +22,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kiva_base::{RaftTerm, RegionId, Timestamp, codec};
 use kiva_engine::{Cf, Op, WriteBatch};
+use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::RegionEvent;
 use kiva_txn::flaw::{self, TxnFlaw};
 
@@ -143,8 +144,8 @@ impl RecentCommits {
         (0..count).for_each(|_| index.evict());
     }
 
-    fn index(&self) -> MutexGuard<'_, CommitIndex> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn index(&self) -> SampledGuard<MutexGuard<'_, CommitIndex>> {
+        StoreLock::RecentCommits.sample(self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

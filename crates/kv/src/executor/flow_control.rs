@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use kiva_base::{Moment, RegionError};
 use kiva_engine::flow_control::WriteThrottle;
+use kiva_metrics::{SampledGuard, StoreLock};
 
 /// Rate limit of the writes that a store leads.
-#[derive(Default)]
 pub(super) struct FlowControl(Mutex<(WriteThrottle, Duration)>);
 
 impl FlowControl {
+    pub(super) fn new(rate_min: u64) -> Self {
+        Self(Mutex::new((WriteThrottle::new(rate_min), Duration::ZERO)))
+    }
+
     /// Returns the delay of a write, or refuses it if it could not begin by `until`.
     pub(super) fn admit(
         &self,
@@ -33,7 +37,7 @@ impl FlowControl {
         (throttle.limit(), *delayed)
     }
 
-    fn lock(&self) -> MutexGuard<'_, (WriteThrottle, Duration)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> SampledGuard<MutexGuard<'_, (WriteThrottle, Duration)>> {
+        StoreLock::FlowControl.sample(self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

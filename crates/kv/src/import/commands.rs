@@ -2,7 +2,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::{EncodedKey, Feature, Key, Timestamp};
-use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, Requirements, WriteVersions};
+use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, WriteVersions};
 
 use crate::command::{
     Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView, WriteCommand,
@@ -31,8 +31,13 @@ impl Command for WriteVersions {
 }
 
 impl WriteCommand for WriteVersions {
+    /// Takes none: no version depends on what is stored, and all writers would wait for so many.
     fn latches(&self, _api: ApiVersion) -> Vec<EncodedKey> {
-        self.keys()
+        Vec::new()
+    }
+
+    fn is_long(&self) -> bool {
+        true
     }
 
     fn size(&self) -> usize {

@@ -1,9 +1,11 @@
-//! Ingestion of an upload: one log entry per chunk, across the splits that it causes.
+//! Ingestion of an upload: large log entries, across the splits that it causes.
 //!
 //! An upload may be larger than a region, which then splits while it is filled. The new regions
 //! elect their peers on this store, so the ingestion goes on there. Otherwise the client would send
 //! everything again after each split.
 
+use futures_util::future::select_all;
+use futures_util::lock::Mutex;
 use kiva_base::{Key, KeyRange, RegionError};
 use kiva_txn::WriteVersions;
 
@@ -13,25 +15,27 @@ use crate::error::Error;
 use crate::executor::Executor;
 use crate::limits::{INGEST_RETRY_DELAY, INGEST_WAIT_MAX};
 
-/// Writes all pairs of the file, which must lie in the region of `ctx`.
+/// Writes all pairs of the file, which must lie in the region of `ctx`. Each entry takes a slot.
 pub(super) async fn ingest(
     executor: &Executor,
     mut ctx: CommandContext,
     file: &UploadFile,
+    slots: &[Mutex<()>],
 ) -> Result<(), Error> {
     // Keys ascend, so the first and the last chunk show the range before anything is written.
     for &chunk in file.chunks().first().into_iter().chain(file.chunks().last()) {
-        executor.check_write(&ctx, &file.read(executor, chunk).await?)?;
+        executor.check_write(&ctx, &file.read(executor, &[chunk]).await?)?;
     }
-    for &chunk in file.chunks() {
-        let versions = file.read(executor, chunk).await?;
-        write_chunk(executor, &mut ctx, versions).await?;
+    for chunks in file.entries() {
+        let _slot = select_all(slots.iter().map(Mutex::lock)).await.0;
+        let versions = file.read(executor, chunks).await?;
+        write_versions(executor, &mut ctx, versions).await?;
     }
     Ok(())
 }
 
 /// Writes the versions to the regions that have their keys now, and leaves the last one in `ctx`.
-async fn write_chunk(
+async fn write_versions(
     executor: &Executor,
     ctx: &mut CommandContext,
     mut versions: WriteVersions,

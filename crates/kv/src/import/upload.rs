@@ -16,7 +16,8 @@ use super::{UploadId, Usage};
 use crate::error::{Error, Failure, Refusal};
 use crate::executor::Executor;
 use crate::limits::{
-    IMPORT_CHUNK_BYTES, IMPORT_CHUNK_PAIRS, KEY_SIZE_MAX, UPLOADS_MAX, check_value,
+    IMPORT_CHUNK_BYTES, IMPORT_CHUNK_PAIRS, IMPORT_ENTRY_BYTES, KEY_SIZE_MAX, UPLOADS_MAX,
+    check_value,
 };
 
 /// Upload in progress. Dropping it frees its space.
@@ -26,6 +27,8 @@ pub struct Upload {
     file: UploadFile,
     /// Pairs that are not in the file yet. The batch is their encoding, and is never applied.
     buffer: WriteBatch,
+    /// Upper bound of their size in a log entry.
+    stored_size: usize,
     /// Greatest key so far.
     last_key: Option<Key>,
 }
@@ -46,11 +49,13 @@ pub(super) struct Chunk {
     offset: u64,
     size: usize,
     checksum: u32,
+    /// Upper bound of their size in a log entry.
+    stored_size: usize,
 }
 
 impl Upload {
     pub(super) fn new(id: UploadId, executor: Executor, file: UploadFile) -> Self {
-        Self { id, executor, file, buffer: WriteBatch::new(), last_key: None }
+        Self { id, executor, file, buffer: WriteBatch::new(), stored_size: 0, last_key: None }
     }
 
     /// Adds keys with their values, or `None` for a delete. Keys must ascend, and all pairs of an
@@ -86,6 +91,8 @@ impl Upload {
         if self.last_key.as_ref().is_some_and(|last| *last >= key) {
             return Err(Refusal::Upload("its keys must be in ascending order, each once"));
         }
+        self.stored_size +=
+            WriteVersions::stored_size(key.as_bytes(), value.as_deref().unwrap_or_default());
         match value {
             Some(value) => {
                 check_value(&value)?;
@@ -100,13 +107,13 @@ impl Upload {
     /// Writes the buffer as a chunk.
     async fn flush(&mut self) -> Result<(), Error> {
         self.executor.router().check_disk_space()?;
-        let pairs = mem::take(&mut self.buffer);
+        let (pairs, stored_size) = (mem::take(&mut self.buffer), mem::take(&mut self.stored_size));
         let offset = self.file.reserve(pairs.size())?;
         let file = self.file.file.clone();
         let write = move || {
             let bytes = pairs.as_bytes();
             file.write_all_at(bytes, offset)?;
-            Ok(Chunk { offset, size: bytes.len(), checksum: crc32fast::hash(bytes) })
+            Ok(Chunk { offset, size: bytes.len(), checksum: crc32fast::hash(bytes), stored_size })
         };
         let chunk = self.executor.run_blocking(write).await?.map_err(Failure::Upload)?;
         self.file.chunks.push(chunk);
@@ -149,15 +156,34 @@ impl UploadFile {
         &self.chunks
     }
 
-    /// Reads the versions of a chunk.
+    /// Divides the chunks into log entries of about equal size.
+    pub(super) fn entries(&self) -> Vec<&[Chunk]> {
+        let total: usize = self.chunks.iter().map(|chunk| chunk.stored_size).sum();
+        let (share, mut size) = (total / total.div_ceil(IMPORT_ENTRY_BYTES).max(1), 0);
+        let share_entry = |chunk: &Chunk, next: &Chunk| {
+            size += chunk.stored_size;
+            if size >= share || size + next.stored_size > IMPORT_ENTRY_BYTES {
+                size = 0;
+            }
+            size > 0
+        };
+        self.chunks.chunk_by(share_entry).collect()
+    }
+
+    /// Reads the versions of consecutive chunks.
     pub(super) async fn read(
         &self,
         executor: &Executor,
-        chunk: Chunk,
+        chunks: &[Chunk],
     ) -> Result<WriteVersions, Error> {
-        let file = self.file.clone();
-        let pairs = executor.run_blocking(move || read_pairs(&file, chunk)).await?;
-        let pairs = pairs.map_err(Failure::Upload)?;
+        let (file, chunks) = (self.file.clone(), chunks.to_vec());
+        let reading = executor.run_blocking(move || {
+            chunks.into_iter().try_fold(Vec::new(), |mut pairs, chunk| {
+                pairs.extend(read_pairs(&file, chunk)?);
+                Ok(pairs)
+            })
+        });
+        let pairs = reading.await?.map_err(Failure::Upload)?;
         Ok(WriteVersions { start_ts: self.commit_ts, commit_ts: self.commit_ts, pairs })
     }
 }

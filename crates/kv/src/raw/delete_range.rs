@@ -86,6 +86,7 @@ fn ranges_by_family(
 
 /// Adds deletes for the first pairs of a range that `deletes` accepts to `batch`. Returns the part
 /// of the range that was not read; `None` at the end. The caller must exclude writers.
+/// Only locks and write records come with their values; others may lie in blob files.
 pub(crate) fn delete_chunk(
     view: &dyn EngineSnapshot,
     cf: Cf,
@@ -102,7 +103,11 @@ pub(crate) fn delete_chunk(
         batch.size()
     };
     let (mut count, mut size) = (0, 0);
-    while let Some((key, value)) = pairs.next()? {
+    let mut next = || match cf {
+        Cf::Lock | Cf::Write => pairs.next(),
+        _ => Ok(pairs.next_key()?.map(|(key, _)| (key, Bytes::new()))),
+    };
+    while let Some((key, value)) = next()? {
         if count == DELETE_RANGE_KEYS_MAX || size > DELETE_RANGE_BYTES_MAX {
             delete(first, &key);
             return Ok(KeyRange::new(key, range.end().clone()));

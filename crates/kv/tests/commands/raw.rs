@@ -386,6 +386,8 @@ fn a_long_range_is_deleted_in_batches() {
     batch.put(Cf::Write, b"k000001", b"another family");
     engine.write(&batch).unwrap();
     let store = Store::on(engine, ApiVersion::V1, KeyRange::ALL);
+    // Each batch is begun, and then repeated on the pool.
+    store.engine.set_cache_cold(true);
     let command = RawDeleteRange { cf: String::new(), start: "k".into(), end: "l".into() };
     block_on(store.executor.delete_range(&store.ctx, command)).unwrap();
     assert_eq!(store.scan(scan("", "", usize::MAX)), "j=before l=behind");

@@ -44,6 +44,15 @@ impl Node {
         self.state.log.applied()
     }
 
+    /// True if the log has entries that are not applied here, or that an active follower lacks.
+    pub fn has_entries_in_flight(&self) -> bool {
+        let replicated = match &self.role {
+            Role::Leader(leader) => leader.first_needed(&self.state.config),
+            _ => Index::MAX,
+        };
+        replicated.min(self.applied()) < self.state.log.last().index
+    }
+
     /// Returns the last index that is durable on this node.
     pub fn durable(&self) -> Index {
         self.state.log.durable()

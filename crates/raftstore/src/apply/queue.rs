@@ -2,8 +2,8 @@
 //!
 //! A stalled engine blocks its writers, and a blocked loop misses its ticks: its leaders are
 //! replaced by stores under the same load. So applying pauses before the engine stalls, and
-//! everything else continues. The queue is durable and bounded: Raft hands out a few megabytes per
-//! region that are not applied yet, and the rest stays in the log.
+//! everything else continues. The queue is durable and bounded: regions share a budget for entries
+//! that are not applied yet, and the rest stays in the log.
 
 use std::collections::VecDeque;
 

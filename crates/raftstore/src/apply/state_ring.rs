@@ -73,11 +73,11 @@ impl ApplyStateRing {
     }
 }
 
-/// Gives a region that leaves the apply loop a record of its own: nothing would save its newest
-/// state when the shared record is overwritten.
-pub(super) fn save_removed(region: RegionId, mut delegate: ApplyDelegate, batch: &mut WriteBatch) {
+/// Gives a region that is removed or paused a record of its own. When the shared record is
+/// overwritten, nothing would save its state, or an old state would replace a newer one.
+pub(super) fn leave(region: RegionId, delegate: &mut ApplyDelegate, batch: &mut WriteBatch) {
     if delegate.ring_position.is_some() {
-        save_single(region, &mut delegate, batch);
+        save_single(region, delegate, batch);
     }
 }
 

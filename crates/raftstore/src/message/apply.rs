@@ -17,7 +17,7 @@ use crate::split::check::SplitCheckResult;
 
 /// Input of the apply loop, in order per region.
 pub enum ApplyMsg {
-    /// Registers a new peer, or one that has installed a snapshot.
+    /// Registers a new peer, or one that has installed a snapshot or ingested an entry.
     Register(Arc<RegionRecord>, ApplyState),
     /// Committed and locally durable entries, with their waiters.
     Entries {
@@ -31,6 +31,8 @@ pub enum ApplyMsg {
     /// Removes a peer whose data a background task is about to delete or replace. The apply loop
     /// writes nothing for the region afterwards, and does not apply its remaining entries.
     Remove(RegionId),
+    /// Leaves the apply state of a region to an ingestion, until the region is registered again.
+    Pause(RegionId),
     /// Computes the safe timestamps of these regions, led by this store, from a fresh timestamp.
     ComputeSafeTs(Timestamp, Vec<LedRegion>),
 }
@@ -49,6 +51,15 @@ pub enum ApplyResult {
         state: ApplyState,
         /// Changes of the region, in log order.
         changes: Vec<RegionChange>,
+        /// Bytes and keys written.
+        written: Size,
+    },
+    /// A bulk write is ingested and durable.
+    Ingested {
+        /// The region.
+        region: RegionId,
+        /// Apply progress.
+        state: ApplyState,
         /// Bytes and keys written.
         written: Size,
     },

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_base::{KeyRange, RegionId};
-use kiva_raft::EntryId;
+use kiva_raft::{Entry, EntryId};
 use kiva_raftlog::RegionLog;
 
 use super::{CreatePeer, EntryView, RebuildWaiter, StoreMsg};
 use crate::digest::DigestFilter;
 use crate::flaw::StoreFlaws;
 use crate::gc_watermark::GcWatermark;
-use crate::meta::RegionRecord;
+use crate::meta::{ApplyState, RegionRecord};
 use crate::observer::RegionScan;
 use crate::recovery::Rebuild;
 use crate::snapshot::ReceivedSnapshot;
@@ -32,6 +32,15 @@ pub enum BackgroundTask {
         gc_watermark: Arc<GcWatermark>,
         /// Seeded bugs.
         flaws: StoreFlaws,
+    },
+    /// Applies a bulk write by writing it to tables.
+    Ingest {
+        /// The region.
+        region: RegionId,
+        /// The write, which follows the last applied entry.
+        entry: Entry,
+        /// Apply progress afterwards.
+        state: ApplyState,
     },
     /// Flushes an applied split before the new peers are created.
     FlushSplit(Vec<CreatePeer>),
@@ -91,7 +100,7 @@ pub enum BackgroundTask {
 pub enum TaskQueue {
     /// Short tasks on which a region waits; at most a flush.
     Urgent,
-    /// Snapshots and deletions, slow while the engine is busy with compactions.
+    /// Snapshots, ingestions and deletions, slow while the engine is busy with compactions.
     Data,
     /// Scans without a deadline, throttled.
     LowPriority,
@@ -107,9 +116,10 @@ impl BackgroundTask {
     pub fn queue(&self) -> TaskQueue {
         match self {
             Self::FlushSplit(_) | Self::Notify { .. } | Self::Scan(_) => TaskQueue::Urgent,
-            Self::InstallSnapshot { .. } | Self::DestroyPeer { .. } | Self::Rebuild { .. } => {
-                TaskQueue::Data
-            }
+            Self::InstallSnapshot { .. }
+            | Self::Ingest { .. }
+            | Self::DestroyPeer { .. }
+            | Self::Rebuild { .. } => TaskQueue::Data,
             Self::ComputeDigest { .. } | Self::CheckSplit { .. } => TaskQueue::LowPriority,
         }
     }

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use kiva_base::{Epoch, PeerId, Region, RegionError, RegionId};
 use kiva_raft::{
-    EntryId, Index, MembershipChange, NodeId, ProposeError as RaftError, Proposed, ReadError,
-    TransferError,
+    Index, MembershipChange, NodeId, ProposeError as RaftError, Proposed, ReadError, TransferError,
 };
 use smallvec::smallvec;
 
@@ -13,11 +12,10 @@ use super::follower_read::{self, encode_read_context};
 use super::{PeerFsm, PeerReads, ReadWaiter};
 use crate::command::{ChangePeers, LogCommand, PeerChange, WriteEntryBuilder};
 use crate::flaw::StoreFlaw;
-use crate::limits::{BATCHED_WRITES_MAX, LOG_RETENTION_TICKS, TRANSFER_WAIT_TICKS_MAX};
+use crate::limits::{BATCHED_WRITES_MAX, TRANSFER_WAIT_TICKS_MAX};
 use crate::merge::{self, apply_merge_step, check_can_change_members};
 use crate::message::{AdminCommand, AdminRequest, ReadIndexRequest};
 use crate::meta::{node_id, peer_id};
-use crate::options::Options;
 use crate::proposal::{Completion, Completions, ProposalError, WriteProposal};
 
 impl PeerFsm {
@@ -300,29 +298,6 @@ impl PeerFsm {
         self.node.transfer_leadership(target.id).ok().map(|()| target.id)
     }
 
-    /// Truncates the log up to the slowest follower, or further if it has become too long:
-    /// followers behind that get a snapshot. So do followers that have been away for long. A store
-    /// that restarts is back sooner, and would otherwise need a snapshot of each region.
-    pub(super) fn maybe_compact_log(&mut self, options: &Options) {
-        let (truncated, applied) = (self.hot.state.truncated, self.hot.state.applied);
-        let status = self.node.status();
-        let slowest = status
-            .progress
-            .iter()
-            .filter(|progress| progress.silence < LOG_RETENTION_TICKS)
-            .map(|progress| progress.matched)
-            .min()
-            .unwrap_or(applied.index);
-        let bound = Index(applied.index.0.saturating_sub(options.log_entries_max));
-        let upto = slowest.max(bound).min(applied.index);
-        if upto.since(truncated.index) < options.log_entries_max.min(COMPACT_ENTRIES_MIN) {
-            return;
-        }
-        let Some(term) = self.node.term_at(upto) else { return };
-        // Retried later if it cannot be appended now.
-        let _ = self.node.propose(LogCommand::compact_log(EntryId::new(term, upto)));
-    }
-
     /// Sends the commit index to the followers that lack it.
     pub(crate) fn announce_commit(&mut self) {
         self.node.announce_commit();
@@ -372,9 +347,6 @@ impl PeerFsm {
         }
     }
 }
-
-/// Minimum number of entries that makes a truncation worth an entry of its own.
-const COMPACT_ENTRIES_MIN: u64 = 50;
 
 impl PeerReads {
     /// Returns no reads. `seed` differs at each start of the store.

@@ -7,6 +7,7 @@ use kiva_raft::{
     Body, LogWrite, Message, ProgressStatus, ReadOutcome, Ready, SnapshotOutcome, Status,
 };
 
+use super::committed::IngestPhase;
 use super::safe_ts::SAFE_TS_CONTEXT;
 use super::storage::SnapshotView;
 use super::{FollowerReport, PeerFsm, PeerPhase};
@@ -50,18 +51,12 @@ impl PeerFsm {
                 self.write(write, out);
             }
             if !committed.is_empty() {
-                let completions = committed.iter().filter_map(|entry| {
-                    let completions = self.hot.proposals.take(entry.id());
-                    (!completions.is_empty()).then_some((entry.index, completions))
-                });
-                let completions = completions.collect();
-                out.apply.push(ApplyMsg::Entries {
-                    region: self.region,
-                    entries: committed,
-                    completions,
-                });
+                self.on_committed(committed, options, out);
             }
             reads.into_iter().for_each(|outcome| self.on_read_outcome(outcome));
+        }
+        if self.hot.ingest == IngestPhase::Waiting {
+            self.release_entries(options, out);
         }
         if !has_events {
             self.send(messages, out);
@@ -95,6 +90,7 @@ impl PeerFsm {
         let record = meta::decode_region(self.region, &snapshot.data)
             .expect("checked when the snapshot arrived");
         self.hot.phase = PeerPhase::InstallingSnapshot([write].into());
+        self.drop_held_entries();
         // The snapshot may have other keys than the range that readers see until it is installed.
         self.read_delegate.invalidate();
         self.reset_safe_ts();

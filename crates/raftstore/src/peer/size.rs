@@ -12,7 +12,7 @@
 
 use kiva_engine::Size;
 
-use crate::limits::FLUSH_LOG_BYTES;
+use crate::limits::{FLUSH_LOG_BYTES, SPLIT_CHECKS_SKIPPED_MAX};
 
 /// Estimated size of a region.
 ///
@@ -24,6 +24,8 @@ pub(super) struct SizeEstimate {
     measured: Option<Size>,
     /// Part of `written` that the running scan includes.
     written_before_scan: Option<Size>,
+    /// Statistics of the tables at the last split check, and the checks skipped since.
+    checked_tables: (Size, u8),
     /// Bytes and keys written since the last measurement.
     written: Size,
 }
@@ -49,7 +51,8 @@ impl SizeEstimate {
 
     /// Sets the measured size.
     pub(super) fn set_measured(&mut self, found: Size) {
-        *self = Self { measured: Some(found), ..Self::default() };
+        *self =
+            Self { measured: Some(found), checked_tables: self.checked_tables, ..Self::default() };
     }
 
     /// Notes that a full scan of the current data begins.
@@ -82,7 +85,24 @@ impl SizeEstimate {
             bytes: tables.bytes.max(written.bytes),
             keys: tables.keys.max(written.keys),
         });
+        self.checked_tables = (tables, 0);
         true
+    }
+
+    /// Forgets the writes, and returns true, if the tables show that they were overwrites.
+    /// Otherwise a split check has to follow. A small region may have grown in the memtable alone.
+    pub(super) fn discount_overwrites(&mut self, tables: Size) -> bool {
+        let (before, skipped) = self.checked_tables;
+        // Upper levels hold a varying number of replaced pairs.
+        let most = before.plus(before.part_of(4));
+        let is_steady = tables.bytes <= most.bytes && tables.keys <= most.keys;
+        let skips =
+            is_steady && before.bytes >= FLUSH_LOG_BYTES && skipped < SPLIT_CHECKS_SKIPPED_MAX;
+        self.checked_tables = if skips { (before, skipped + 1) } else { (tables, 0) };
+        if skips {
+            self.set_measured(self.measured.unwrap_or_default());
+        }
+        skips
     }
 
     /// Reads the statistics of the tables once all writes have been flushed to them.
@@ -131,6 +151,19 @@ mod tests {
         estimate.reset(size(13, 1));
         estimate.on_scan_end(size(20, 2));
         assert_eq!(estimate.current(), size(13, 1));
+    }
+
+    #[test]
+    fn overwrites_rarely_cause_a_scan_and_growth_always_does() {
+        let (mut estimate, large) = (SizeEstimate::default(), size(1 << 28, 100));
+        estimate.estimate_from_tables(|| large);
+        estimate.on_written(large);
+        assert_eq!((0..32).filter(|_| !estimate.discount_overwrites(large)).count(), 2);
+        assert_eq!(estimate.current(), large);
+        for tables in [size(1 << 28, 130), size(1 << 29, 130)] {
+            assert!(!estimate.discount_overwrites(tables));
+        }
+        assert!(!SizeEstimate::default().discount_overwrites(Size::default()));
     }
 
     #[test]

@@ -276,6 +276,10 @@ impl PeerFsm {
         {
             return;
         }
+        let was_small = !bounds.is_exceeded(size.current().minus(size.written()));
+        if was_small && size.discount_overwrites(tables()) {
+            return;
+        }
         *is_checking = true;
         out.tasks.push(BackgroundTask::CheckSplit {
             region: region.id,

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use kiva_base::codec::encode_varint;
-use kiva_engine::{EngineError, EngineSnapshot, Iter, Order};
+use kiva_engine::{EngineError, EngineSnapshot, Iter};
 
 use super::chunk::{self, Chunk, ChunkBuffer, ChunkKind, ChunkTotals};
 use super::{REPLICATED_CFS, SnapshotMeta};
@@ -131,7 +131,7 @@ impl SnapshotBuilder {
         while let Some(&cf) = REPLICATED_CFS.get(*position) {
             let view = &self.view;
             let range = &self.meta.range;
-            let pairs = iter.get_or_insert_with(|| view.iter(cf, range, Order::Forward));
+            let pairs = iter.get_or_insert_with(|| view.iter_uncached(cf, range));
             if let Some((key, value)) = pairs.next()? {
                 let mut rest = mem::take(&mut self.rest);
                 rest.clear();

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
-use kiva_engine::{EngineError, EngineSnapshot, Iter, Order, Size};
+use kiva_engine::{EngineError, EngineSnapshot, Iter, Size};
 
 use crate::limits::SPLIT_REGIONS_MAX;
 use crate::snapshot::REPLICATED_CFS;
@@ -91,7 +91,7 @@ impl FamilyMergeIter {
     fn new(view: &dyn EngineSnapshot, range: &KeyRange) -> Result<Self, EngineError> {
         let mut families = Vec::with_capacity(REPLICATED_CFS.len());
         for cf in REPLICATED_CFS {
-            let mut pairs = view.iter(cf, range, Order::Forward);
+            let mut pairs = view.iter_uncached(cf, range);
             let first = next(&mut *pairs)?;
             // Most families are empty, and are skipped from then on.
             if first.is_some() {

@@ -19,6 +19,7 @@
 //! another store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kiva_base::{Moment, RegionId, StoreId};
@@ -27,7 +28,7 @@ use kiva_raft::{Body, EntryId, Index, Message, Round, Term};
 use super::StoreLoop;
 use super::peers::Peers;
 use crate::flaw::StoreFlaw;
-use crate::limits::{CONCURRENT_ELECTIONS_MAX, DISK_STALL_MIN};
+use crate::limits::{CONCURRENT_ELECTIONS_MAX, DISK_STALL_MIN, WINDOW_BYTES_MAX};
 use crate::message::StoreMsg;
 use crate::meta::node_id;
 use crate::peer::PeerFsm;
@@ -156,12 +157,18 @@ impl StoreLoop {
         let (mut elections, elections_max) =
             (self.hibernation.elections, self.hibernation.elections_max());
         let (mut open, mut leaderless) = (0, 0);
+        let share = self.options.entry_memory_max / std::mem::take(&mut self.busy_peers).max(1);
         self.hibernation.for_each_awake(&mut self.peers, |region, peer| {
             // Open elections continue. New ones start in the order of region ids, which is the same
             // on all stores.
-            let has_begun = peer.is_electing();
+            let (has_begun, had_leader) = (peer.is_electing(), peer.knows_leader());
             let may_begin = has_begun || elections < elections_max;
             let stale_peer = peer.tick(nominal, counts_for_election && may_begin, &self.options);
+            if had_leader && !peer.knows_leader() {
+                self.regions.timings.election_timeouts.fetch_add(1, Ordering::Relaxed);
+            }
+            let is_busy = peer.limit_backlog(share.min(WINDOW_BYTES_MAX), &self.log, &self.options);
+            self.busy_peers += usize::from(is_busy);
             // Once one leader has waited for the disk in vain, the others need not.
             let patience = if self.is_disk_stalled { Duration::ZERO } else { DISK_STALL_MIN };
             if peer.resign_if_disk_stalls(patience) && !self.is_disk_stalled {

@@ -5,6 +5,7 @@ mod cluster;
 mod consistency_check;
 mod crash;
 mod hibernate;
+mod ingest;
 mod leader_memory;
 mod loops;
 mod members;

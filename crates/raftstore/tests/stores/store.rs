@@ -1,6 +1,7 @@
 //! Stores that replicate, with only the faults that a test injects: refused requests, reads, and
 //! restarts.
 
+mod backlog;
 mod disk_stall;
 
 use std::sync::Arc;
@@ -415,6 +416,22 @@ fn a_learner_with_a_silent_leader_asks_the_scheduler() {
     cluster.isolate(3);
     cluster.tick(100);
     assert!(cluster.store(3).stale_peer_checks > 0);
+}
+
+/// Probes of a scheduler member rely on this. The learner may also be a voter whose leader died
+/// before it had announced the promotion.
+#[test]
+fn a_learner_does_not_report_a_silent_leader() {
+    let mut cluster = TestCluster::new(3);
+    cluster.options.hibernate_ticks = kiva_raftstore::options::NEVER_TICKS;
+    cluster.crash(3);
+    cluster.elect(1);
+    cluster.change_peer(PeerChange::Add(learner(3))).unwrap();
+    cluster.tick(60);
+    assert_eq!(cluster.router(3).regions()[0].leader, Some(peer(1)));
+    cluster.isolate(3);
+    cluster.tick(30);
+    assert_eq!(cluster.router(3).regions()[0].leader, None);
 }
 
 /// Covers 3B-remove-leader-of-two: a leader transfers leadership instead of removing itself.

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::LazyLock;
 
 use kiva_base::Clock;
-use kiva_metrics::MetricsText;
+use kiva_metrics::{MetricsText, StoreLock};
 
 use crate::clock::SystemClock;
 
@@ -21,6 +21,7 @@ pub(super) fn metrics() -> impl Fn(&mut MetricsText) + Send + Sync {
         out.gauge("kiva_build_info", "Version of the binary.")
             .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1);
         out.gauge("process_start_time_seconds", "Unix time of the start.").sample(&[], started_s);
+        StoreLock::write_metrics(out);
         if let Some((_, ticks)) = read("/proc/self/stat").as_deref().and_then(name_and_ticks) {
             out.counter("process_cpu_seconds_total", "Processor time, user and system.")
                 .sample(&[], ticks as f64 / TICKS_PER_SECOND);

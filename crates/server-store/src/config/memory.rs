@@ -17,7 +17,8 @@ pub struct MemoryBudget {
     pub cache: u64,
     /// Size of a memtable. Four of them may exist before a write stall, together up to an eighth.
     pub memtable: u64,
-    /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again.
+    /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again, and so may
+    /// the entries that wait for the engine.
     pub writes: u64,
     /// Write requests in execution: a sixteenth. Requests that are still arriving, and streams that
     /// wait for memory, may take as much again each.

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use kiva_base::{Moment, StoreId};
 use kiva_control::limits::STORE_HEARTBEAT_INTERVAL;
-use kiva_kv::{CommandStage, CommandTotals, Executor, RefusalReason, SlowQuery};
+use kiva_engine::stats::{EngineStats, StallCause, WriteJob};
+use kiva_kv::{CommandStage, CommandTotals, Executor, ExecutorStats, RefusalReason, SlowQuery};
 use kiva_metrics::HistogramSnapshot;
 use kiva_net::{Dialer, TlsMode};
-use kiva_proto::kivapb::{ReportActivityRequest, SlowQueryReport, StageTime};
+use kiva_proto::kivapb::{EngineReport, ReportActivityRequest, SlowQueryReport, StageTime};
 use kiva_raftlog::Log;
 use kiva_server_rpc::clock::cpu_time;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
@@ -33,6 +34,8 @@ struct ActivityTotals {
     commands: CommandTotals,
     syncs: HistogramSnapshot,
     cpu: Duration,
+    engine: EngineStats,
+    executor: ExecutorStats,
 }
 
 impl ActivityTask {
@@ -59,6 +62,8 @@ impl ActivityTask {
             commands: self.executor.totals(),
             syncs: self.executor.router().timings().log_sync.snapshot(),
             cpu: cpu_time(),
+            engine: self.executor.router().engine().stats(),
+            executor: self.executor.stats(),
         }
     }
 
@@ -94,6 +99,30 @@ impl ActivityTask {
             accepts_plain: tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Accept),
             certificate_expiry_s: expiry_s.map_or(0, |it| it.max(1).cast_unsigned()),
             certificate_error: tls.and_then(|tls| tls.reload_error).unwrap_or_default(),
+            engine: Some(engine_report(before, now)),
         }
+    }
+}
+
+fn engine_report(before: &ActivityTotals, now: &ActivityTotals) -> EngineReport {
+    let since = |total: &dyn Fn(&EngineStats) -> u64| {
+        total(&now.engine).saturating_sub(total(&before.engine))
+    };
+    let written = |job: WriteJob| since(&|it| it.written_bytes[job as usize]);
+    let stalled = |cause: StallCause| since(&|it| it.stalls[cause as usize].1.as_micros() as u64);
+    let has_delayed = now.executor.write_delay > before.executor.write_delay;
+    EngineReport {
+        level_bytes: now.engine.levels.map(|level| level.bytes).into(),
+        l0_runs: now.engine.l0_runs as u64,
+        debt_bytes: now.engine.debt_bytes,
+        garbage_bytes: now.engine.garbage_bytes,
+        flushed_bytes: written(WriteJob::Flush) + written(WriteJob::Ingestion),
+        compacted_bytes: written(WriteJob::Compaction),
+        collected_bytes: written(WriteJob::GarbageCollection),
+        memtable_stall_us: stalled(StallCause::Memtables),
+        l0_stall_us: stalled(StallCause::L0Runs),
+        cache_hits: since(&|it| it.cache_hits),
+        cache_misses: since(&|it| it.cache_misses),
+        write_limit_bytes: now.executor.write_limit.filter(|_| has_delayed).unwrap_or(0),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kiva_base::{KeyRange, StoreId};
 use kiva_engine::Cf;
@@ -12,6 +13,7 @@ use kiva_raftlog::disk::Space;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_server_rpc::monitor::process;
 use kiva_server_rpc::runtime::cores;
+use kiva_server_transport::engine_metrics;
 
 use crate::scheduler_client::SchedulerCallMetrics;
 
@@ -55,7 +57,12 @@ impl StoreMetrics {
         self.write_regions(out);
         self.write_replication(out);
         self.write_storage(&totals, out);
-        super::engine_metrics::write(&self.executor, out);
+        engine_metrics::write(&self.executor.router().engine().stats(), out);
+        let commands = self.executor.stats();
+        out.gauge("kiva_flow_control_limit_bytes", "Write limit per second; 0 without one.")
+            .sample(&[], commands.write_limit.unwrap_or(0));
+        out.counter("kiva_flow_control_delay_seconds_total", "Delays of all writes.")
+            .sample(&[], commands.write_delay.as_secs_f64());
         self.scheduler_calls.write(out);
     }
 
@@ -116,6 +123,11 @@ impl StoreMetrics {
         };
         out.gauge("tikv_raftstore_leader_missing", "Awake peers that know no leader.")
             .sample(&[], peers.iter().filter(lacks_leader).count());
+        out.counter(
+            "kiva_raft_election_timeouts_total",
+            "Leaders or quorums that peers have lost.",
+        )
+        .sample(&[], router.timings().election_timeouts.load(Ordering::Relaxed));
         let compared = router.consistency_results();
         out.counter("kiva_replicas_compared_total", "Comparisons of the replicas of a region.")
             .sample(&[("result", "equal")], compared.consistent())

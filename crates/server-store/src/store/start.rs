@@ -160,7 +160,10 @@ impl<'a> StoreStart<'a> {
         let options = kiva_engine::tree::Options {
             cache_bytes: self.memory.cache,
             memtable_bytes: self.memory.memtable,
-            threads: kiva_engine::tree::Options::threads_for(self.config.cores()),
+            threads: match self.config.compaction_threads {
+                0 => kiva_engine::tree::Options::threads_for(self.config.cores()),
+                threads => 1 + threads,
+            },
             open_files: kiva_server_rpc::resources::engine_open_files(),
             compaction_filter: Some(gc_filter.clone()),
             ..Default::default()
@@ -235,13 +238,17 @@ impl<'a> StoreStart<'a> {
         let verdict = self.report_log(background, store, &log, saved_ident)?;
         let version = verdict.cluster_version.unwrap_or(ClusterVersion::OLDEST);
         let version = raise_cluster_version(&*engine, version)?;
-        let loops = kiva_raftstore::runtime::loops(self.config.cores());
+        let loops = match self.config.raft_loops {
+            0 => kiva_raftstore::runtime::loops(self.config.cores()),
+            loops => loops,
+        };
         let options = Options {
             region_bounds: self.config.region_bounds(),
             quorum_reads: self.config.quorum_reads,
             region_load_max: self.config.region_max_load,
             boundary: kiva_kv::split::boundary,
             expiry_filter: kiva_kv::digest_filter(api),
+            entry_memory_max: as_usize(self.memory.writes),
             proposal_bytes_max: as_usize(self.memory.writes),
             ..Options::new(random_seed()).with_tick(store.tick)
         };
@@ -266,6 +273,7 @@ impl<'a> StoreStart<'a> {
                 dialer: self.dialer.clone(),
                 address: Some(store.info.address.clone()),
                 supervisor: self.shutdown.supervisor().clone(),
+                snapshot_bytes_per_second: self.config.snapshot_bytes_per_second.try_into().ok(),
                 ..TransportOptions::new(random_seed())
             },
             placement: queue.clone(),

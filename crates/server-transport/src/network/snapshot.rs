@@ -41,6 +41,8 @@ enum SnapshotError {
     Refused(#[from] Status),
     #[error("the receiver has accepted no data for too long")]
     Stalled,
+    #[error("it has waited for other snapshots for too long")]
+    Outdated,
 }
 
 impl SnapshotError {
@@ -84,6 +86,9 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
         let outcome = deliver(&sender, to, &snapshot).await;
         match &outcome {
             Ok(()) => tracing::info!(region_id, store, "sent a snapshot"),
+            Err(SnapshotError::Outdated) => {
+                tracing::debug!(region_id, store, "renewing a snapshot")
+            }
             Err(error) => tracing::warn!(region_id, store, %error, "failed to send a snapshot"),
         }
         report.end(outcome.is_ok());
@@ -101,7 +106,8 @@ async fn deliver(
     let mut give_up = None;
     loop {
         let outcome = {
-            let _slot = shared.send_slots.acquire().await;
+            let slot = timeout(SNAPSHOT_WAIT_MAX, shared.send_slots.acquire()).await;
+            let _slot = slot.map_err(|_| SnapshotError::Outdated)?;
             attempt(shared, to, snapshot, &meta).await
         };
         if !outcome.as_ref().is_err_and(SnapshotError::is_busy) {

@@ -4,7 +4,7 @@ use std::mem;
 
 use bytes::Bytes;
 use kiva_base::{EncodedKey, KeyRange, Timestamp, codec};
-use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
+use kiva_engine::{Cf, EngineSnapshot, WriteBatch};
 
 use super::{GcDecision, KeyGc};
 use crate::limits::{GC_BYTES_MAX, GC_RECORDS_MAX};
@@ -40,7 +40,7 @@ pub fn gc_range(
     let mut key = KeyGcState::new(EncodedKey(Bytes::new()), safe_point);
     let mut scanned_bytes = 0;
     let mut remaining = None;
-    let mut iter = view.iter(Cf::Write, range, Order::Forward);
+    let mut iter = view.iter_uncached(Cf::Write, range);
     while let Some((stored, record)) = iter.next()? {
         scanned_bytes += stored.len() + record.len();
         let Ok((encoded_key, commit_ts)) = split_record_key(Cf::Write, &stored) else { continue };

@@ -35,9 +35,7 @@ fn subcompactions(shared: &Shared, job: &Compaction) -> Vec<KeySpan> {
     let runs = job.inputs.iter().map(|(_, run)| run);
     let run = runs.max_by_key(|run| run.count).expect("a compaction has a table");
     let cuts = run.tables().step_by(run.count.div_ceil(threads.min(most).max(1))).skip(1);
-    let mut bounds = vec![&job.span.start];
-    bounds.extend(cuts.map(|table| &table.span.start).chain([&job.span.end]));
-    bounds.windows(2).map(|two| KeySpan { start: two[0].clone(), end: two[1].clone() }).collect()
+    job.span.clone().cut_at(cuts.map(|table| table.span.start.clone()))
 }
 
 /// Opens the inputs within a span. Returns the number of sources before them, too, whose entries
@@ -60,7 +58,7 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
     let factory = shared.store.options.compaction_filter.as_ref();
     let mut filter = factory.map(|factory| (&**factory, factory.clone().create_filter()));
     let (mut entries, hiding) = open_inputs(job, span)?;
-    let mut pacer = CompactionPacer::new(&shared.background);
+    let mut pacer = CompactionPacer::new(shared);
     while let Some(mut entry) = entries.next()? {
         if shared.background.is_closed() {
             return Err(io_error("compact", &shared.path, io::ErrorKind::Interrupted.into()));
@@ -77,10 +75,10 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
             value = StoredValue::Tombstone;
         }
         let copy;
-        if let StoredValue::Blob(file, pointer) = &value
+        if let StoredValue::Blob(table, pointer, _) = &value
             && job.relocated.contains(&pointer.file)
         {
-            copy = entry.reader.bytes(file, pointer.handle)?;
+            copy = entry.reader.bytes(table.file_of(pointer)?, pointer.handle)?;
             value = StoredValue::Inline(&copy);
         }
         if value.size().is_some() || below.iter().any(|(_, run)| run.table_of(key).is_some()) {
@@ -101,7 +99,7 @@ fn is_removed(
     let key = entry.cursor.key();
     let Some(cf) = family_of(key) else { return Ok(false) };
     let shown = match (value, factory.header_len(cf)) {
-        (StoredValue::Blob(_, pointer), Some(len)) if len <= pointer.header.len() => {
+        (StoredValue::Blob(_, pointer, _), Some(len)) if len <= pointer.header.len() => {
             Some(Bytes::copy_from_slice(pointer.header))
         }
         _ => entry.cursor.read_value(entry.reader)?,

@@ -1,10 +1,12 @@
 //! Writer of one table and of the blob files with its new values.
 
-use std::collections::BTreeMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+use kiva_base::map::SeededMap;
+
 use super::{Sstable, TableTotals};
-use crate::limits::{BLOB_SIZE_MIN, PARTITION_BLOCKS};
+use crate::limits::{BLOB_SIZE_MIN, BLOCK_SIZE, PARTITION_BLOCKS};
 use crate::stats::WriteJob;
 use crate::tree::blob::BlobPointer;
 use crate::tree::block::{BlockBuilder, ValueKind};
@@ -27,7 +29,7 @@ pub(crate) struct TableWriter {
     totals: TableTotals,
     /// The unfinished blob file, with its first key.
     blob: Option<(FrameWriter, Vec<u8>)>,
-    blobs: BTreeMap<u64, (Arc<TreeFile>, u64)>,
+    blobs: SeededMap<u64, (Arc<TreeFile>, u64)>,
     pointer: Vec<u8>,
 }
 
@@ -44,7 +46,7 @@ impl TableWriter {
             hashes: Vec::new(),
             totals: TableTotals::default(),
             blob: None,
-            blobs: BTreeMap::new(),
+            blobs: SeededMap::default(),
             pointer: Vec::new(),
         })
     }
@@ -86,16 +88,21 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Adds a value that stays in its blob file.
+    /// Adds a value of another table that stays in its blob file.
     pub(crate) fn add_reference(
         &mut self,
         key: &[u8],
-        file: &Arc<TreeFile>,
+        source: &Sstable,
         pointer: &BlobPointer<'_>,
+        encoded: &[u8],
     ) -> Result<()> {
-        let (_, bytes) = self.blobs.entry(file.id()).or_insert_with(|| (file.clone(), 0));
+        let (_, bytes) = match self.blobs.entry(pointer.file) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert((source.file_of(pointer)?.clone(), 0)),
+        };
         *bytes += pointer.handle.len as u64;
-        self.add_pointer(key, pointer)
+        self.totals.blob_bytes += pointer.handle.len as u64;
+        self.add(key, ValueKind::Blob, encoded)
     }
 
     /// Completes a table with at least one entry.
@@ -107,7 +114,9 @@ impl TableWriter {
         let span = KeySpan::inclusive(&self.first_key, self.data.last_key());
         let file = self.file.finish(FileFormat::Table(top), span.clone())?;
         let totals = TableTotals { bytes: file.meta.size, ..self.totals };
-        Ok(Sstable { file, span, totals, blobs: self.blobs.into_values().collect() })
+        let mut blobs = Vec::from_iter(self.blobs.into_values());
+        blobs.sort_by_key(|(file, _)| file.id());
+        Ok(Sstable { file, span, totals, blobs })
     }
 
     fn add_pointer(&mut self, key: &[u8], pointer: &BlobPointer<'_>) -> Result<()> {
@@ -139,6 +148,10 @@ impl TableWriter {
     fn finish_block(&mut self) -> Result<()> {
         if self.data.count() > 0 {
             let mut handle = Vec::new();
+            // Pointers are rewritten often, and are a small part of the data.
+            if self.totals.blob_bytes > 32 * (self.size() + BLOCK_SIZE as u64) {
+                self.file.skip_compression();
+            }
             self.data.finish(|block| self.file.append(block))?.encode(&mut handle);
             self.index.add(self.data.last_key(), ValueKind::Inline, &handle);
         }

@@ -199,6 +199,8 @@ impl CommandStream {
                 Poll::Ready(Some(Ok(ReadCommands::Early(position, command, memory)))) => {
                     self.early_writes.push(self.execute_within(&memory, position, command.cmd));
                     self.reserved.extend(memory.reserved);
+                    // It has to count as a write before the reader looks for room for the next.
+                    self.poll_early_writes(context);
                 }
                 // Running commands have been proposed, and are still answered.
                 Poll::Ready(Some(Err(fault))) => {
@@ -270,12 +272,16 @@ impl CommandStream {
             let answer = self.measure_short_read(id, cmd);
             self.answer(answer);
         }
+        self.poll_early_writes(context);
+        // The commands have reserved memory of their own by now.
+        self.reserved.clear();
+    }
+
+    fn poll_early_writes(&mut self, context: &mut Context<'_>) {
         while let Poll::Ready(Some(completed)) = self.early_writes.poll_next_unpin(context) {
             let answer = self.measure(completed);
             self.early_responses.push(answer);
         }
-        // The commands have reserved memory of their own by now.
-        self.reserved.clear();
     }
 
     /// True if the connection may have more responses to short reads. Otherwise the task is woken

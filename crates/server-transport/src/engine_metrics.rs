@@ -1,17 +1,12 @@
-//! Metrics of a store's engine and of its flow control.
+//! Metrics of the engine of a store or of etcd's group.
 
 use kiva_engine::stats::{EngineStats, StallCause, WriteJob};
-use kiva_kv::Executor;
 use kiva_metrics::MetricsText;
 
-pub(super) fn write(executor: &Executor, out: &mut MetricsText) {
-    let (stats, commands) = (executor.router().engine().stats(), executor.stats());
-    write_sizes(&stats, out);
-    write_work(&stats, out);
-    out.gauge("kiva_flow_control_limit_bytes", "Write limit per second; 0 without one.")
-        .sample(&[], commands.write_limit.unwrap_or(0));
-    out.counter("kiva_flow_control_delay_seconds_total", "Delays of all writes.")
-        .sample(&[], commands.write_delay.as_secs_f64());
+/// Writes the levels, the backlog, the stalls, the bytes by job and the cache.
+pub fn write(stats: &EngineStats, out: &mut MetricsText) {
+    write_sizes(stats, out);
+    write_work(stats, out);
 }
 
 fn write_sizes(stats: &EngineStats, out: &mut MetricsText) {

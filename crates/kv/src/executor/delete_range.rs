@@ -1,0 +1,71 @@
+//! Execution of range deletes, which take several log entries.
+
+use kiva_engine::without_disk_reads;
+use kiva_raftstore::load::Access;
+
+use super::Executor;
+use crate::admission::AdmissionClass;
+use crate::command::{CommandContext, MultiEntryWrite};
+use crate::error::Error;
+use crate::latch::LatchScope;
+use crate::metrics::CommandStage;
+
+impl Executor {
+    /// Deletes a range in batches, each with exclusive latches and a log entry of its own. Batches
+    /// applied before a failure stay, and the error then says that the result is unknown.
+    pub async fn delete_range<C: MultiEntryWrite>(
+        &self,
+        ctx: &CommandContext,
+        command: C,
+    ) -> Result<(), Error> {
+        let (mut has_applied, count) = (false, self.error_counter(command.kind()));
+        let deleted = match self.delete_batches(ctx, command, &mut has_applied).await {
+            Err(Error::Region(_)) if has_applied => Err(Error::Unknown),
+            deleted => deleted,
+        };
+        deleted.inspect_err(count)
+    }
+
+    async fn delete_batches<C: MultiEntryWrite>(
+        &self,
+        ctx: &CommandContext,
+        mut command: C,
+        has_applied: &mut bool,
+    ) -> Result<(), Error> {
+        let _admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
+        let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
+        let mut progress = None;
+        let replica = self.shared.check_access(ctx, Access::Write, false, &command)?;
+        loop {
+            timer.enter_stage(CommandStage::Latches);
+            let latches = self
+                .shared
+                .with_deadline(ctx, self.shared.latches.acquire(LatchScope::All))
+                .await?;
+            timer.enter_stage(CommandStage::View);
+            let view = self.shared.with_deadline(ctx, replica.read_view()).await??;
+            self.shared.check_deadline(ctx)?;
+            timer.enter_stage(CommandStage::Execute);
+            // Only a batch that needs the disk waits for the pool, because all writers wait too.
+            let (before, cached) = (progress.clone(), self.shared.region_view(&view, &ctx.rules));
+            let mut next = without_disk_reads(|| command.next_batch(&mut progress, &cached));
+            if next.is_none() {
+                progress = before;
+                let (shared, scanned, rules) =
+                    (self.shared.clone(), view.clone(), ctx.rules.clone());
+                let scanning = self.run_blocking(move || {
+                    let next =
+                        command.next_batch(&mut progress, &shared.region_view(&scanned, &rules));
+                    (command, progress, Some(next))
+                });
+                (command, progress, next) = scanning.await?;
+            }
+            let Some(batch) = next.transpose()?.flatten() else { return Ok(()) };
+            timer.enter_stage(CommandStage::Replication);
+            if let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
+                replica.propose(view.term, batch, guard).await?;
+                *has_applied = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Bounds on what a slow replica costs, in memory and in the log.
+//!
+//! - The regions of a loop with entries in flight share a memory budget. A leader sends no more
+//!   than its share ahead of a follower's disk, and entries beyond the share wait in the log for a
+//!   slow engine.
+//! - While the log of a store is over its limit, its leaders truncate theirs without waiting for
+//!   followers that are far behind, which then get snapshots. Its followers take no new entries
+//!   while they are that far behind with applying.
+
+use kiva_raft::{EntryId, Index};
+use kiva_raftlog::Log;
+
+use super::PeerFsm;
+use crate::command::LogCommand;
+use crate::limits::{COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS};
+use crate::options::Options;
+
+impl PeerFsm {
+    /// Applies the bounds after a tick. Returns true if the peer needs its `window`.
+    pub(crate) fn limit_backlog(&mut self, window: usize, log: &Log, options: &Options) -> bool {
+        if self.is_destroying() {
+            return false;
+        }
+        self.node.set_window(window);
+        let is_due = self.clock.ticks.is_multiple_of(options.log_gc_ticks);
+        if is_due && self.node.is_leader() {
+            self.maybe_compact_log(log, options);
+        }
+        if is_due || self.drops_appends {
+            let (applied, commit) = (self.hot.state.applied.index, self.node.commit());
+            self.drops_appends = self.is_too_far_behind(applied, commit, log, options);
+        }
+        self.node.has_entries_in_flight()
+    }
+
+    fn is_too_far_behind(&self, at: Index, end: Index, log: &Log, options: &Options) -> bool {
+        at < end
+            && log.region(self.region).exceeds(at, end, options.log_bytes_max / LAG_SHARE)
+            && (log.is_disk_space_low() || log.live_bytes() > options.log_bytes_max)
+    }
+
+    /// Truncates the log up to the slowest follower, or further if it has become too long:
+    /// followers behind that get a snapshot. So do followers that have been away for long. A store
+    /// that restarts is back sooner, and would otherwise need a snapshot of each region.
+    fn maybe_compact_log(&mut self, log: &Log, options: &Options) {
+        let (truncated, applied) = (self.hot.state.truncated.index, self.hot.state.applied.index);
+        let status = self.node.status();
+        let slowest = status
+            .progress
+            .iter()
+            .filter(|progress| progress.silence < LOG_RETENTION_TICKS)
+            .map(|progress| progress.matched.max(truncated))
+            .filter(|matched| !self.is_too_far_behind(*matched, applied, log, options))
+            .fold(applied, Ord::min);
+        let upto = slowest.max(Index(applied.0.saturating_sub(options.log_entries_max)));
+        if upto.since(truncated) < options.log_entries_max.min(COMPACT_ENTRIES_MIN)
+            && !log.region(self.region).exceeds(truncated, upto, COMPACT_BYTES_MIN)
+        {
+            return;
+        }
+        let Some(term) = self.node.term_at(upto) else { return };
+        // Retried later if it cannot be appended now.
+        let _ = self.node.propose(LogCommand::compact_log(EntryId::new(term, upto)));
+    }
+}

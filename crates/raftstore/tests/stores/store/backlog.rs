@@ -1,0 +1,84 @@
+//! Followers whose disks or engines are slow.
+
+use kiva_raft::{Body, Message};
+use kiva_raftstore::options::Options;
+use kiva_raftstore::transport::Content;
+
+use crate::cluster::{TestCluster, full_region, is_snapshot, put_batch};
+
+const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+
+/// Starts three stores with a region for each key, and makes the third one slow.
+fn with_slow_store(options: Options, is_disk: bool) -> TestCluster {
+    let mut cluster = TestCluster::led_with(options, 3);
+    cluster.split(1, &full_region(3), &KEYS[1..]).expect("splits");
+    cluster.tick(4);
+    cluster.sent.clear();
+    cluster.store(3).is_disk_stalled = is_disk;
+    cluster.store(3).is_apply_stalled = !is_disk;
+    cluster
+}
+
+/// Writes 1,000 bytes to each region in each tick.
+fn write(cluster: &mut TestCluster, ticks: u8) {
+    for tick in 0..ticks {
+        for key in KEYS {
+            let (replica, batch) =
+                (cluster.replica(1, key).expect("leads"), put_batch(key, &[tick; 1000]));
+            cluster.run(replica.propose(replica.term(), batch, Box::new(()))).expect("commits");
+        }
+        cluster.tick(1);
+    }
+}
+
+fn assert_catches_up(cluster: &mut TestCluster) {
+    cluster.resume_disk(3);
+    cluster.resume_apply(3);
+    cluster.tick(20);
+    assert_eq!(cluster.data(3), cluster.data(1));
+}
+
+#[test]
+fn all_regions_share_the_window_to_a_slow_disk() {
+    let mut cluster =
+        with_slow_store(Options { entry_memory_max: 40_000, ..Options::new(7) }, true);
+    write(&mut cluster, 30);
+    let sent =
+        cluster.sent.iter().filter(|it| it.to.store.get() == 3).map(|it| match &it.content {
+            Content::Raft(Message { body: Body::Append { slice, .. }, .. }) => {
+                slice.entries().size()
+            }
+            _ => 0,
+        });
+    let sent: usize = sent.sum();
+    assert!((40_000..50_000).contains(&sent), "{sent}");
+    assert_catches_up(&mut cluster);
+}
+
+#[test]
+fn entries_beyond_the_budget_wait_for_a_slow_engine_in_the_log() {
+    let mut cluster =
+        with_slow_store(Options { entry_memory_max: 40_000, ..Options::new(7) }, false);
+    write(&mut cluster, 30);
+    cluster.apply_held_back(3);
+    assert_eq!(Vec::from_iter(cluster.data(3).iter().map(|(_, value)| value[0])), [4; 8]);
+    assert_catches_up(&mut cluster);
+    assert!(!cluster.sent.iter().any(is_snapshot));
+}
+
+#[test]
+fn a_slow_follower_gets_snapshots_only_before_it_would_fill_a_log() {
+    for (is_disk, log_bytes_max) in [(true, 400_000), (false, 400_000), (true, 2_000_000)] {
+        let options =
+            Options { entry_memory_max: 40_000, log_bytes_max, log_gc_ticks: 5, ..Options::new(7) };
+        let mut cluster = with_slow_store(options, is_disk);
+        write(&mut cluster, 130);
+        for store in 1..=3 {
+            cluster.flush(store);
+            let bytes = cluster.store(store).opened.log.live_bytes();
+            assert!(bytes < log_bytes_max + 100_000, "store {store}: {bytes}");
+        }
+        assert_catches_up(&mut cluster);
+        assert_eq!(cluster.sent.iter().any(is_snapshot), log_bytes_max < 1_000_000);
+    }
+}

@@ -1,0 +1,68 @@
+//! CPU time of a process by thread, from which the ceiling on more cores follows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{fs, thread};
+
+use kiva_launcher::Process;
+
+/// Microseconds by the name of locks, or of threads without their numbers.
+pub(super) type CpuTimes = BTreeMap<String, f64>;
+
+/// Runs `work`, and returns the CPU time that a process uses in its first seconds.
+#[expect(clippy::disallowed_methods, reason = "samples a real process")]
+pub(super) fn cpu_by_thread<T>(
+    process: &Process,
+    seconds: u64,
+    work: impl FnOnce() -> T,
+) -> (T, CpuTimes) {
+    let tasks = format!("/proc/{}/task", process.id().as_raw_nonzero());
+    let sample = || {
+        let mut times = CpuTimes::new();
+        let mut add = |sign: f64| {
+            for (name, micros) in read_threads(&tasks) {
+                *times.entry(name).or_default() += sign * micros;
+            }
+        };
+        add(-1.0);
+        thread::sleep(Duration::from_secs(seconds));
+        add(1.0);
+        times
+    };
+    thread::scope(|scope| {
+        let sampling = scope.spawn(sample);
+        (work(), sampling.join().unwrap_or_default())
+    })
+}
+
+/// Reads the threads that exist now. Those of subcompactions come and go, and are mostly missed.
+fn read_threads(tasks: &str) -> impl Iterator<Item = (String, f64)> {
+    fs::read_dir(tasks).into_iter().flatten().flatten().filter_map(|task| {
+        let read = |file| fs::read_to_string(task.path().join(file)).ok();
+        let name = read("comm")?.trim_end_matches(|it: char| !it.is_alphabetic()).to_owned();
+        Some((name, read("schedstat")?.split(' ').next()?.parse::<f64>().ok()? / 1e3))
+    })
+}
+
+/// Describes the time per key, in all and of the parts with a hundredth of it.
+pub(super) fn describe(times: &CpuTimes, keys: f64) -> String {
+    let total: f64 = times.values().sum();
+    let notable = times.iter().filter(|(_, micros)| **micros >= total / 100.0);
+    let parts =
+        Vec::from_iter(notable.map(|(name, micros)| format!("{name} {:.2}", micros / keys)));
+    format!("{:.1} µs ({})", total / keys, parts.join(", "))
+}
+
+/// Describes the rates that 32 cores allow, and the busiest lock. Only the thread `flush`, which
+/// collects the log, is serial as well: all other busy threads multiply with the cores.
+pub(super) fn describe_ceiling(threads: &CpuTimes, locks: &CpuTimes, keys: f64) -> String {
+    let total: f64 = threads.values().sum();
+    let serial = locks.values().chain(threads.get("flush")).copied().fold(0.0, f64::max);
+    let rate = |micros: f64| 1e6 * keys / micros;
+    format!(
+        "ceiling in keys/s: {:.0} by 32 cores, {:.0} by the largest serial part ({:.1} %)",
+        rate(total / 32.0),
+        rate(serial),
+        100.0 * serial / total
+    )
+}
