@@ -1,6 +1,7 @@
 //! `kiva etcd`: a member that serves etcd's API alone, started like etcd.
 
 mod flags;
+mod recovery;
 mod tls;
 
 use std::io::Write;
@@ -51,7 +52,7 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
     }
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let flags = EtcdFlags::parse(args.flags, variables)?;
+    let mut flags = EtcdFlags::parse(args.flags, variables)?;
     log.log_format = match flags.text("log-format") {
         "" => log.log_format,
         "json" => Some(LogFormat::Json),
@@ -84,7 +85,15 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
     if peers.len() != 1 {
         return Err(invalid("listen-peer-urls", flags.text("listen-peer-urls"), "one URL"));
     }
-    let config = settings(&flags, &bound)?;
+    let data_dir = PathBuf::from(match flags.text("data-dir") {
+        "" => format!("{}.etcd", flags.text("name")),
+        path => path.to_owned(),
+    });
+    let mut api = api_settings(&flags, &bound)?;
+    if let Some(database) = recovery::prepare(&mut flags, &data_dir)? {
+        (api.restore_from, api.skips_hash_check) = (Some(database.path), !database.has_checksum);
+    }
+    let config = settings(&flags, data_dir, api)?;
     let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);
     let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
     let health = clients.split_off(client_count);
@@ -109,21 +118,13 @@ fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<BoundUrl>, CliError> {
     flags.list(name).map(bind).collect()
 }
 
-fn settings(flags: &EtcdFlags, bound: &[String]) -> Result<SchedulerConfig, CliError> {
+fn settings(
+    flags: &EtcdFlags,
+    data_dir: PathBuf,
+    etcd: EtcdConfig,
+) -> Result<SchedulerConfig, CliError> {
     let name = flags.text("name").to_owned();
-    let data_dir = PathBuf::from(match flags.text("data-dir") {
-        "" => format!("{name}.etcd"),
-        path => path.to_owned(),
-    });
-    let etcd = api_settings(flags, bound)?;
     let is_new = !data_dir.join("data").exists();
-    if is_new && etcd.restore_from.is_none() && data_dir.join("member").exists() {
-        return Err(CliError::refused(format!(
-            "{} has the files of etcd, not of Kiva",
-            data_dir.display()
-        ))
-        .with_hint("run `etcdctl snapshot save FILE` on etcd, and add --restore-from FILE"));
-    }
     // Members dial as they listen, so this URL would be dialled without TLS.
     for name in ["initial-advertise-peer-urls", "initial-cluster"] {
         if flags.text(name).contains("https://") && !flags.list("listen-peer-urls").all(is_https) {

@@ -5,10 +5,11 @@
 
 mod agent;
 mod bootstrap;
+mod founder;
 mod groups;
 mod port;
 
 pub use agent::{FileSettings, MemberAgent};
 pub use bootstrap::{BootstrapMode, Bootstrapped, MemberBootstrap, MemberConfig, MemberError};
 pub use groups::MemberGroups;
-pub use port::{EnrolError, Enrolled, MemberCalls};
+pub use port::{EnrolError, Enrolled, Introduction, MemberCalls};

@@ -42,7 +42,7 @@ impl LeaderView {
         stores.filter(|it| !it.is_live() && it.regions > 0).collect()
     }
 
-    /// Returns all facts, except for restores and unreachable stores.
+    /// Returns all facts, except for backups, restores and unreachable stores.
     pub fn facts(&self) -> ClusterFacts {
         let scheduler = &self.scheduler;
         let time_ms = self.scheduler.time_ms();
@@ -53,6 +53,7 @@ impl LeaderView {
         let upgrade = scheduler.upgrade_status();
         ClusterFacts {
             is_restoring: false,
+            backups: Vec::new(),
             is_upgrading: upgrade.cluster_version < upgrade.target_version,
             cluster_id: scheduler.cluster_id().get(),
             time_ms,

@@ -4,6 +4,7 @@
 //! revision; the others have leases, users, roles and the compacted revision.
 
 mod bolt;
+mod wal;
 
 use std::io::{self, Read, Seek, Write};
 
@@ -21,6 +22,7 @@ use crate::pb::{AuthState, KeyValue, LeaseRecord, LoggedChange, Role, User};
 use crate::records::{self, META};
 use crate::view::MvccView;
 use bolt::{BoltReader, BoltWriter};
+pub use wal::WalSummary;
 
 /// Version of etcd's storage format.
 pub const STORAGE_VERSION: &str = "3.6.0";
@@ -118,11 +120,16 @@ fn save_versions(view: &MvccView, bolt: &mut BoltWriter<impl Write + Seek>) -> B
     Ok(view.changes(compacted, save)?)
 }
 
+/// Returns true if a file of this size ends in a checksum.
+pub fn has_checksum(size: u64) -> bool {
+    // The size of every page is a multiple of this.
+    size % 512 == CHECKSUM_SIZE
+}
+
 /// Checks that a backup is complete and unchanged.
 pub fn verify(file: &mut (impl Read + Seek)) -> BackupResult<()> {
     let size = file.seek(io::SeekFrom::End(0))?;
-    // The size of every page is a multiple of this.
-    if size % 512 != CHECKSUM_SIZE {
+    if !has_checksum(size) {
         return Err(EtcdBackupError::NoChecksum);
     }
     let computed = checksum(file, size - CHECKSUM_SIZE)?;
@@ -132,6 +139,37 @@ pub fn verify(file: &mut (impl Read + Seek)) -> BackupResult<()> {
         return Err(EtcdBackupError::Malformed("wrong checksum"));
     }
     Ok(())
+}
+
+/// Facts about a backup, or about the database file of a stopped etcd.
+pub struct BackupFacts {
+    /// Current revision.
+    pub revision: i64,
+    /// Index of the last entry of etcd's log that the file includes.
+    pub applied_index: u64,
+    /// Members of etcd, each in JSON.
+    pub members: Vec<Bytes>,
+}
+
+/// Reads the facts, from a few pages.
+pub fn describe(mut file: impl Read + Seek) -> BackupResult<BackupFacts> {
+    let size = file.seek(io::SeekFrom::End(0))?;
+    let mut bolt = BoltReader::open(file, size)?;
+    let revision = bolt.last_key("key")?.map_or(Ok(1), |key| number(&key))?;
+    let mut facts = BackupFacts { revision, applied_index: 0, members: Vec::new() };
+    bolt.bucket("meta", |key, value| {
+        if key.ends_with(b"CompactRev") {
+            facts.revision = facts.revision.max(number(&value)?);
+        } else if key == "consistent_index" {
+            facts.applied_index = number(&value)?.unsigned_abs();
+        }
+        Ok(())
+    })?;
+    bolt.bucket("members", |_, member| {
+        facts.members.push(member);
+        Ok(())
+    })?;
+    Ok(facts)
 }
 
 /// Loads a [verified](verify) backup, or the database file of a stopped etcd, into an empty engine.

@@ -129,7 +129,13 @@ fn unreadable(error: &dyn std::error::Error) -> EtcdError {
 
 impl From<EngineError> for EtcdError {
     fn from(error: EngineError) -> Self {
-        unreadable(&error)
+        match &error {
+            // The read is repeated where it may wait.
+            EngineError::Io { source, .. } if source.kind() == std::io::ErrorKind::WouldBlock => {
+                Self::TIMEOUT
+            }
+            _ => unreadable(&error),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use futures_util::future::{Either, join_all, join3, select};
 use kiva_base::{Clock, ClusterId, RegionId, StoreId};
+use kiva_engine::without_disk_reads;
 use kiva_raftstore::limits::ENTRY_SIZE_MAX;
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
@@ -284,10 +285,13 @@ impl EtcdMember {
     ) -> EtcdResult<EncodedList> {
         let view = self.view_for(caller, &Operation::RequestRange(request.clone())).await?;
         let (header, counts) = (self.header(view.state.revision), self.counts.clone());
-        if view.is_short(&request)? {
-            view.range_encoded(&request, &counts, header)
-        } else {
-            self.blocking(move || view.range_encoded(&request, &counts, header)).await
+        let short = || {
+            let read = || view.range_encoded(&request, &counts, header);
+            view.is_short(&request)?.then(read).transpose()
+        };
+        match without_disk_reads(short).transpose()?.flatten() {
+            Some(list) => Ok(list),
+            None => self.blocking(move || view.range_encoded(&request, &counts, header)).await,
         }
     }
 
@@ -367,7 +371,7 @@ impl EtcdMember {
         self.with_timeout(attempts).await?
     }
 
-    /// Runs a read of many keys where it holds up no other request.
+    /// Runs a read of many keys, or from the disk, where it holds up no other request.
     pub async fn blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> EtcdResult<T> + Send + 'static,
@@ -439,7 +443,10 @@ impl EtcdMember {
         let revision = view.state.revision;
         let result = match operation {
             Operation::RequestRange(get) if get.range_end.is_empty() => {
-                OperationResult::ResponseRange(view.range(&get)?)
+                OperationResult::ResponseRange(match without_disk_reads(|| view.range(&get)) {
+                    Some(found) => found?,
+                    None => self.blocking(move || view.range(&get)).await?,
+                })
             }
             other => {
                 self.blocking(move || Draft::new(view, EtcdFlaws::NONE).execute(&other, &|_| false))

@@ -52,7 +52,7 @@ impl CountCache {
 
 impl MvccView {
     /// Executes a range request.
-    pub(crate) fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
+    pub fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
         let (revision, RangeRequest { key, range_end, .. }) =
             (self.readable(request.revision)?, request);
         collect(request, self.state.revision, |visit| {

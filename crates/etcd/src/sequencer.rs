@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use kiva_base::RaftTerm;
 use kiva_engine::WriteBatch;
-use kiva_engine::flow_control::WriteThrottle;
+use kiva_engine::flow_control::{RATE_MIN, WriteThrottle};
 use kiva_raftstore::proposal::ProposalError;
 
 use crate::draft::{Draft, roll_back_entry};
@@ -99,7 +99,7 @@ impl<'a> Sequencer<'a> {
             term,
             auth: AuthState::default(),
             last_lease,
-            throttle: WriteThrottle::default(),
+            throttle: WriteThrottle::new(RATE_MIN),
         };
         // The barrier follows all earlier proposals, also those with an unknown outcome.
         let mut barrier = WriteBatch::new();

@@ -11,24 +11,26 @@
 //! - A revision is never split over responses, except into requested fragments.
 //! - After a progress response all events up to its revision have been sent, and none follows.
 
+mod history_read;
 mod hub;
 mod index;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
 use kiva_base::clock::BoxFuture;
+use kiva_engine::without_disk_reads;
 use prost::Message;
 
 use crate::auth::Rights;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
 use crate::keys::span;
-use crate::limits::{ITEM_OVERHEAD, KEY_SIZE_MAX, WATCHES_MAX};
+use crate::limits::{KEY_SIZE_MAX, WATCHES_MAX};
 use crate::member::EtcdMember;
 use crate::pb::watch_create_request::FilterType;
 use crate::pb::{
@@ -36,6 +38,7 @@ use crate::pb::{
 };
 use crate::validate::refuse_if;
 use crate::view::MvccView;
+use history_read::{HistoryRead, PastEvents};
 use hub::HubUpdate;
 pub(crate) use hub::WatchHub;
 use index::RangeIndex;
@@ -51,6 +54,9 @@ pub struct WatchStream {
     index: RangeIndex<BTreeSet<i64>>,
     /// Watches that read the engine.
     unsynced: BTreeSet<i64>,
+    /// Their step that waits for the disk. Meanwhile the hub is not followed, which would pass
+    /// events beyond the view of the step. A new watch cancels it.
+    disk_read: Option<BoxFuture<'static, EtcdResult<PastEvents>>>,
     next_watch: i64,
     outbox: VecDeque<PendingResponse>,
     /// Highest revision in a response so far.
@@ -89,6 +95,7 @@ impl WatchStream {
             watches: BTreeMap::new(),
             index: RangeIndex::default(),
             unsynced: BTreeSet::new(),
+            disk_read: None,
             next_watch: 0,
             outbox: VecDeque::new(),
             seen: 0,
@@ -106,6 +113,7 @@ impl WatchStream {
         caller: EtcdResult<Caller>,
         mut request: WatchCreateRequest,
     ) -> EtcdResult<()> {
+        self.disk_read = None;
         // Copied, because slices would keep the buffer of the connection.
         request.key =
             Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
@@ -179,8 +187,13 @@ impl WatchStream {
     pub fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<EtcdResult<WatchResponse>> {
         let mut is_idle = false;
         if self.outbox.is_empty() {
-            if !self.unsynced.is_empty() {
+            if !self.unsynced.is_empty() && self.disk_read.is_none() {
                 self.catch_up()?;
+            }
+            if let Some(read) = &mut self.disk_read {
+                let past = ready!(read.as_mut().poll(context));
+                self.disk_read = None;
+                self.deliver_past(past?);
             }
             is_idle = self.follow_hub(context) && self.unsynced.is_empty();
         }
@@ -283,9 +296,23 @@ impl WatchStream {
         let Some(from) = self.unsynced.iter().map(|id| self.watches[id].next).min() else {
             return Ok(());
         };
-        let (events, last) = self.read_history(&view, from)?;
-        self.deliver(&events, view.state.revision, false);
-        let is_done = last == view.state.revision;
+        let with_previous = self.unsynced.iter().any(|id| self.watches[id].request.prev_kv);
+        let read = HistoryRead { view, from, with_previous };
+        let cached = || read.run(&mut self.index, &self.unsynced, &self.member.options);
+        if let Some(past) = without_disk_reads(cached) {
+            return past.map(|past| self.deliver_past(past));
+        }
+        let (mut index, unsynced) = (self.index.clone(), self.unsynced.clone());
+        let (member, options) = (self.member.clone(), self.member.options.clone());
+        let read = move || read.run(&mut index, &unsynced, &options);
+        self.disk_read = Some(Box::pin(async move { member.blocking(read).await }));
+        Ok(())
+    }
+
+    /// Queues the events of a step, and moves the unsynced watches past it.
+    fn deliver_past(&mut self, PastEvents { events, last, revision }: PastEvents) {
+        self.deliver(&events, revision, false);
+        let is_done = last == revision;
         let next = last
             + i64::from(
                 !(is_done && self.member.options.flaws.has(EtcdFlaw::CatchUpRepeatsRevision)),
@@ -293,10 +320,9 @@ impl WatchStream {
         self.unsynced.retain(|id| {
             self.watches.get_mut(id).is_some_and(|watch| {
                 watch.next = watch.next.max(next);
-                !is_done && watch.next <= view.state.revision
+                !is_done && watch.next <= revision
             })
         });
-        Ok(())
     }
 
     fn cancel_compacted(&mut self, compact_revision: i64) {
@@ -315,30 +341,6 @@ impl WatchStream {
                 ..Default::default()
             });
         }
-    }
-
-    /// Reads the watched events of some revisions. Returns the last of these revisions, too.
-    fn read_history(&mut self, view: &MvccView, from: i64) -> EtcdResult<(Vec<Arc<Event>>, i64)> {
-        let options = &self.member.options;
-        let with_previous = self.unsynced.iter().any(|id| self.watches[id].request.prev_kv);
-        let (mut events, mut size, mut current, mut last) =
-            (Vec::new(), 0, from, view.state.revision);
-        view.changes(from, |change| {
-            let may_end =
-                change.revision > current || options.flaws.has(EtcdFlaw::RevisionSplitInCatchUp);
-            if size >= options.watch_step_size && may_end {
-                last = current;
-                return Ok(false);
-            }
-            (current, size) = (change.revision, size + change.encoded_len());
-            if self.index.containing(&change.key).any(|ids| !ids.is_disjoint(&self.unsynced)) {
-                let event = view.event(&change, with_previous)?;
-                size += event.encoded_len() + ITEM_OVERHEAD;
-                events.push(Arc::new(event));
-            }
-            Ok(true)
-        })?;
-        Ok((events, last))
     }
 
     /// Queues events for the synced watches, or for the unsynced ones.

@@ -105,7 +105,7 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     }
 }
 
-/// Adds the size and the revisions of the data to the metrics of the member.
+/// Adds the size, the revisions and the engine of the data to the metrics of the member.
 pub(super) fn register_metrics(host: &EtcdHandle) {
     let weak = Arc::downgrade(host);
     host.monitor.add_metrics(move |out| {
@@ -120,5 +120,7 @@ pub(super) fn register_metrics(host: &EtcdHandle) {
         ] {
             out.gauge(name, help).sample(&[], value);
         }
+        let stats = host.group.get().map(|group| group.member.router().engine().stats());
+        kiva_server_transport::engine_metrics::write(&stats.unwrap_or_default(), out);
     });
 }

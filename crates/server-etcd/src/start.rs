@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -34,7 +35,9 @@ use kiva_server_rpc::runtime::{
 use kiva_server_rpc::start_error::{StartIoError, io_error};
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
+use kiva_server_transport::replicas::{
+    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas,
+};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -212,6 +215,23 @@ impl EtcdHost {
         drop((tasks, end_streams));
         kiva_server_rpc::runtime::blocking(move || replicas.stop(&supervisor)).await;
         Ok(())
+    }
+}
+
+impl EtcdConfig {
+    /// Returns the revision of the backup to restore; 0 without one. A member that has a cluster
+    /// still reports it, for those that have yet to join, but does not depend on the file.
+    pub fn initial_revision(&self, data_dir: &Path) -> Result<i64, EtcdStartError> {
+        let Some(path) = &self.restore_from else { return Ok(0) };
+        let has_cluster = data_dir.join(ETCD_FOLDER).exists();
+        let read = || {
+            let mut file = File::open(path).map_err(io_error("open", path.display()))?;
+            if !has_cluster && !self.skips_hash_check {
+                backup::verify(&mut file)?;
+            }
+            Ok(backup::describe(file)?.revision)
+        };
+        read().or_else(|error| if has_cluster { Ok(0) } else { Err(error) })
     }
 }
 

@@ -7,6 +7,7 @@ pub mod config;
 pub mod inspect;
 pub mod limits;
 pub mod recovery;
+pub mod takeover;
 
 pub use kiva_server_etcd as etcd;
 pub use kiva_server_rpc::{REPORTED_VERSION, clock, monitor, resources, runtime};

@@ -1,6 +1,6 @@
 //! The product's stores in the simulator, under all faults, with all workloads.
 //!
-//! `KIVA_SIM_SEEDS` sets the number of seeds; the default is a hundred.
+//! `KIVA_SIM_SEEDS` sets the number of seeds; the default is fifty, and the full CI tier has more.
 
 use std::process::Command;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const FAULT_TIME_WITH_MERGES: Duration = Duration::from_secs(20);
 
 fn seeds() -> u64 {
     let setting = std::env::var("KIVA_SIM_SEEDS").ok();
-    setting.and_then(|seeds| seeds.parse().ok()).unwrap_or(100)
+    setting.and_then(|seeds| seeds.parse().ok()).unwrap_or(50)
 }
 
 fn all_seeds_pass(kind: WorkloadKind) {
@@ -26,7 +26,8 @@ fn all_seeds_pass(kind: WorkloadKind) {
 }
 
 fn pass(seeds: impl IntoIterator<Item = u64>, kind: WorkloadKind) -> Vec<RunSummary> {
-    let fault_time = if kind == WorkloadKind::Merges { FAULT_TIME_WITH_MERGES } else { FAULT_TIME };
+    let has_merges = matches!(kind, WorkloadKind::Merges | WorkloadKind::RawSnapshots);
+    let fault_time = if has_merges { FAULT_TIME_WITH_MERGES } else { FAULT_TIME };
     let pass = |seed| {
         let trace = EventTrace::default();
         simulate(seed, kind, fault_time, &trace, |_| {}).unwrap_or_else(|failure| {
@@ -109,7 +110,7 @@ fn lists_stay_complete_during_splits() {
 /// Regions are merged constantly, with membership changes and leader transfers.
 #[test]
 fn lists_stay_complete_during_merges() {
-    let runs = pass(0..seeds().div_ceil(10), WorkloadKind::Merges);
+    let runs = pass(0..seeds().div_ceil(5), WorkloadKind::Merges);
     if runs.len() >= 10 {
         let merges = fault_count(&runs, "merges");
         assert!(merges >= runs.len() as u64, "{merges} merges");
@@ -126,6 +127,7 @@ fn the_total_of_a_bank_is_constant() {
         let (committed, splits) =
             (sum_of_verdicts(&runs, "committed"), fault_count(&runs, "splits"));
         assert!(fault_count(&runs, "merges") > 0, "no region was merged");
+        assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
     }
@@ -144,7 +146,7 @@ fn the_total_of_a_large_bank_is_constant() {
 /// A copy that is fed by the change feed equals the bank at each resolved timestamp.
 #[test]
 fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
-    let runs = pass(0..seeds().div_ceil(8), WorkloadKind::Feed);
+    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
     if runs.len() >= 10 {
         for name in ["fed", "parts", "compared"] {
             assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
@@ -155,7 +157,7 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
 
 #[test]
 fn a_raw_snapshot_is_of_one_moment() {
-    let runs = pass(0..seeds().div_ceil(8), WorkloadKind::RawSnapshots);
+    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::RawSnapshots);
     if runs.len() >= 10 {
         assert!(sum_of_verdicts(&runs, "snapshots") > 5 * runs.len() as u64, "too few snapshots");
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
@@ -166,7 +168,7 @@ fn a_raw_snapshot_is_of_one_moment() {
 /// so it must occur: a test that never sees it would not see worse anomalies.
 #[test]
 fn transactions_satisfy_snapshot_isolation() {
-    let runs = pass(0..seeds().div_ceil(3), WorkloadKind::Lists);
+    let runs = pass(0..seeds().div_ceil(2), WorkloadKind::Lists);
     assert!(runs.len() < 20 || sum_of_verdicts(&runs, "skewed") > 0, "no write skew occurred");
 }
 

@@ -31,6 +31,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ),
     ("initial-cluster", "MEMBERS", "", "All members as NAME=URL,… [default: this one alone]"),
     ("initial-cluster-state", "STATE", "new", "`existing` to join after `etcdctl member add`"),
+    ("force-new-cluster", SWITCH, "", "Keep the data, and remove all other members"),
     ("restore-from", "FILE", "", "Snapshot of etcd or Kiva with the data of a new cluster"),
     ("skip-hash-check", SWITCH, "", "Restore a file without a checksum, such as etcd's `db`"),
     ("config-file", "FILE", "", "These settings as YAML; replaces flags and variables"),
@@ -96,9 +97,8 @@ const IGNORED: &str = "\
     peer-skip-client-san-verification";
 
 /// Flags that ask for a behaviour that Kiva lacks, with the alternative.
-const UNSUPPORTED: [(&str, &str); 3] = [
+const UNSUPPORTED: [(&str, &str); 2] = [
     ("discovery", "name the members with --initial-cluster"),
-    ("force-new-cluster", "start a new cluster with --restore-from"),
     ("host-whitelist", "restrict the clients by a firewall"),
 ];
 
@@ -187,6 +187,20 @@ impl EtcdFlags {
         if !value.is_empty() {
             self.0.insert(name.strip_prefix("experimental-").unwrap_or(name).to_owned(), value);
         }
+    }
+
+    /// Makes these names and peer URLs the members of a new cluster; none for this member alone.
+    pub(super) fn set_initial_members(&mut self, members: &[(&str, &str)]) {
+        const OWN_URL: &str = "initial-advertise-peer-urls";
+        let given = self.list("initial-cluster").filter_map(|member| member.split_once('='));
+        let mut urls =
+            members.iter().copied().chain(given.filter(|_| self.text(OWN_URL).is_empty()));
+        let own = urls.find(|member| member.0 == self.text("name")).map(|it| it.1.to_owned());
+        drop(urls);
+        self.set(OWN_URL, own.unwrap_or_default());
+        let members = Vec::from_iter(members.iter().map(|(name, url)| format!("{name}={url}")));
+        self.0.insert("initial-cluster".into(), members.join(","));
+        self.0.remove("initial-cluster-state");
     }
 
     /// Returns the flags that were given and have no effect.

@@ -2,14 +2,14 @@
 //!
 //! A cluster always starts with one member, and the others join it. So every voter was admitted by
 //! a leader, and a member that has lost its disk comes back under a new id. Of several initial
-//! members the one with the first name in order creates the cluster, once all of them have answered
+//! members a [chosen one](super::founder) creates the cluster, once all of them have answered
 //! that they belong to none. If one of them did, this member would be the one that has lost its
 //! disk.
 //!
 //! ```text
 //!   directory with an id ─────────────────────────────▶ continues under that id
 //!   --join, or an initial member has a cluster ───────▶ joins through the leader
-//!   alone, or first by name of the initial members ───▶ creates the cluster
+//!   alone, or the chosen one of the initial members ──▶ creates the cluster
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ use kiva_scheduler::settings::SettingsMismatch;
 use kiva_scheduler::state::{self, ClusterMeta};
 use kiva_scheduler::{JoinRequest, Member, RequestedSettings, SchedulerOpenError};
 
+use super::founder::{InitialStep, next_step};
 use super::port::{Enrolled, MemberCalls};
 
 /// Reasons why a member cannot start or go on.
@@ -71,6 +72,8 @@ pub struct MemberConfig {
     pub settings: RequestedSettings,
     /// Way to start with an empty directory.
     pub bootstrap_mode: BootstrapMode,
+    /// Revision of the data of etcd that it was given for a new cluster; 0 without any.
+    pub initial_revision: i64,
     /// Seeded bugs.
     pub flaws: SchedulerFlaws,
 }
@@ -151,7 +154,7 @@ impl MemberBootstrap {
             BootstrapMode::InitialCluster(others) => {
                 let addresses: Vec<_> = others.values().cloned().collect();
                 self.calls.check_reachable(&self.config.peer_address, &addresses).await;
-                self.wait_for_initial_members(others).await
+                self.wait_for_initial_members(others).await?
             }
         };
         match (addresses, ident) {
@@ -209,20 +212,31 @@ impl MemberBootstrap {
     async fn wait_for_initial_members(
         &self,
         others: BTreeMap<String, String>,
-    ) -> Option<Vec<String>> {
-        let is_first = others.keys().all(|name| self.config.name < *name);
-        let mut last_missing = None;
+    ) -> Result<Option<Vec<String>>, MemberError> {
+        let (revision, mut last_missing) = (self.config.initial_revision, None);
         loop {
+            let mut answers = Vec::from_iter(others.keys().map(|name| (name.as_str(), None)));
             let mut missing = Vec::new();
-            for (name, address) in &others {
+            for (at, (name, address)) in others.iter().enumerate() {
                 match self.calls.introduce(address).await {
-                    Ok(Some(client_address)) => return Some(vec![client_address]),
-                    Ok(None) => {}
+                    Ok(answer) => answers[at].1 = Some(answer),
                     Err(_) => missing.push((name, address)),
                 }
+                match next_step(&self.config.name, revision, &answers) {
+                    InitialStep::Create => return Ok(None),
+                    InitialStep::Join(address) => return Ok(Some(vec![address])),
+                    InitialStep::Wait => {}
+                    InitialStep::Refuse => {
+                        return Err(MemberError::Refused(format!(
+                            "the others run a cluster that was not created from this member's \
+                             data (revision {revision}): to restore it, stop all members first; \
+                             to join them, start on an empty directory, without --restore-from"
+                        )));
+                    }
+                }
             }
-            if missing.is_empty() && is_first {
-                return None;
+            if others.is_empty() {
+                return Ok(None);
             }
             if last_missing.as_ref() != Some(&missing) {
                 let mut waits_for = Vec::new();
@@ -280,6 +294,11 @@ impl MemberBootstrap {
         self.engine.write(&batch)?;
         self.engine.flush()?;
         tracing::info!(cluster = cluster.get(), member = member.get(), "joined the scheduler");
+        if self.config.initial_revision > 0 {
+            tracing::warn!(
+                "this member takes its data from the cluster, not from its own snapshot"
+            );
+        }
         Ok(Bootstrapped { ident, members })
     }
 }

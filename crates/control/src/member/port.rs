@@ -34,11 +34,20 @@ pub struct Enrolled {
     pub members: Vec<Member>,
 }
 
+/// Answer of an initial member.
+#[derive(Clone)]
+pub struct Introduction {
+    /// Its client address, once it has a cluster.
+    pub client_address: Option<String>,
+    /// Its [`initial_revision`](super::MemberConfig::initial_revision), unless it is too old.
+    pub initial_revision: Option<i64>,
+}
+
 /// Connections to the other members. Every call ends in bounded time.
 #[async_trait]
 pub trait MemberCalls: Send + Sync {
-    /// Asks the member at a peer address for its client address; `None` when it has no cluster yet.
-    async fn introduce(&self, address: &str) -> Result<Option<String>, EnrolError>;
+    /// Asks the member at a peer address about itself.
+    async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError>;
 
     /// Asks the leader, through any client address, to add or update a member.
     async fn enrol(

@@ -184,24 +184,39 @@ impl<R: Read + Seek> BoltReader<R> {
         name: &str,
         visit: impl FnMut(Bytes, Bytes) -> BackupResult<()>,
     ) -> BackupResult<()> {
+        self.root_of(name)?.map_or(Ok(()), |root| self.walk(root, usize::MAX, visit))
+    }
+
+    /// Returns the last key of a bucket.
+    pub(super) fn last_key(&mut self, name: &str) -> BackupResult<Option<Bytes>> {
+        let (Some(root), mut last) = (self.root_of(name)?, None) else { return Ok(None) };
+        self.walk(root, 1, |key, _| {
+            last = Some(key);
+            Ok(())
+        })?;
+        Ok(last)
+    }
+
+    fn root_of(&mut self, name: &str) -> BackupResult<Option<Bytes>> {
         let (buckets, mut found) = (self.page(self.root)?, None);
-        self.walk(buckets, |key, value| {
+        self.walk(buckets, usize::MAX, |key, value| {
             if key == name {
                 found = Some(value);
             }
             Ok(())
         })?;
-        let Some(bucket) = found else { return Ok(()) };
-        let root = match number(&bucket, 0, 8)? {
+        let Some(bucket) = found else { return Ok(None) };
+        Ok(Some(match number(&bucket, 0, 8)? {
             0 => bucket.slice(UNIT.min(bucket.len())..),
             id => self.page(id)?,
-        };
-        self.walk(root, visit)
+        }))
     }
 
+    /// Visits the pairs below the last `children` of each branch.
     fn walk(
         &mut self,
         mut page: Bytes,
+        children: usize,
         mut visit: impl FnMut(Bytes, Bytes) -> BackupResult<()>,
     ) -> BackupResult<()> {
         // A tree has each page once, so a cycle exhausts the budget.
@@ -211,7 +226,7 @@ impl<R: Read + Seek> BoltReader<R> {
             let elements = (1..=number(&page, 10, 2)? as usize).map(|position| position * UNIT);
             match number(&page, 8, 2)? as u16 {
                 BRANCH => {
-                    for element in elements.rev() {
+                    for element in elements.rev().take(children) {
                         pending.push(number(&page, element + 8, 8)?);
                     }
                 }

@@ -9,7 +9,7 @@ use kiva_base::KeyRange;
 ///
 /// A range is filed under the prefix that all its keys share. A key is looked up under each of its
 /// prefixes with a length in use, so single keys and prefixes cost a few lookups, however many.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct RangeIndex<T> {
     by_length: BTreeMap<usize, RangesByPrefix<T>>,
 }

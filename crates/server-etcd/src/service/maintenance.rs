@@ -8,7 +8,7 @@ use kiva_base::PeerRole;
 use kiva_etcd::backup::{self, CHECKSUM_SIZE, EtcdBackupError, STORAGE_VERSION};
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL};
 use kiva_etcd::pb::*;
-use kiva_etcd::{EtcdError, REGION};
+use kiva_etcd::{EtcdError, EtcdResult, MvccView, REGION};
 use kiva_raftstore::message::AdminCommand;
 use kiva_server_rpc::runtime::blocking;
 use tokio::time::{sleep, timeout};
@@ -95,7 +95,13 @@ impl maintenance_server::Maintenance for EtcdService {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Served<BoxStream<SnapshotResponse>> {
-        let view = self.as_root(request.metadata()).await?;
+        let view = tokio::select! {
+            biased;
+            view = self.member.serializable_view() => view,
+            view = self.view_without_quorum() => view,
+        };
+        let view = self.authorize(request.metadata(), view, |it| it.check_root_or(|_| false));
+        let view = view.await.map_err(status)?;
         let header = self.header(&view);
         let path = self.group.place.path.clone();
         // A file, because the first pages of a backup are known last.
@@ -152,6 +158,27 @@ impl maintenance_server::Maintenance for EtcdService {
             downgrade_request::DowngradeAction::Cancel => EtcdError::NO_DOWNGRADE,
             _ => EtcdError::INVALID_DOWNGRADE,
         }))
+    }
+}
+
+impl EtcdService {
+    /// Waits until elections have failed and the log is replayed, and returns the local data.
+    async fn view_without_quorum(&self) -> EtcdResult<MvccView> {
+        loop {
+            let is_leaderless = self.host.phase.borrow().is_leaderless;
+            if is_leaderless
+                && let Some(peer) = self.member.router().inspect(REGION).await
+                && peer.record.is_some()
+                && !(peer.is_installing || peer.is_destroying)
+                && peer.state.applied.index >= peer.raft.hard_state.commit
+            {
+                let unconfirmed_entries =
+                    peer.raft.last.0.saturating_sub(peer.state.applied.index.0);
+                tracing::warn!(unconfirmed_entries, "a snapshot without a quorum may lack writes");
+                return self.member.local_view();
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 }
 

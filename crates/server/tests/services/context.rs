@@ -9,12 +9,12 @@ use kiva_proto::metapb::Region;
 use kiva_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, ScanRegionsRequest};
 
 use crate::cluster::Cluster;
-use crate::requests;
+use crate::requests::{self, TTL_MS};
 
 /// Prewrite of a single put.
 fn prewrite(context: &Context, key: &str, value: &str, start_version: u64) -> PrewriteRequest {
     let mutations = vec![requests::put(key.to_owned(), value.to_owned())];
-    requests::prewrite(context, mutations, start_version, 60_000)
+    requests::prewrite(context, mutations, start_version, TTL_MS)
 }
 
 /// Covers 4B-region-error: for each method the refusal is in its own field, all other fields are
@@ -189,7 +189,7 @@ async fn a_prewrite_is_checked_and_committed_as_it_says() {
     assert!(answer.errors[0].conflict.is_some(), "{answer:?}");
 
     let lock =
-        requests::lock(&context, vec![requests::mutation(Op::PessimisticLock, "own")], 30, 60_000);
+        requests::lock(&context, vec![requests::mutation(Op::PessimisticLock, "own")], 30, TTL_MS);
     let answer = store.clone().kv_pessimistic_lock(lock).await.expect("an answer").into_inner();
     assert_eq!(answer, PessimisticLockResponse::default());
     let another = |request: &mut PrewriteRequest| {
@@ -217,7 +217,7 @@ async fn a_key_is_locked_as_the_request_says() {
         let mutation = requests::mutation(Op::PessimisticLock, key.to_owned());
         let mut request = PessimisticLockRequest {
             wait_timeout: -1,
-            ..requests::lock(&context, vec![mutation], start, 60_000)
+            ..requests::lock(&context, vec![mutation], start, TTL_MS)
         };
         change(&mut request);
         store.kv_pessimistic_lock(request).await.expect("an answer").into_inner()

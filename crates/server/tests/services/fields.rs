@@ -16,12 +16,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, get, put};
-use crate::requests;
+use crate::requests::{self, TTL_MS};
 
 /// Prewrites a value to each key; the first key is the primary.
 async fn prewrite(store: &TikvClient<Channel>, context: &Context, keys: &[&str], start: u64) {
     let mutation = |key: &&str| requests::put(key.to_string(), format!("{key}{start}"));
-    let request = requests::prewrite(context, keys.iter().map(mutation).collect(), start, 3_000);
+    let request = requests::prewrite(context, keys.iter().map(mutation).collect(), start, TTL_MS);
     let response = store.clone().kv_prewrite(request).await.unwrap().into_inner();
     assert_eq!(response, PrewriteResponse::default());
 }

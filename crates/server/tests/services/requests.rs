@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use kiva_proto::kvrpcpb::*;
 
+/// TTL of locks that must stay. Their timestamps are of 1970, and a store resolves expired locks.
+pub(crate) const TTL_MS: u64 = 1 << 50;
+
 pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Mutation {
     Mutation { key: key.into(), value: value.into(), ..Default::default() }
 }

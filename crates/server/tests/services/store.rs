@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use crate::cluster::{Cluster, get, put};
-use crate::requests;
+use crate::requests::{self, TTL_MS};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_are_in_the_fields_that_clients_check() {
@@ -98,7 +98,7 @@ async fn an_invalid_mutation_is_refused_with_a_text() {
     let mut store = cluster.store_client().await;
     let context = cluster.context().await;
     let prewrite = |change: fn(&mut PrewriteRequest)| {
-        let mut request = requests::prewrite(&context, vec![requests::put("k", "v")], 10, 3_000);
+        let mut request = requests::prewrite(&context, vec![requests::put("k", "v")], 10, TTL_MS);
         change(&mut request);
         request
     };
@@ -132,7 +132,7 @@ async fn pessimistic_lock_responses_match_the_request() {
             primary_lock: "a".into(),
             start_version: txn,
             for_update_ts: txn,
-            lock_ttl: 3_000,
+            lock_ttl: TTL_MS,
             ..Default::default()
         };
         change(&mut request);
@@ -188,7 +188,7 @@ async fn several_transactions_share_the_lock_of_a_key() {
         let request = PessimisticLockRequest {
             primary_lock: format!("own {txn}").into(),
             wait_timeout: -1,
-            ..requests::lock(&context, vec![mutation(op)], txn, 3_000)
+            ..requests::lock(&context, vec![mutation(op)], txn, TTL_MS)
         };
         store.kv_pessimistic_lock(request).await.unwrap().into_inner().errors
     };
@@ -200,7 +200,7 @@ async fn several_transactions_share_the_lock_of_a_key() {
         primary_lock: "own 10".into(),
         for_update_ts: 10,
         pessimistic_actions: vec![1],
-        ..requests::prewrite(&context, vec![mutation(Op::SharedLock)], 10, 3_000)
+        ..requests::prewrite(&context, vec![mutation(Op::SharedLock)], 10, TTL_MS)
     };
     let prewritten = store.kv_prewrite(request).await.unwrap().into_inner();
     assert_eq!(prewritten, PrewriteResponse::default());
@@ -224,7 +224,7 @@ async fn every_version_of_a_key_can_be_inspected() {
     let context = cluster.context().await;
     for (value, start_version) in [("1".repeat(300), 10), ("2".into(), 20), ("3".into(), 30)] {
         let mutation = requests::put("k", value);
-        let request = requests::prewrite(&context, vec![mutation], start_version, 3_000);
+        let request = requests::prewrite(&context, vec![mutation], start_version, TTL_MS);
         assert_eq!(store.kv_prewrite(request).await.unwrap().into_inner().errors, []);
         if start_version < 30 {
             let request = requests::commit(&context, &["k"], start_version, start_version + 5);
@@ -270,7 +270,7 @@ async fn a_large_transaction_is_flushed_while_it_runs() {
         primary_key: "a".into(),
         start_ts: 10,
         generation,
-        lock_ttl: 20_000,
+        lock_ttl: TTL_MS,
         ..Default::default()
     };
     let refused = store.kv_flush(flush(0, &[("a", "1")])).await.unwrap().into_inner();
@@ -503,10 +503,11 @@ async fn a_client_that_reads_no_responses_blocks_no_other() {
 
     let answers = batch.answers(101).await;
     assert!(matches!(&answers[&0], Some(Reply::RawGet(got)) if got.value.len() == large.len()));
-    // The stream accepts requests again.
+    // The stream accepts requests again. Some of its puts may have begun after that of the others.
+    others.raw_put(put(&context, "k", "last")).await.unwrap();
     batch.send([(101, Some(Command::RawGet(get(&context, "k"))))]).await;
     let answers = batch.answers(1).await;
-    assert!(matches!(&answers[&101], Some(Reply::RawGet(got)) if got.value == "mine"));
+    assert!(matches!(&answers[&101], Some(Reply::RawGet(got)) if got.value == "last"));
 }
 
 /// A command that is too large is refused alone, and earlier ones are still answered.
@@ -562,7 +563,7 @@ async fn a_lock_wait_blocks_no_other_command() {
     let context = cluster.context().await;
     let lock = |txn| {
         let mutations = vec![requests::mutation(Op::PessimisticLock, "k")];
-        Some(Command::PessimisticLock(requests::lock(&context, mutations, txn, 60_000)))
+        Some(Command::PessimisticLock(requests::lock(&context, mutations, txn, TTL_MS)))
     };
     let read = |key| Some(Command::RawGet(get(&context, key)));
     let mut batch = BatchClient::open(&cluster).await;
@@ -673,7 +674,7 @@ async fn a_stale_read_is_served_up_to_the_resolved_timestamp() {
     let cluster = Cluster::start("1");
     let mut store = cluster.store_client().await;
     let context = cluster.context().await;
-    let prewrite = requests::prewrite(&context, vec![requests::put("k", "v")], 10, 3_000);
+    let prewrite = requests::prewrite(&context, vec![requests::put("k", "v")], 10, TTL_MS);
     let response = store.kv_prewrite(prewrite).await.unwrap().into_inner();
     assert_eq!(response.errors, []);
     let commit = requests::commit(&context, &["k"], 10, 20);

@@ -499,8 +499,12 @@ impl SimCluster {
         let has_ticked = local >= process.store.next_tick();
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
+        let is_throttled = has_ticked && process.is_throttled();
         if let delayed @ 1.. = std::mem::take(&mut process.delayed_count) {
             self.count("delayed requests", delayed);
+        }
+        if is_throttled {
+            self.count("throttled ticks", 1);
         }
         match output {
             Ok(output) => {

@@ -147,6 +147,16 @@ impl Etcd {
         maintenance_client::MaintenanceClient::new(self.channel.clone())
     }
 
+    pub(super) async fn snapshot(&self) -> Vec<u8> {
+        let request = self.request(SnapshotRequest {});
+        let mut blobs = self.maintenance().snapshot(request).await.unwrap().into_inner();
+        let mut bytes = Vec::new();
+        while let Some(part) = blobs.message().await.unwrap() {
+            bytes.extend(part.blob);
+        }
+        bytes
+    }
+
     pub(super) fn cluster(&self) -> cluster_client::ClusterClient<Channel> {
         cluster_client::ClusterClient::new(self.channel.clone())
     }

@@ -19,12 +19,7 @@ async fn a_snapshot_restores_history_leases_and_users() {
     etcd.compact(4).await;
     etcd.fill(PutRequest { lease, ..pair("k", "new") }, 120, 60).await;
     let [root, _] = auth::enable(&etcd).await;
-    let mut blobs =
-        root.maintenance().snapshot(root.request(SnapshotRequest {})).await.unwrap().into_inner();
-    let mut bytes = Vec::new();
-    while let Some(part) = blobs.message().await.unwrap() {
-        bytes.extend(part.blob);
-    }
+    let mut bytes = root.snapshot().await;
     let file = members.directory.path().join("snapshot.db");
     fs::write(&file, &bytes).unwrap();
 

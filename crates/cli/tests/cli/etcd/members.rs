@@ -101,6 +101,11 @@ impl Members {
         });
     }
 
+    /// Returns the command line of a member, for its next start.
+    pub(super) fn command(&mut self, at: usize) -> &mut String {
+        &mut self.commands[at]
+    }
+
     /// Starts one member that is down.
     pub(super) fn start_one(&mut self, at: usize) {
         let words: Vec<_> = self.commands[at].split_whitespace().collect();

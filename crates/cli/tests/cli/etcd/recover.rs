@@ -1,4 +1,6 @@
-//! Recovery of the last member, with both of its groups.
+//! Recovery from the last member, and from snapshots. `compat/etcd` does it with etcd's tools.
+
+use std::fs;
 
 use super::client::{eventually, key};
 use super::members::Members;
@@ -40,4 +42,42 @@ async fn the_last_member_of_kiva_etcd_continues_alone() {
 #[tokio::test]
 async fn the_last_member_of_the_scheduler_continues_alone() {
     the_last_member_continues_alone(Members::schedulers(3)).await;
+}
+
+#[tokio::test]
+async fn the_newest_data_of_any_member_starts_the_cluster_and_none_is_ignored() {
+    let mut members = Members::start(3, "");
+    let (etcd, root) = (members.client(0).await, members.directory.path().to_owned());
+    let place = |at: usize, snapshot: &[u8]| {
+        fs::create_dir_all(root.join(format!("{at}/member/snap"))).unwrap();
+        fs::write(root.join(format!("{at}/member/snap/db")), snapshot).unwrap();
+    };
+    let wipe = |at: usize| fs::remove_dir_all(root.join(at.to_string())).unwrap();
+    etcd.insist("older").await;
+    let older = etcd.snapshot().await;
+    etcd.insist("newer").await;
+    let newer = etcd.snapshot().await;
+
+    members.kill(2);
+    let command = members.command(2).clone();
+    let refusal = || kiva(&Vec::from_iter(command.split_whitespace())).stderr;
+    place(2, &newer);
+    assert!(refusal().contains("`member` has changed"));
+    wipe(2);
+    place(2, &newer);
+    assert!(refusal().contains("stop all members first"));
+
+    (0..2).for_each(|at| members.kill(at));
+    (0..2).for_each(wipe);
+    place(1, &older);
+    members.restart();
+    members.client(2).await.insist("newest").await;
+    eventually(async || members.client(2).await.try_range(key("newest")).await.ok()).await;
+
+    (0..3).for_each(|at| members.kill(at));
+    members.command(2).push_str(" --force-new-cluster");
+    members.start_one(2);
+    for name in ["older", "newer", "newest"] {
+        assert_eq!(members.client(2).await.range(key(name)).await.count, 1, "{name}");
+    }
 }

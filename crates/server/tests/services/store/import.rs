@@ -28,7 +28,7 @@ async fn upload(
         ..Default::default()
     };
     let batches = numbers.chunks(500).map(|numbers| {
-        let pair = |&number| Pair { key: key(number), value: "v".into(), op: 0 };
+        let pair = |&number| Pair { key: key(number), value: "v".repeat(200).into(), op: 0 };
         let pairs = numbers.iter().map(pair).collect();
         Chunk::Batch(WriteBatch { commit_ts, pairs }.encode_to_vec().into())
     });
@@ -49,7 +49,14 @@ async fn ingest(cluster: &Cluster, context: &Context, ssts: Vec<SstMeta>) -> Opt
 /// Counts the keys of the region, from `start` on.
 async fn count(cluster: &Cluster, context: &Context, start: usize) -> usize {
     let (context, start_key) = (Some(context.clone()), key(start));
-    let scan = ScanRequest { context, start_key, limit: 99_999, version: 20, ..Default::default() };
+    let scan = ScanRequest {
+        context,
+        start_key,
+        limit: 99_999,
+        version: 20,
+        key_only: true,
+        ..Default::default()
+    };
     let response = cluster.store_client().await.kv_scan(scan).await.expect("a response");
     response.into_inner().pairs.len()
 }

@@ -16,7 +16,8 @@ use tonic::{Code, Status};
 
 use crate::cluster::{Cluster, get, put};
 
-const TTL_MS: u64 = 100;
+/// Centuries, because the timestamps are of 1970, and the store resolves expired locks itself.
+const TTL_MS: u64 = 1 << 44;
 
 /// Timestamp at a millisecond.
 fn at(ms: u64) -> u64 {
@@ -79,13 +80,13 @@ impl TinyClient {
         &mut self,
         start: u64,
         primary: &str,
-        now: u64,
+        current_ts: u64,
     ) -> Result<CheckTxnStatusResponse, Status> {
         let request = CheckTxnStatusRequest {
             context: self.context.clone(),
             primary_key: primary.to_owned().into(),
             lock_ts: at(start),
-            current_ts: at(now),
+            current_ts,
         };
         Ok(self.store.kv_check_txn_status(request).await?.into_inner())
     }
@@ -132,17 +133,18 @@ async fn a_status_check_rolls_back_expired_and_missing_locks() {
 
     client.prewrite(10, &[(0, "a")]).await;
     let alive = CheckTxnStatusResponse { lock_ttl: TTL_MS, ..Default::default() };
-    assert_eq!(client.status(10, "a", 50).await.unwrap(), alive);
+    assert_eq!(client.status(10, "a", at(50)).await.unwrap(), alive);
     // The check has not pushed the transaction above its own timestamp.
     assert_eq!(client.commit(10, &["a"]).await, None);
     let committed = CheckTxnStatusResponse { commit_version: at(11), ..Default::default() };
-    assert_eq!(client.status(10, "a", 500).await.unwrap(), committed);
+    assert_eq!(client.status(10, "a", at(500)).await.unwrap(), committed);
 
     client.prewrite(20, &[(0, "b")]).await;
-    assert_eq!(client.status(20, "b", 500).await.unwrap(), rolled_back(Action::TtlExpireRollback));
+    let expired = client.status(20, "b", u64::MAX).await.unwrap();
+    assert_eq!(expired, rolled_back(Action::TtlExpireRollback));
     assert!(!client.commit(20, &["b"]).await.unwrap().retryable.is_empty());
 
-    let missing = client.status(30, "c", 31).await.unwrap();
+    let missing = client.status(30, "c", at(31)).await.unwrap();
     assert_eq!(missing, rolled_back(Action::LockNotExistRollback));
     assert!(client.prewrite(30, &[(0, "c")]).await[0].conflict.is_some());
 }
@@ -152,12 +154,12 @@ async fn a_status_check_rolls_back_expired_and_missing_locks() {
 async fn a_failed_status_check_never_has_an_empty_response() {
     let cluster = Cluster::start("1");
     let mut client = TinyClient::connect(&cluster).await;
-    let refused = client.status(10, &"k".repeat(9_000), 20).await.unwrap_err();
+    let refused = client.status(10, &"k".repeat(9_000), at(20)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("8192"), "{refused}");
 
     client.context.as_mut().unwrap().region_id += 1;
-    let error = client.status(10, "k", 20).await.unwrap().region_error.unwrap();
+    let error = client.status(10, "k", at(20)).await.unwrap().region_error.unwrap();
     assert!(error.region_not_found.is_some(), "{error:?}");
 }
 

@@ -27,6 +27,8 @@ pub struct SimConfig {
     pub chunk_size: usize,
     /// Applies entries in a step separate from the store loop.
     pub applies_separately: bool,
+    /// Engines report write pressure for some seconds after each start.
+    pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
     pub pauses_stop_clocks: bool,
     /// Clients use transactions.
@@ -89,6 +91,16 @@ impl SimConfig {
         options.apply_ring_slots = [1, 2, 5, 40][rng.index(4)];
         options.log_gc_ticks = 1 + rng.number(0..40);
         options.log_entries_max = [10, 100, 100, 128_000][rng.index(4)];
+        if rng.stream("ingestions").happens(Probability::percent(15)) {
+            // Every sixteenth write, more or less.
+            options.is_bulk_write = |command| command.iter().fold(0, |sum, it| sum ^ it) % 16 == 0;
+        }
+        let mut limits = rng.stream("flow control");
+        let is_overloaded = limits.happens(Probability::percent(25));
+        if is_overloaded {
+            options.entry_memory_max = [300, 3_000][limits.index(2)];
+            options.log_bytes_max = [4_000, 100_000][limits.index(2)];
+        }
         Self {
             stores: if rng.happens(Probability::percent(30)) { 5 } else { 3 },
             split_keys: Vec::new(),
@@ -96,6 +108,7 @@ impl SimConfig {
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
+            is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,
             hosts_scheduler: false,

@@ -60,6 +60,11 @@ pub(super) const PEER_DELETED: &str = "deleted the data of a peer";
 /// Delay of a request while its thread is descheduled.
 const REQUEST_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(2);
 
+/// Time after its start in which an overloaded engine is behind.
+const PRESSURE_PERIOD: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(5);
+/// Lowest limit of flow control: a few of the simulated writes per second.
+const WRITE_RATE_MIN: u64 = 500;
+
 /// State that a crash destroys.
 pub(super) struct StoreProcess {
     pub(super) store: StoreLoop,
@@ -77,6 +82,8 @@ pub(super) struct StoreProcess {
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
     engine: MemoryEngine,
+    /// Local time in which the engine reports write pressure.
+    pressure_period: Option<std::ops::Range<Moment>>,
     /// Applies entries in a separate step, like stores with many cores.
     pub(super) applies_separately: bool,
     /// Messages for the next iteration, handled before those of the mailbox.
@@ -148,6 +155,7 @@ pub(super) struct ProcessOptions {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) lost_peers: LostPeers,
     pub(super) etcd: Option<kiva_etcd::Options>,
+    pub(super) is_overloaded: bool,
     pub(super) recent_commits_size_max: usize,
     pub(super) applies_separately: bool,
     pub(super) request_delays: Probability,
@@ -170,7 +178,14 @@ impl StoreProcess {
         let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
         let etcd = process_options.etcd.map(open_member);
         let recent_commits_size_max = process_options.recent_commits_size_max;
-        let options = kiva_kv::Options { recent_commits_size_max, ..kiva_kv::Options::new(seed) };
+        let pressure_period = process_options
+            .is_overloaded
+            .then(|| clock.now() + PRESSURE_PERIOD.start..clock.now() + PRESSURE_PERIOD.end);
+        let options = kiva_kv::Options {
+            recent_commits_size_max,
+            write_rate_min: WRITE_RATE_MIN,
+            ..kiva_kv::Options::new(seed)
+        };
         let executor = Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options);
         let observer: Arc<dyn RegionObserver> = match &etcd {
             Some(etcd) => etcd.member.observer(),
@@ -192,6 +207,7 @@ impl StoreProcess {
             log,
             snapshot_dir,
             engine,
+            pressure_period,
             applies_separately: process_options.applies_separately,
             messages: VecDeque::new(),
             delayed_requests: Vec::new(),
@@ -214,6 +230,12 @@ impl StoreProcess {
     /// Returns true when the store loop has work at this time of its own clock.
     pub(super) fn can_iterate(&self, local: Moment) -> bool {
         local >= self.store.next_tick() || !self.messages.is_empty() || !self.mailbox.is_empty()
+    }
+
+    /// Returns true while flow control limits writes, once it has delayed one.
+    pub(super) fn is_throttled(&self) -> bool {
+        let stats = self.pressure_period.as_ref().map(|_| self.executor.stats());
+        stats.is_some_and(|stats| stats.write_limit.is_some() && !stats.write_delay.is_zero())
     }
 
     pub(super) fn can_write(&self) -> bool {
@@ -284,6 +306,9 @@ impl StoreProcess {
         if !self.request_delays.is_never() || !self.delayed_requests.is_empty() {
             messages = self.delay_requests(messages, now);
         }
+        if let Some(period) = &self.pressure_period {
+            self.engine.set_write_pressure(if period.contains(&local) { 1.0 } else { 0.0 });
+        }
         self.store.begin(local);
         for message in messages {
             self.store.handle(message, local);
@@ -330,6 +355,7 @@ impl StoreProcess {
         for task in tasks {
             self.events.push(match task {
                 BackgroundTask::InstallSnapshot { .. } => "starts installing a snapshot",
+                BackgroundTask::Ingest { .. } => "starts ingesting a write",
                 BackgroundTask::FlushSplit(_) => "starts creating peers",
                 BackgroundTask::DestroyPeer { .. } => "starts deleting the data of a peer",
                 BackgroundTask::Rebuild { .. } => "starts rebuilding a replica",
@@ -435,12 +461,16 @@ impl StoreProcess {
     ) -> Result<(), ProcessError> {
         let task = self.next_task().and_then(|at| self.tasks.remove(at));
         let Some((.., task)) = task else { return Ok(()) };
+        if let BackgroundTask::Ingest { region, entry, .. } = &task {
+            check.on_commit(self.router.store(), *region, &entry.clone().into());
+        }
         let done = task.run(&self.engine).map_err(|error| error.to_string())?;
         if let ApplyResult::PeerDestroyed { .. } = done {
             check.on_cleared(self.router.store(), &self.engine);
         }
         self.events.push(match done {
             ApplyResult::SnapshotInstalled { .. } => "installed a snapshot",
+            ApplyResult::Ingested { .. } => "ingested a write",
             ApplyResult::PeerDestroyed { .. } => PEER_DELETED,
             ApplyResult::SplitFlushed(_) => "created peers",
             ApplyResult::Notify(..) | ApplyResult::MergeStepDone { .. } => {

@@ -139,6 +139,7 @@ impl SimCluster {
             clock: clock.clone(),
             lost_peers,
             etcd: config.etcd.clone(),
+            is_overloaded: config.is_overloaded,
             recent_commits_size_max: config.recent_commits_size_max,
             applies_separately: config.applies_separately,
             request_delays: config.request_delays,

@@ -12,8 +12,8 @@ use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, ClusterVersion};
 use kiva_control::member::{
-    EnrolError, Enrolled, FileSettings, MemberAgent, MemberBootstrap, MemberCalls, MemberConfig,
-    MemberGroups,
+    EnrolError, Enrolled, FileSettings, Introduction, MemberAgent, MemberBootstrap, MemberCalls,
+    MemberConfig, MemberGroups,
 };
 use kiva_engine::{Engine, WriteBatch};
 use kiva_etcd::EtcdMember;
@@ -66,6 +66,7 @@ impl MemberCluster {
             client_address: host.to_string(),
             settings: Default::default(),
             bootstrap_mode,
+            initial_revision: 0,
             flaws,
         };
         let new = ClusterId::new(group.rng.number(1..u64::MAX)).expect("not zero");
@@ -215,11 +216,12 @@ impl MemberNetwork {
 
 #[async_trait]
 impl MemberCalls for MemberNetwork {
-    async fn introduce(&self, address: &str) -> Result<Option<String>, EnrolError> {
+    async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError> {
         let host = host_at(address).expect("initial members have addresses");
         let answer =
             self.call(host, move |it| ready(Some(it.cluster.get().map(|_| host.to_string()))));
-        answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))
+        let client_address = answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))?;
+        Ok(Introduction { client_address, initial_revision: Some(0) })
     }
 
     async fn enrol(
