@@ -140,6 +140,23 @@ groups:
           summary: "{{ $labels.instance }} has nearly as many files open as it may."
           action: "Raise its limit of open files."
 
+  - name: kiva.backups
+    rules:
+      - alert: KivaBackupOld
+        expr: kiva_backup_age_seconds > 36 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is {{ $value | humanizeDuration }} old."
+          action: "Find out why `kiva ctl backup create` fails or does not run."
+
+      - alert: KivaBackupLogStalled
+        expr: kiva_backup_logs_stalled > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A log backup makes no progress."
+          action: "`kiva ctl status` names it. Start it again, or end it with `backup release`."
+
   - name: kiva.certificates
     rules:
       - alert: KivaCertificateExpiring

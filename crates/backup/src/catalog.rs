@@ -30,6 +30,8 @@ pub struct BackupCatalog {
     /// Intervals of the log segments by series, in the order of their beginnings.
     pub(crate) segments: BTreeMap<String, Vec<CommitWindow>>,
     location: String,
+    /// Chosen series.
+    series: Option<String>,
 }
 
 /// Interval in which every moment can be restored.
@@ -56,7 +58,11 @@ pub(crate) struct RestorePoint {
 impl BackupLocation {
     /// Lists the location, and reads the summaries of its backups. Needs no key.
     pub async fn catalog(&self) -> Result<BackupCatalog, BackupError> {
-        let mut catalog = BackupCatalog { location: self.to_string(), ..Default::default() };
+        let mut catalog = BackupCatalog {
+            location: self.to_string(),
+            series: self.series.clone(),
+            ..Default::default()
+        };
         let mut folders = self.list("").await?.folders;
         folders.sort();
         let names = folders.iter().filter(|name| name_ms(name).is_some());
@@ -110,6 +116,12 @@ impl BackupLocation {
     }
 }
 
+fn describe_series(latest: &BackupSummary) -> String {
+    let (series, cluster) = (latest.series.escape_debug(), latest.cluster_id);
+    let part = if latest.is_partial { "some keys of " } else { "" };
+    format!("series {series} has {part}cluster {cluster} up to {}", latest.name())
+}
+
 /// Parses the last part of the name of a segment.
 fn parse_window(name: &str) -> Option<CommitWindow> {
     let (after, until) = name.split_once('-')?;
@@ -120,7 +132,7 @@ fn parse_window(name: &str) -> Option<CommitWindow> {
 impl BackupCatalog {
     /// Returns the backup of this name, or else the latest one.
     pub fn find(&self, name: Option<&str>) -> Result<&BackupSummary, BackupError> {
-        let Some(name) = name else { return self.latest_until(Timestamp::MAX) };
+        let Some(name) = name else { return self.latest_until(Timestamp::MAX, None) };
         let found = self.backups.iter().find(|backup| backup.name() == name);
         found.ok_or_else(|| match self.damaged.get(name) {
             Some(error) => error.clone(),
@@ -129,17 +141,36 @@ impl BackupCatalog {
     }
 
     /// Returns the last backup up to `at`. An older one never stands in for a damaged one.
-    fn latest_until(&self, at: Timestamp) -> Result<&BackupSummary, BackupError> {
-        let found = self.backups.iter().rfind(|backup| backup.timestamp <= at.0);
+    ///
+    /// Fails if another series with the same key could be meant: one of `cluster`, if given.
+    pub(crate) fn latest_until(
+        &self,
+        at: Timestamp,
+        cluster: Option<u64>,
+    ) -> Result<&BackupSummary, BackupError> {
+        let is_chosen =
+            |it: &&BackupSummary| self.series.as_ref().is_none_or(|only| *only == it.series);
+        let chosen = || self.backups.iter().filter(is_chosen);
+        let found = chosen().rfind(|backup| backup.timestamp <= at.0);
+        let candidates = chosen().filter(|it| {
+            found.is_some_and(|found| found.key_id == it.key_id && it.timestamp <= at.0)
+                && cluster.is_none_or(|id| id == it.cluster_id)
+        });
+        let latest = BTreeMap::from_iter(candidates.map(|backup| (&backup.series, backup)));
+        if latest.len() > 1 {
+            let described = Vec::from_iter(latest.into_values().map(describe_series));
+            return Err(BackupError::SeveralSeries(described.join("; ")));
+        }
         let found_ms = found.map_or(0, |backup| Timestamp(backup.timestamp).physical_ms());
         let is_later =
             |name| name_ms(name).is_some_and(|ms| found_ms < ms && ms <= at.physical_ms());
         if let Some((_, error)) = self.damaged.iter().rfind(|(name, _)| is_later(name)) {
             return Err(error.clone());
         }
-        found.ok_or_else(|| match self.backups.first() {
-            Some(oldest) => BackupError::TooEarly { at, backup: oldest.name() },
-            None => BackupError::NoBackup(self.location.clone()),
+        found.ok_or_else(|| match (chosen().next(), &self.series) {
+            (Some(oldest), _) => BackupError::TooEarly { at, backup: oldest.name() },
+            (None, Some(series)) => BackupError::NoBackup(format!("series {series}")),
+            (None, None) => BackupError::NoBackup(self.location.clone()),
         })
     }
 
@@ -182,7 +213,7 @@ impl BackupCatalog {
         at: Option<Timestamp>,
     ) -> Result<RestorePoint, BackupError> {
         let last = match (name, at) {
-            (None, Some(at)) => self.latest_until(at)?,
+            (None, Some(at)) => self.latest_until(at, None)?,
             _ => self.find(name)?,
         };
         let (backup, start) = (last.name(), Timestamp(last.timestamp));

@@ -7,12 +7,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
 use kiva_client::RawSnapshot;
 use kiva_client::feed::KeyVersion;
+use kiva_client::rpc::RegionOrder;
 
+use crate::checkpoint::CopiedFiles;
 use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
 use crate::job::{Attempts, BackupJob};
 use crate::limits::SNAPSHOT_RENEW_INTERVAL;
-use crate::manifest::{BackupKind, BackupManifest, BackupSummary, DataSetFiles, FORMAT};
+use crate::manifest::{BackupKind, BackupManifest, BackupSummary, FORMAT};
 use crate::read::{PairReader, ScanTask};
 use crate::record::{BackupRecord, CommitWindow, VersionInterval, pair_hash};
 use crate::runtime;
@@ -28,6 +30,8 @@ pub(crate) struct CopyOrder<'a> {
     pub(crate) unchanged_until: Timestamp,
     /// Source of the raw keys, which the copy releases; `None` to read them as they are.
     pub(crate) raw: Option<RawSnapshot>,
+    /// Checkpoint to resume from.
+    pub(crate) checkpoint: Option<BackupManifest>,
 }
 
 impl BackupJob<'_> {
@@ -49,14 +53,24 @@ impl BackupJob<'_> {
         // Changes are few: a file for each region would be tiny.
         let parts_max =
             |set: &DataSet| if has_changes(set) { self.concurrency } else { usize::MAX };
-        let tasks = self.scan_tasks(&sets, parts_max).await?;
-        let mut summary = self.empty_summary(order);
-        let folder = summary.name();
-        self.progress.begin("copying", tasks.len() as u64);
+        let start = order.checkpoint.clone().unwrap_or_else(|| {
+            let (summary, scope) = (self.empty_summary(order), order.scope.clone());
+            BackupManifest { summary, scope, keyspaces, data: Vec::new() }
+        });
+        let folder = start.summary.name();
+        let is_raw_done = order.raw.is_none() && start.summary.raw_timestamp.is_some();
+        self.progress.begin_transfer("copying", self.bytes_left(&start).await);
+        let (copied, mut tasks) = (CopiedFiles::new(start, &sets), Vec::new());
+        for ScanTask { set, client, range } in self.scan_tasks(&sets, parts_max).await? {
+            if sets[set].kind == DataKind::Txn || !is_raw_done {
+                let task = |range| ScanTask { set, client: client.clone(), range };
+                tasks.extend(copied.missing(set, &range).into_iter().map(task));
+            }
+        }
         let copy_task = async |task: &ScanTask| {
             let (set, mut writer) = (&sets[task.set], DataFileWriter::new(self.location, &folder));
             if has_changes(set) {
-                self.copy_changes(task, order, &mut writer).await?;
+                self.copy_changes(task, order, &mut writer, &copied).await?;
             } else {
                 let mut reader = match (&set.kind, &order.raw) {
                     (DataKind::Raw(cf), Some(raw)) => PairReader::of_snapshot(self, task, cf, raw),
@@ -64,32 +78,41 @@ impl BackupJob<'_> {
                 };
                 while let Some(page) = reader.next().await? {
                     writer.add(&page).await?;
+                    copied.add(self, task.set, writer.take_files()).await?;
                 }
             }
-            let files = writer.finish().await?;
-            self.progress.advance(1, 0);
-            Ok::<_, BackupError>((task.set, files))
+            copied.add(self, task.set, writer.finish().await?).await
         };
         let copy_tasks = |is_raw: bool| {
             let sets = &sets;
             let chosen =
                 tasks.iter().filter(move |it| is_raw != (sets[it.set].kind == DataKind::Txn));
-            stream::iter(chosen).map(&copy_task).buffer_unordered(self.concurrency).try_collect()
+            stream::iter(chosen)
+                .map(&copy_task)
+                .buffer_unordered(self.concurrency)
+                .try_collect::<()>()
         };
-        // Raw keys come first, because their snapshot takes space and does not survive a restart.
-        let mut copied: Vec<_> = with_snapshot(order.raw.as_ref(), copy_tasks(true)).await?;
-        copied.extend(copy_tasks(false).await?);
-        copied.sort_by_key(|(_, files)| files.first().map(|file| file.range.start().clone()));
-        let mut data: Vec<_> =
-            sets.into_iter().map(|set| DataSetFiles { set, files: Vec::new() }).collect();
-        for (set, files) in copied {
-            summary.records += files.iter().map(|file| file.records).sum::<u64>();
-            summary.size += files.iter().map(|file| file.size).sum::<u64>();
-            data[set].files.extend(files);
+        if order.raw.is_none() {
+            copied.begin_checkpoints();
         }
-        data.retain(|data| !data.files.is_empty());
-        summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
-        Ok(BackupManifest { summary, scope: order.scope.clone(), keyspaces, data })
+        // Raw keys come first, because their snapshot takes space and does not survive a restart.
+        with_snapshot(order.raw.as_ref(), copy_tasks(true)).await?;
+        copied.begin_checkpoints();
+        copy_tasks(false).await?;
+        Ok(copied.manifest())
+    }
+
+    /// Estimates the bytes to copy from the sizes of the regions, if all their keys are copied.
+    async fn bytes_left(&self, start: &BackupManifest) -> Option<u64> {
+        if start.summary.kind != BackupKind::Full || start.summary.is_partial {
+            return None;
+        }
+        let scheduler = self.client().scheduler();
+        let regions = scheduler.list_regions(RegionOrder::Key, None, usize::MAX).await.ok()?;
+        // The list ends early in a very large cluster.
+        regions.last().filter(|last| last.info.region.range.end().is_empty())?;
+        let copied = start.data.iter().flat_map(|data| &data.files).map(|file| file.plain_size);
+        regions.iter().map(|region| region.size_bytes).sum::<u64>().checked_sub(copied.sum())
     }
 
     fn empty_summary(&self, order: &CopyOrder<'_>) -> BackupSummary {
@@ -97,6 +120,7 @@ impl BackupJob<'_> {
             format: FORMAT,
             kind: order.kind,
             series: self.series(order.scope),
+            is_partial: *order.scope != BackupScope::default(),
             cluster_id: self.cluster_id,
             api_version: self.api_version,
             kiva_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -115,6 +139,7 @@ impl BackupJob<'_> {
         task: &ScanTask,
         order: &CopyOrder<'_>,
         writer: &mut DataFileWriter<'_>,
+        copied: &CopiedFiles,
     ) -> Result<(), BackupError> {
         let (range, after, until) = (task.range.clone(), order.unchanged_until, order.window.until);
         let mut scan = task.client.scan_changes(range, after, until).with_old_values();
@@ -136,6 +161,7 @@ impl BackupJob<'_> {
             self.throttle(values.flatten().map(|bytes| bytes.len()).sum()).await;
             let records: Vec<_> = page.into_iter().filter_map(|it| encoder.push(it)).collect();
             writer.add(&records).await?;
+            copied.add(self, task.set, writer.take_files()).await?;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Full and incremental backups.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -13,6 +14,7 @@ use crate::job::BackupJob;
 use crate::limits::SNAPSHOT_ATTEMPTS;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary};
 use crate::record::CommitWindow;
+use crate::registry::{BACKUPS, LOGS};
 use crate::restore::unfinished_restore;
 use crate::scope::{BackupScope, ScopeKinds};
 use crate::time::backup_name;
@@ -29,6 +31,8 @@ pub struct BackupRequest {
     pub hold: Duration,
     /// True if raw keys are read without a snapshot: each page as of its scan.
     pub skips_raw_snapshot: bool,
+    /// True if an interrupted backup is completed, as of its own moment, if that is possible.
+    pub resumes: bool,
 }
 
 /// Starting point of a backup.
@@ -70,7 +74,23 @@ impl BackupJob<'_> {
                 (BackupKind::Incremental, scope, Timestamp(summary.timestamp))
             }
         };
-        let raw = if scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot {
+        let series = self.series(&scope);
+        self.warn_of_location(&catalog, &series).await;
+        let skips_snapshot = scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot;
+        let fits = |it: &BackupSummary| {
+            (it.kind, &it.series, it.after) == (kind, &series, after.0)
+                && request.at.is_none_or(|at| at.0 == it.timestamp)
+                && (skips_snapshot || it.raw_timestamp.is_some())
+        };
+        let mut checkpoint = None;
+        if request.resumes && !catalog.incomplete.is_empty() {
+            checkpoint = self.find_checkpoint(&catalog, fits).await?;
+            self.progress.note(&match &checkpoint {
+                Some(found) => format!("resuming {}", found.summary.name()),
+                None => "no interrupted backup can be resumed: creating a new one".to_owned(),
+            });
+        }
+        let raw = if skips_snapshot || checkpoint.is_some() {
             None
         } else {
             self.retry(|| self.raw_snapshot()).await?
@@ -79,7 +99,8 @@ impl BackupJob<'_> {
             Some(raw) => raw.timestamp(),
             None => self.timestamp().await?,
         };
-        let until = request.at.unwrap_or(now);
+        let resumed = checkpoint.as_ref().map(|it| Timestamp(it.summary.timestamp));
+        let until = resumed.or(request.at).unwrap_or(now);
         if until > now {
             return Err(BackupError::Future(until));
         }
@@ -90,24 +111,57 @@ impl BackupJob<'_> {
             return Err(BackupError::TooEarly { at: until, backup: backup_name(after) });
         }
         let window = CommitWindow { after, until };
-        let order = CopyOrder { kind, scope: &scope, window, unchanged_until: after, raw };
+        let order =
+            CopyOrder { kind, scope: &scope, window, unchanged_until: after, raw, checkpoint };
         let oldest = if kind == BackupKind::Full { until } else { after };
         // The outer barrier lasts until the hold is set. The end of the inner one proves that no
         // version was collected during the copy.
         let complete = async {
             let copied = self.with_versions(oldest, self.copy(&order)).await;
-            if let Err(BackupError::SnapshotLost(_)) = copied {
+            // A folder that takes no more files is most likely full.
+            let is_full =
+                self.location.is_folder() && matches!(copied, Err(BackupError::Storage { .. }));
+            if is_full || matches!(copied, Err(BackupError::SnapshotLost(_))) {
                 // Files that stay behind expire like those of a killed backup.
                 let _ = self.location.delete(&backup_name(until)).await;
             }
-            let manifest = copied?;
-            self.location.commit(&manifest).await?;
-            let [hold, _] = self.barrier_names(&manifest.summary.series);
+            let manifest = self.commit(copied?).await?;
+            let [hold, ..] = self.barrier_names(&manifest.summary.series);
             let ttl = if self.has_versions(&scope) { request.hold } else { Duration::ZERO };
             self.set_barrier(&hold, until, ttl).await?;
+            self.end_checkpoints(&manifest.summary).await?;
+            self.register(&series, until, None).await;
             Ok(manifest.summary)
         };
         self.with_versions(until, complete).await
+    }
+
+    /// Writes the manifest, unless the location has lost files meanwhile.
+    async fn commit(&self, manifest: BackupManifest) -> Result<BackupManifest, BackupError> {
+        let has_base = match manifest.summary.base() {
+            Some(base) => self.location.has_manifest(&base).await?,
+            None => true,
+        };
+        if !has_base || !self.has_files(&manifest).await? {
+            return Err(BackupError::LocationGone(self.location.to_string()));
+        }
+        self.location.commit(&manifest).await.map(|()| manifest)
+    }
+
+    /// Warns if the location is probably not the one that was meant.
+    async fn warn_of_location(&self, catalog: &BackupCatalog, series: &str) {
+        let location = self.location;
+        if catalog.backups.is_empty() {
+            if self.record(BACKUPS).await.is_some() {
+                self.progress
+                    .note(&format!("the earlier backups in {location} are gone: is it mounted?"));
+            }
+        } else if catalog.backups.iter().all(|backup| backup.series != series) {
+            self.progress.note(&format!(
+                "{location} has backups of other keys, of another cluster or with another \
+                 encryption key: this one begins the series {series}, so commands may need --series"
+            ));
+        }
     }
 
     /// Takes a snapshot of the raw keys; `None` if a store is too old for that.
@@ -124,7 +178,7 @@ impl BackupJob<'_> {
         &self,
         catalog: &BackupCatalog,
     ) -> Result<BackupManifest, BackupError> {
-        let latest = catalog.find(None)?;
+        let latest = catalog.latest_until(Timestamp::MAX, Some(self.cluster_id))?;
         catalog.chain(latest)?;
         let manifest = self.location.manifest(&latest.name()).await?;
         if manifest.summary.series != self.series(&manifest.scope) {
@@ -138,14 +192,25 @@ impl BackupJob<'_> {
     }
 
     /// Lets garbage collection proceed: removes the barriers that backups and logs in the location
-    /// have left. Needs no key.
+    /// have left, and the log from the status page. Needs no key, and none of the files.
     pub async fn release(&self) -> Result<(), BackupError> {
         let catalog = self.location.catalog().await?;
-        catalog.find(None)?;
+        let (backup, log) = (self.record(BACKUPS).await, self.record(LOGS).await);
         let own = catalog.backups.iter().filter(|backup| backup.cluster_id == self.cluster_id);
-        let series: std::collections::BTreeSet<_> = own.map(|backup| &backup.series).collect();
+        let recorded = backup.iter().chain(&log).map(|record| &record.series);
+        let series = BTreeSet::from_iter(own.map(|backup| &backup.series).chain(recorded));
+        if series.is_empty() && catalog.backups.is_empty() {
+            return Err(BackupError::NoBackup(self.location.to_string()));
+        }
         for name in series.into_iter().flat_map(|series| self.barrier_names(series)) {
             self.set_barrier(&name, Timestamp::ZERO, Duration::ZERO).await?;
+        }
+        for (path, record) in
+            [(LOGS, log), (BACKUPS, backup.filter(|_| catalog.backups.is_empty()))]
+        {
+            if record.is_some() {
+                self.set_record(path, None).await?;
+            }
         }
         Ok(())
     }

@@ -55,7 +55,12 @@ impl<'a> DataFileWriter<'a> {
         Ok(())
     }
 
-    /// Writes the last file, and returns all of them.
+    /// Returns the files that were written since the last call.
+    pub(crate) fn take_files(&mut self) -> Vec<DataFile> {
+        std::mem::take(&mut self.files)
+    }
+
+    /// Writes the last file, and returns all that were not taken.
     pub(crate) async fn finish(mut self) -> Result<Vec<DataFile>, BackupError> {
         if self.records > 0 {
             self.flush().await?;

@@ -59,6 +59,15 @@ pub enum BackupError {
     /// Location without a complete backup.
     #[error("there is no complete backup in {0}")]
     NoBackup(String),
+    /// Location with several series, which are described, and no choice among them.
+    #[error("the location has backups of several clusters or selections of keys: {0}")]
+    SeveralSeries(String),
+    /// Location that has lost files during a backup or a log backup.
+    #[error("{0} has lost files that the backup needs")]
+    LocationGone(String),
+    /// Removal of the only backup that a log builds on.
+    #[error("{0} is the only backup that the log builds on")]
+    IsBaseOfLog(String),
     /// Name of no complete backup.
     #[error("there is no complete backup named {0}")]
     UnknownBackup(String),

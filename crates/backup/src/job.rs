@@ -20,6 +20,10 @@ use crate::storage::BackupLocation;
 pub trait BackupProgress: Sync {
     /// Begins a stage with this number of steps.
     fn begin(&self, stage: &'static str, steps: u64);
+    /// Begins a stage whose steps are the transferred bytes, with an estimate if there is one.
+    fn begin_transfer(&self, stage: &'static str, bytes: Option<u64>);
+    /// Reports something that the user should know.
+    fn note(&self, text: &str);
     /// Adds finished steps and transferred bytes to the stage.
     fn advance(&self, steps: u64, bytes: u64);
     /// Reports the first failure of a step that is repeated.
@@ -119,12 +123,12 @@ impl<'a> BackupJob<'a> {
 
     /// Counts bytes that are transferred, and waits as long as the rate limit demands.
     pub(crate) async fn throttle(&self, bytes: usize) {
-        self.progress.advance(0, bytes as u64);
         if let Some(limit) = &self.rate_limit {
             let now = runtime::now() - self.started;
             let wait = limit.lock().unwrap_or_else(PoisonError::into_inner).take(bytes, now);
             runtime::sleep(wait).await;
         }
+        self.progress.advance(0, bytes as u64);
     }
 
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, BackupError> {
@@ -171,10 +175,14 @@ impl<'a> BackupJob<'a> {
         }
     }
 
-    /// Returns the names of the barriers that stay for the next backup and for the log of a series.
-    pub(crate) fn barrier_names(&self, series: &str) -> [String; 2] {
-        let location = short_hash(self.location.to_string().as_bytes());
-        ["hold", "log"].map(|purpose| format!("backup-{purpose}-{location}-{series}"))
+    /// Returns the names of the barriers of a series: for the next backup, the log, and a resume.
+    pub(crate) fn barrier_names(&self, series: &str) -> [String; 3] {
+        let location = self.location_hash();
+        ["hold", "log", "resume"].map(|purpose| format!("backup-{purpose}-{location}-{series}"))
+    }
+
+    pub(crate) fn location_hash(&self) -> String {
+        short_hash(self.location.to_string().as_bytes())
     }
 
     /// Returns the series of this cluster's backups with a scope.

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `create`, `log`, `restore`, `verify`, `retention` | the operations |
 //! | `job`, `read`, `copy` | access to the cluster: retries, rate limit, scans into files |
+//! | `checkpoint`, `registry` | resuming a backup; its record for the status page |
 //! | `catalog` | contents of a location, and the choice of backups for a moment |
 //! | `manifest`, `data_file`, `record`, `crypto` | formats |
 //! | `storage` | folders and S3 |
@@ -24,6 +25,7 @@
 //! Long jobs return boxed futures, which are optimised with this crate even if the caller is not.
 
 mod catalog;
+mod checkpoint;
 mod copy;
 mod create;
 mod crypto;
@@ -35,6 +37,7 @@ mod log;
 mod manifest;
 mod read;
 mod record;
+mod registry;
 mod restore;
 mod retention;
 mod runtime;

@@ -62,6 +62,16 @@ pub const RATE_BURST: Duration = Duration::from_millis(100);
 pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a request to S3: a data file at a megabit per second.
 pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(150);
+/// Longest outage of S3 that a request waits for.
+pub const S3_RETRY_FOR: Duration = Duration::from_secs(15 * 60);
+/// Longest pause between two attempts in that time.
+pub const S3_RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Least interval between two checkpoints of a backup.
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// Addition to that interval for each file that a checkpoint names, so that it takes 250 kB/s.
+pub const CHECKPOINT_INTERVAL_PER_FILE: Duration = Duration::from_millis(1);
+/// Time after its last checkpoint for which a backup can be resumed, and holds its versions.
+pub const RESUME_WITHIN: Duration = Duration::from_secs(3_600);
 /// Time without a new file after which a backup without a manifest counts as abandoned.
 pub const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 

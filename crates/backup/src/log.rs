@@ -21,6 +21,8 @@ pub struct LogBackup<'a> {
     job: &'a BackupJob<'a>,
     scope: BackupScope,
     series: String,
+    /// Name of a backup of the series, whose presence shows that the location is still there.
+    base: String,
     hold: Duration,
     checkpoint: Timestamp,
     /// Last segment, if it has no changes.
@@ -30,12 +32,30 @@ pub struct LogBackup<'a> {
 impl BackupJob<'_> {
     /// Continues the log of the latest backup's keys, or begins it at that backup. `hold` is the
     /// time for which versions are kept after the last segment, while the log does not run.
-    pub async fn start_log(&self, hold: Duration) -> Result<LogBackup<'_>, BackupError> {
+    /// The status page expects a segment every `interval`.
+    pub async fn start_log(
+        &self,
+        hold: Duration,
+        interval: Duration,
+    ) -> Result<LogBackup<'_>, BackupError> {
         let catalog = self.location.catalog().await?;
         let latest = self.latest_base(&catalog).await?;
         let BackupManifest { summary, scope, .. } = latest;
         let checkpoint = catalog.log_end(&summary.series).unwrap_or(Timestamp(summary.timestamp));
-        Ok(LogBackup { job: self, scope, series: summary.series, hold, checkpoint, empty: None })
+        if summary.has_unversioned_keys {
+            self.progress
+                .note("the log leaves out raw keys: they are restored from the last backup");
+        }
+        self.register(&summary.series, checkpoint, Some(interval.as_secs())).await;
+        Ok(LogBackup {
+            job: self,
+            scope,
+            base: summary.name(),
+            series: summary.series,
+            hold,
+            checkpoint,
+            empty: None,
+        })
     }
 }
 
@@ -57,23 +77,44 @@ impl LogBackup<'_> {
         Ok(true)
     }
 
+    /// Fails unless the location has a backup of the series. The base may have expired.
+    async fn check_location(&mut self) -> Result<(), BackupError> {
+        let location = self.job.location;
+        if !location.has_manifest(&self.base).await? {
+            let backups = location.catalog().await?.backups;
+            let latest = backups.iter().rfind(|backup| backup.series == self.series);
+            self.base =
+                latest.ok_or_else(|| BackupError::LocationGone(location.to_string()))?.name();
+        }
+        Ok(())
+    }
+
     /// Writes a segment with the changes up to now. May be called again after an error.
     pub fn advance(&mut self) -> LocalBoxFuture<'_, Result<BackupSummary, BackupError>> {
         Box::pin(async move {
             let job = self.job;
-            let [_, barrier] = job.barrier_names(&self.series);
+            let [_, barrier, _] = job.barrier_names(&self.series);
             // Renews the barrier also while the location is unavailable.
             job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
+            self.check_location().await?;
             let after = self.empty.map_or(self.checkpoint, |empty| empty.after);
             let window = CommitWindow { after, until: job.timestamp().await? };
             if window.until <= self.checkpoint {
                 return Err(BackupError::Future(self.checkpoint));
             }
             let (kind, scope) = (BackupKind::Log, &self.scope);
-            let order =
-                CopyOrder { kind, scope, window, unchanged_until: self.checkpoint, raw: None };
+            let order = CopyOrder {
+                kind,
+                scope,
+                window,
+                unchanged_until: self.checkpoint,
+                raw: None,
+                checkpoint: None,
+            };
             let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
             job.location.commit(&manifest).await?;
+            // The barrier must not pass changes that went into the folder below a mount point.
+            self.check_location().await?;
             self.checkpoint = window.until;
             let replaced =
                 std::mem::replace(&mut self.empty, manifest.data.is_empty().then_some(window));

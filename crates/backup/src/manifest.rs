@@ -40,6 +40,9 @@ pub struct BackupSummary {
     pub kind: BackupKind,
     /// Hash of cluster, scope and key. Only backups and segments of one series build on each other.
     pub series: String,
+    /// True if flags have selected some of the keys. Earlier versions do not tell.
+    #[serde(default)]
+    pub is_partial: bool,
     /// Id of the cluster.
     pub cluster_id: u64,
     /// API version of the cluster.
@@ -256,6 +259,7 @@ pub(crate) mod tests {
             format: FORMAT,
             kind: if after == 0 { BackupKind::Full } else { BackupKind::Incremental },
             series: "s".into(),
+            is_partial: false,
             cluster_id: 1,
             api_version: ApiVersion::V1Ttl,
             kiva_version: "0".into(),

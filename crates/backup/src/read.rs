@@ -61,7 +61,7 @@ impl BackupJob<'_> {
             }
             tasks.push(ScanTask { set: position, client, range: rest });
         }
-        // Interleaves the sets, so that empty ones do not distort the estimate of the time left.
+        // Interleaves the sets, so that empty ones do not distort the progress of a check.
         tasks.sort_by(|one, other| one.range.start().cmp(other.range.start()));
         Ok(tasks)
     }

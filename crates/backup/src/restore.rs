@@ -35,6 +35,10 @@ pub struct RestoreReport {
     pub backup: String,
     /// Moment of the transactional keys.
     pub timestamp: Timestamp,
+    /// Moment of the raw keys; `None` if none are restored.
+    pub raw_timestamp: Option<Timestamp>,
+    /// True if the backup has only a selection of the cluster's keys.
+    pub is_partial: bool,
     /// Data sets that are written.
     pub targets: Vec<DataSet>,
     /// Number of data files.
@@ -142,6 +146,8 @@ impl BackupJob<'_> {
             self.prepare_regions(plan).await?;
         }
         self.write_files(plan, state).await?;
+        let pairs = state.sums.iter().map(|sum| sum.pairs.max(0).unsigned_abs());
+        self.progress.begin("verifying", pairs.sum());
         let now = self.timestamp().await?;
         let (found, keys) = self.with_versions(now, self.sum_targets(plan, now)).await?;
         let differs = |&target: &usize| state.sums.get(target) != found.get(target);
@@ -209,13 +215,12 @@ impl BackupJob<'_> {
             clients.push(self.client_for(&target.target).await?);
         }
         let rest = plan.files.get(state.files_done..).unwrap_or_default();
-        self.progress.begin("restoring", rest.iter().map(|file| file.entry.size).sum());
+        self.progress.begin("restoring", rest.iter().map(|file| file.entry.plain_size).sum());
         let mut saved = runtime::now();
         for layer in rest.chunk_by(|one, other| one.layer == other.layer) {
             let writes = stream::iter(layer).map(async |file| {
                 let (target, client) = (&plan.targets[file.target], &clients[file.target]);
                 let sum = self.write_file(file, target, client).await?;
-                self.progress.advance(file.entry.size, 0);
                 Ok::<_, BackupError>((file.target, sum))
             });
             let mut writes = writes.buffered(self.concurrency);
@@ -237,19 +242,19 @@ impl BackupJob<'_> {
         ts: Timestamp,
     ) -> Result<(Vec<PairSum>, u64), BackupError> {
         let tasks = self.scan_tasks(&plan.target_sets(), |_| usize::MAX).await?;
-        self.progress.begin("verifying", tasks.len() as u64);
         let scans = stream::iter(&tasks).map(async |task| {
             let target = &plan.targets[task.set];
             let mut reader = PairReader::new(self, task, &target.target.kind, ts);
             let (mut sum, mut keys) = (PairSum::default(), 0);
             while let Some(page) = reader.next().await? {
                 keys += page.len() as u64;
+                let counted = page.iter().filter(|it| it.expires_at_s.is_none()).count();
+                self.progress.advance(counted as u64, 0);
                 for mut record in page {
                     record.key = target.source_key(record.key);
                     sum.add_record(&record);
                 }
             }
-            self.progress.advance(1, 0);
             Ok::<_, BackupError>((task.set, sum, keys))
         });
         let mut scans = scans.buffer_unordered(self.concurrency);

@@ -7,20 +7,21 @@ mod s3;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, fs, io};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use reqwest::Url;
 
 use crate::crypto::EncryptionKey;
 use crate::error::BackupError;
-use crate::limits::MANIFEST_BYTES_MAX;
+use crate::limits::{MANIFEST_BYTES_MAX, RETRY_PAUSE, S3_RETRY_FOR, S3_RETRY_PAUSE_MAX};
 use crate::manifest::{BackupManifest, manifest_path};
-use crate::runtime::offload;
+use crate::runtime::{self, offload};
 use s3::S3Settings;
 
 /// Place that holds backups, with the key for them. `Display` shows it without credentials.
@@ -34,6 +35,13 @@ pub struct BackupLocation {
     /// Credentials, which servers may repeat in their errors.
     secrets: Vec<String>,
     key: Option<EncryptionKey>,
+    /// Series to take the latest backup from; `None` if there has to be only one.
+    pub(crate) series: Option<String>,
+    /// True once a request has succeeded.
+    has_answered: Arc<AtomicBool>,
+    /// True while requests wait for S3, so that an outage is reported once.
+    is_waiting: Arc<AtomicBool>,
+    report_outage: fn(&BackupError),
 }
 
 /// Names of the entries of a folder.
@@ -50,6 +58,12 @@ impl BackupLocation {
         let parse = || Url::parse(url).map_err(|error| invalid(&format!("invalid URL: {error}")));
         match url.split_once("://").map(|(scheme, _)| scheme) {
             None if url.is_empty() => Err(invalid("the location is empty")),
+            None if ["s3:", "file:"].iter().any(|it| url.to_ascii_lowercase().starts_with(it)) => {
+                Err(invalid("a URL has two slashes: s3://BUCKET/PATH or file:///PATH"))
+            }
+            None if url == "~" || url.starts_with("~/") => {
+                Err(invalid("the shell has not expanded ~: leave out the quotes, or use $HOME"))
+            }
             None => Self::open_folder(url.into()),
             Some("file") => match parse()?.to_file_path() {
                 Ok(path) => Self::open_folder(path),
@@ -58,14 +72,9 @@ impl BackupLocation {
             Some("s3") => {
                 let variable = |name: &str| std::env::var(name).ok();
                 let settings = S3Settings::parse(&parse()?, variable).map_err(|e| invalid(&e))?;
-                Ok(Self {
-                    store: Arc::new(settings.connect().map_err(|error| invalid(&error))?),
-                    shown: settings.to_string(),
-                    secrets: settings.secrets(),
-                    root: settings.root,
-                    folder: None,
-                    key: None,
-                })
+                let store = Arc::new(settings.connect().map_err(|error| invalid(&error))?);
+                let (shown, secrets) = (settings.to_string(), settings.secrets());
+                Ok(Self { secrets, ..Self::new(store, settings.root, shown) })
             }
             Some(_) => Err(invalid("a location is a folder, file:///PATH or s3://BUCKET/PATH")),
         }
@@ -85,14 +94,53 @@ impl BackupLocation {
         if folder.is_file() {
             return Err(invalid(&"it is a file, not a folder"));
         }
-        Ok(Self {
-            store: Arc::new(LocalFileSystem::new().with_fsync(true)),
-            root: Path::from_absolute_path(&folder).map_err(|error| invalid(&error))?,
-            shown: folder.display().to_string(),
-            folder: Some(folder),
-            secrets: Vec::new(),
-            key: None,
-        })
+        let store = Arc::new(LocalFileSystem::new().with_fsync(true));
+        let root = Path::from_absolute_path(&folder).map_err(|error| invalid(&error))?;
+        let shown = folder.display().to_string();
+        Ok(Self { folder: Some(folder), ..Self::new(store, root, shown) })
+    }
+
+    fn new(store: Arc<dyn ObjectStore>, root: Path, shown: String) -> Self {
+        let (folder, secrets, key, series, has_answered, is_waiting) = Default::default();
+        let report_outage = |_: &BackupError| {};
+        Self {
+            store,
+            root,
+            folder,
+            shown,
+            secrets,
+            key,
+            series,
+            has_answered,
+            is_waiting,
+            report_outage,
+        }
+    }
+
+    /// Chooses one of several series.
+    #[must_use]
+    pub fn with_series(self, series: Option<String>) -> Self {
+        Self { series, ..self }
+    }
+
+    /// Calls `report_outage` when requests begin to wait for S3.
+    #[must_use]
+    pub fn with_outage_report(self, report_outage: fn(&BackupError)) -> Self {
+        Self { report_outage, ..self }
+    }
+
+    /// Fails for a folder that does not exist, such as one on a share that is not mounted.
+    pub fn check_exists(&self) -> Result<(), BackupError> {
+        match &self.folder {
+            Some(folder) if matches!(folder.try_exists(), Ok(false)) => {
+                Err(BackupError::NoBackup(format!("{self}, which does not exist")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_folder(&self) -> bool {
+        self.folder.is_some()
     }
 
     /// Encrypts new backups with `key`, and reads only backups that are encrypted with it.
@@ -117,26 +165,38 @@ impl BackupLocation {
     }
 
     pub(crate) async fn put(&self, file: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
-        let written = self.store.put(&self.path(file), bytes.into()).await;
-        written.map(drop).map_err(|error| self.failed("write", file, &error))
+        let (path, bytes) = (self.path(file), Bytes::from(bytes));
+        self.request("write", file, || self.store.put(&path, bytes.clone().into())).await.map(drop)
     }
 
     pub(crate) async fn get(&self, file: &str, size_max: usize) -> Result<Bytes, BackupError> {
-        let failed = |error| match error {
-            object_store::Error::NotFound { .. } => BackupError::Missing { file: file.to_owned() },
-            error => self.failed("read", file, &error),
+        let read = || async {
+            let Some(found) = if_found(self.store.get(&self.path(file)).await)? else {
+                return Ok(Err(BackupError::Missing { file: file.to_owned() }));
+            };
+            if found.meta.size > size_max as u64 {
+                return Ok(Err(BackupError::Damaged {
+                    file: file.to_owned(),
+                    reason: "it is too large",
+                }));
+            }
+            found.bytes().await.map(Ok)
         };
-        let found = self.store.get(&self.path(file)).await.map_err(failed)?;
-        if found.meta.size > size_max as u64 {
-            return Err(BackupError::Damaged { file: file.to_owned(), reason: "it is too large" });
-        }
-        found.bytes().await.map_err(failed)
+        self.request("read", file, read).await?
+    }
+
+    /// Returns true if a backup or a segment has its manifest.
+    pub(crate) async fn has_manifest(&self, name: &str) -> Result<bool, BackupError> {
+        let file = manifest_path(name);
+        let head = || async { if_found(self.store.head(&self.path(&file)).await) };
+        Ok(self.request("read", &file, head).await?.is_some())
     }
 
     /// Lists a folder; the empty name is the location itself. A missing folder is empty.
     pub(crate) async fn list(&self, folder: &str) -> Result<FolderListing, BackupError> {
-        let listed = self.store.list_with_delimiter(Some(&self.path(folder))).await;
-        let listed = listed.map_err(|error| self.failed("list", folder, &error))?;
+        let path = self.path(folder);
+        let listed =
+            self.request("list", folder, || self.store.list_with_delimiter(Some(&path))).await?;
         let name = |path: &Path| path.filename().map(str::to_owned);
         Ok(FolderListing {
             folders: listed.common_prefixes.iter().filter_map(name).collect(),
@@ -146,20 +206,30 @@ impl BackupLocation {
 
     /// Returns the time of the last write into a folder, in Unix seconds; `None` without files.
     pub(crate) async fn last_write_s(&self, folder: &str) -> Result<Option<u64>, BackupError> {
-        let newest =
-            self.store.list(Some(&self.path(folder))).try_fold(None, async |last, file| {
-                Ok(last.max(u64::try_from(file.last_modified.timestamp()).ok()))
-            });
-        newest.await.map_err(|error| self.failed("list", folder, &error))
+        let times = self.files(folder).await?.into_iter().map(|it| it.last_modified.timestamp());
+        Ok(times.max().and_then(|time| time.try_into().ok()))
+    }
+
+    /// Returns the size of the data files in a folder.
+    pub(crate) async fn data_size(&self, folder: &str) -> Result<u64, BackupError> {
+        let files = self.files(folder).await?.into_iter();
+        Ok(files.filter(|it| it.location.extension() == Some("data")).map(|it| it.size).sum())
+    }
+
+    async fn files(&self, folder: &str) -> Result<Vec<ObjectMeta>, BackupError> {
+        self.request("list", folder, || self.store.list(Some(&self.path(folder))).try_collect())
+            .await
+    }
+
+    /// Removes a file if it exists.
+    pub(crate) async fn delete_file(&self, file: &str) -> Result<(), BackupError> {
+        let delete = || async { if_found(self.store.delete(&self.path(file)).await) };
+        self.request("remove", file, delete).await.map(drop)
     }
 
     /// Removes a backup or a segment. The manifest goes first, so no half of it is left to restore.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), BackupError> {
-        let manifest = manifest_path(name);
-        match self.store.delete(&self.path(&manifest)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-            Err(error) => return Err(self.failed("remove", &manifest, &error)),
-        }
+        self.delete_file(&manifest_path(name)).await?;
         if let Some(folder) = self.folder.as_ref().map(|folder| folder.join(name)) {
             // The library neither lists nor removes the temporary files of a killed writer.
             return match offload(|| fs::remove_dir_all(folder)).await {
@@ -169,9 +239,41 @@ impl BackupLocation {
                 _ => Ok(()),
             };
         }
-        let files = self.store.list(Some(&self.path(name))).map_ok(|file| file.location);
-        let deleted = self.store.delete_stream(files.boxed()).try_for_each(async |_| Ok(()));
-        deleted.await.map_err(|error| self.failed("remove", name, &error))
+        let delete = || {
+            let files = self.store.list(Some(&self.path(name))).map_ok(|file| file.location);
+            self.store.delete_stream(files.boxed()).try_for_each(async |_| Ok(()))
+        };
+        self.request("remove", name, delete).await
+    }
+
+    /// Repeats a request during an outage of S3. The library's own retries last only seconds.
+    async fn request<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        action: &'static str,
+        path: &str,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, BackupError> {
+        let started = runtime::now();
+        loop {
+            let error = match attempt().await {
+                Ok(answer) => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    self.is_waiting.store(false, Ordering::Relaxed);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            let is_temporary = !self.is_folder()
+                && s3::is_temporary(&error.to_string(), self.has_answered.load(Ordering::Relaxed));
+            let (error, waited) = (self.failed(action, path, &error), runtime::now() - started);
+            if !is_temporary || waited > S3_RETRY_FOR {
+                return Err(error);
+            }
+            if !self.is_waiting.swap(true, Ordering::Relaxed) {
+                (self.report_outage)(&error);
+            }
+            runtime::sleep((waited / 4).clamp(RETRY_PAUSE, S3_RETRY_PAUSE_MAX)).await;
+        }
     }
 
     /// Returns the full path. Its parts are escaped, so no name in a manifest leaves the location.
@@ -200,6 +302,13 @@ impl BackupLocation {
     }
 }
 
+fn if_found<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 impl fmt::Display for BackupLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown)
@@ -209,6 +318,17 @@ impl fmt::Display for BackupLocation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistyped_url_is_no_folder() {
+        for url in ["s3:/backups/shop", "S3:backups", "file:/backups", "~/backups"] {
+            assert!(
+                matches!(BackupLocation::open(url), Err(BackupError::InvalidLocation(_))),
+                "{url}"
+            );
+        }
+        assert!(BackupLocation::open("./s3:/backups").is_ok());
+    }
 
     #[test]
     fn names_stay_inside_the_location_and_errors_lose_their_secrets() {

@@ -2,6 +2,8 @@
 
 use kiva_base::Timestamp;
 
+const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+
 /// Formats the physical part in UTC, such as `2026-08-22T14:02:11.250Z`.
 pub fn format_time(ts: Timestamp) -> String {
     match jiff::Timestamp::from_millisecond(ts.physical_ms() as i64) {
@@ -14,7 +16,11 @@ pub fn format_time(ts: Timestamp) -> String {
 /// millisecond, so it includes everything that [`format_time`] shows with it.
 pub fn parse_time(text: &str) -> Result<Timestamp, String> {
     if let Ok(ts) = text.parse() {
-        return Ok(Timestamp(ts));
+        // Unix seconds, milliseconds and microseconds would all be timestamps of 1970.
+        return Some(Timestamp(ts)).filter(|ts| ts.physical_ms() > YEAR_MS).ok_or_else(|| {
+            "this is no timestamp of `kiva ctl tso`; give a time as `date -u +%FT%TZ` prints it"
+                .into()
+        });
     }
     let time = text.parse::<jiff::Timestamp>().ok();
     let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
@@ -49,8 +55,13 @@ mod tests {
         let parsed = parse_time("2026-08-22T16:02:11.25+02:00").unwrap();
         assert_eq!(parsed.next(), Timestamp::new(1_787_407_331_251, 0));
         assert_eq!(parse_time(&ts.to_string()), Ok(ts));
-        for wrong in ["2026-08-22T14:02:11", "yesterday", "1960-01-01T00:00:00Z", "9999-01-01T00Z"]
-        {
+        for wrong in [
+            "2026-08-22T14:02:11",
+            "yesterday",
+            "1787407331",
+            "1960-01-01T00:00:00Z",
+            "9999-01-01T00Z",
+        ] {
             assert!(parse_time(wrong).is_err(), "{wrong}");
         }
     }

@@ -24,7 +24,20 @@ pub fn over_count(total: u64, what: &'static str) -> ProgressBar {
 
 /// Returns a bar for work in stages, whose name is the prefix.
 pub fn over_stages() -> ProgressBar {
-    bar(1, "{prefix:9} {bar:30} {percent:>3}%  {msg}  {elapsed}, {eta} left")
+    let bar = counting();
+    set_stage_length(&bar, None);
+    bar
+}
+
+/// Sets the number of steps of a stage. Without one, the bar shows no share and no time left.
+pub fn set_stage_length(bar: &ProgressBar, steps: Option<u64>) {
+    if let Some(steps) = steps {
+        bar.set_length(steps);
+        bar.set_style(style("{prefix:9} {bar:30} {percent:>3}%  {msg}  {elapsed}, {eta} left"));
+    } else {
+        bar.set_style(style("{prefix:9} {spinner} {msg}  {elapsed}"));
+        bar.unset_length();
+    }
 }
 
 /// Returns a spinner for work of unknown length.
@@ -54,7 +67,7 @@ mod tests {
     fn every_template_is_valid() {
         over_bytes(Some(1)).finish_and_clear();
         over_bytes(None).finish_and_clear();
-        over_stages().finish_and_clear();
+        set_stage_length(&over_stages(), Some(1));
         over_count(1, "loading").finish_and_clear();
     }
 }

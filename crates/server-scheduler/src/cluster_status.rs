@@ -9,6 +9,7 @@ use kiva_base::StoreId;
 use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::Scheduler;
+use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::blocking;
 use kiva_status::{
     ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity,
@@ -55,15 +56,16 @@ impl StatusSource {
         .await;
     }
 
-    /// Returns the current status. The scheduler itself does not know of restores.
-    pub(crate) async fn document(&self, is_restoring: bool) -> StatusDocument {
+    /// Returns the current status. The scheduler itself does not know of backups and restores.
+    pub(crate) async fn document(&self, etcd: EtcdHandle, is_restoring: bool) -> StatusDocument {
         let unreachable_stores = self.unreachable_stores().await;
         let this = self.clone();
         blocking(move || {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
+            let backups = crate::backups::load(&etcd, &this.leader.scheduler);
             diagnose(
-                ClusterFacts { is_restoring, unreachable_stores, ..this.leader.facts() },
+                ClusterFacts { backups, is_restoring, unreachable_stores, ..this.leader.facts() },
                 commands,
                 heat,
             )

@@ -1,6 +1,7 @@
 //! The process of a scheduler member: its [start](scheduler), PD's [gRPC](service) and [HTTP](http)
 //! interfaces, and the status page.
 
+mod backups;
 mod cluster_status;
 pub mod config;
 pub mod http;

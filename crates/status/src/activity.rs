@@ -42,12 +42,48 @@ pub struct StoreActivity {
     pub certificate_expiry_s: Option<u64>,
     /// Reason why new certificate files are not in use.
     pub certificate_error: Option<String>,
+    /// Its engine, unless its binary is too old to tell.
+    pub engine: Option<EngineActivity>,
+}
+
+/// State of a store's engine, and its work between two heartbeats.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EngineActivity {
+    /// Bytes of L0 to L6.
+    pub level_bytes: Vec<u64>,
+    /// Most runs in L0 of a family.
+    pub l0_runs: u64,
+    /// Compaction debt.
+    pub debt_bytes: u64,
+    /// Parts of files that no table refers to.
+    pub garbage_bytes: u64,
+    /// Bytes written by flushes and ingestions.
+    pub flushed_bytes: u64,
+    /// Bytes written by compactions.
+    pub compacted_bytes: u64,
+    /// Bytes written by the garbage collection of files.
+    pub collected_bytes: u64,
+    /// Time in write stalls because of flushes.
+    pub memtable_stall_us: u64,
+    /// Time in write stalls because of compactions.
+    pub l0_stall_us: u64,
+    /// Reads from the block cache.
+    pub cache_hits: u64,
+    /// Reads from files.
+    pub cache_misses: u64,
+    /// Limit of flow control per second; 0 if it has delayed no write.
+    pub write_limit_bytes: u64,
 }
 
 impl StoreActivity {
     /// Returns the commands per second.
     pub fn commands_per_s(&self) -> u64 {
-        self.commands.saturating_mul(1_000) / self.interval_ms.max(1)
+        self.per_second(self.commands)
+    }
+
+    pub(crate) fn per_second(&self, count: u64) -> u64 {
+        count.saturating_mul(1_000) / self.interval_ms.max(1)
     }
 }
 

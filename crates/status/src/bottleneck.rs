@@ -7,11 +7,11 @@ use crate::activity::StoreActivity;
 use crate::document::{Bottleneck, StatusDocument, StoreSummary};
 use crate::limits::{CPU_BUSY_PERCENT, HOT_KEYS_PER_S, LATENCY_NOTABLE_US};
 use crate::messages::{has_slow_disk, slow_disk_text};
-use crate::units::{count, micros, plural};
+use crate::units::{bytes, count, micros, plural};
 
 /// Returns the bottleneck, given the keys per second of all regions.
 pub(crate) fn find(status: &StatusDocument, keys_per_s: u64) -> Bottleneck {
-    let reasons: [(_, &dyn Fn() -> Option<String>); 10] = [
+    let reasons: [(_, &dyn Fn() -> Option<String>); 11] = [
         ("no_leader", &|| {
             let regions = status.regions.unavailable + status.regions.leaderless;
             (regions > 0).then(|| format!("Requests wait for {}.", plural(regions, "leader")))
@@ -27,6 +27,12 @@ pub(crate) fn find(status: &StatusDocument, keys_per_s: u64) -> Bottleneck {
         ("write_stall", &|| {
             let store = status.stores.iter().find(|it| it.is_live() && it.is_stalled)?;
             Some(format!("The engine of store {} cannot keep up with the writes.", store.id))
+        }),
+        ("flow_control", &|| {
+            let limit =
+                |it: &StoreActivity| it.engine.as_ref().map_or(0, |it| it.write_limit_bytes);
+            let (id, limit) = worst(status, limit, 1)?;
+            Some(format!("Store {id} limits writes to {}/s while it compacts.", bytes(limit)))
         }),
         ("too_many_requests", &|| {
             let (id, refused) = worst(status, |it| it.refused, 1)?;

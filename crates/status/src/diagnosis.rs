@@ -51,6 +51,7 @@ pub fn diagnose(
         moving_bytes,
         operators,
         finished_operators,
+        backups: facts.backups,
         gc_barriers: facts.gc_barriers,
         is_restoring: facts.is_restoring,
         is_upgrading: facts.is_upgrading,

@@ -48,6 +48,8 @@ pub struct StatusDocument {
     pub operators: Vec<OperatorSummary>,
     /// Finished operators, the latest first.
     pub finished_operators: Vec<OperatorSummary>,
+    /// Last backup of each location, the latest first, and then the log backups.
+    pub backups: Vec<BackupStatus>,
     /// Backups, feeds and clients that hold garbage collection back.
     pub gc_barriers: Vec<BarrierSummary>,
     /// True while a restore runs, and after its interruption.
@@ -297,6 +299,30 @@ pub struct OperatorSummary {
     pub copy_bytes: u64,
     /// Seconds since its start, or since its end.
     pub age_s: u64,
+}
+
+/// Last backup into a location, or the log backup there.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// Folder or URL, without credentials.
+    pub location: String,
+    /// Latest moment that is known to be copied, in Unix milliseconds.
+    pub time_ms: u64,
+    /// Pause between the copies of a log in seconds; `None` for a backup.
+    pub interval_s: Option<u64>,
+}
+
+impl BackupStatus {
+    /// Returns the age of the moment in seconds.
+    pub fn age_s(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.time_ms) / 1_000
+    }
+
+    /// Returns true for a log that has missed two copies, and a minute more for a slow one.
+    pub fn is_stalled(&self, now_ms: u64) -> bool {
+        self.interval_s
+            .is_some_and(|it| self.age_s(now_ms).saturating_sub(60) > it.saturating_mul(2))
+    }
 }
 
 /// GC barrier.

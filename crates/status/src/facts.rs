@@ -2,7 +2,7 @@
 
 use kiva_base::{EncodedKey, KeyRange, RegionLoad};
 
-use crate::document::{BarrierSummary, MemberSummary, OperatorSummary, StoreSummary};
+use crate::document::{BackupStatus, BarrierSummary, MemberSummary, OperatorSummary, StoreSummary};
 use crate::limits::KEY_SIZE_MAX;
 
 /// State of a cluster, not yet judged.
@@ -28,6 +28,8 @@ pub struct ClusterFacts {
     pub operators: Vec<OperatorSummary>,
     /// Finished operators, the latest first.
     pub finished_operators: Vec<OperatorSummary>,
+    /// Backups and log backups.
+    pub backups: Vec<BackupStatus>,
     /// GC barriers.
     pub gc_barriers: Vec<BarrierSummary>,
     /// True while a restore is unfinished.

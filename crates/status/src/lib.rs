@@ -23,7 +23,7 @@ mod replication;
 pub mod tables;
 pub mod units;
 
-pub use activity::{ActivityHistory, SlowCommand, StoreActivity};
+pub use activity::{ActivityHistory, EngineActivity, SlowCommand, StoreActivity};
 pub use diagnosis::{diagnose, without_leader};
 pub use document::*;
 pub use facts::{ClusterFacts, MachineFacts, RegionFacts, VoterFacts};

@@ -118,6 +118,11 @@ impl MessageList {
             let advice = "See `kiva ctl cluster`. If it was interrupted, run its command again.";
             self.add(Warning, "restore_unfinished", text, advice);
         }
+        for log in status.backups.iter().filter(|it| it.is_stalled(status.time_ms)) {
+            let text = format!("The log backup to {} has stalled.", log.location);
+            let advice = "Start `kiva ctl backup log` again, or end it with `backup release`.";
+            self.add(Warning, "backup_log_stalled", text, advice);
+        }
         if status.is_upgrading {
             let text = "An upgrade is unfinished: new formats are disabled.".into();
             self.add(Notice, "upgrade_unfinished", text, "See `kiva ctl upgrade status`.");

@@ -59,8 +59,9 @@ pub fn render(status: &StatusDocument) -> String {
                     @if status.limited_by.is_some() { (cluster(status)) }
                     div.pair {
                         (table(tables::members(status)))
-                        (table(tables::gc_barriers(status)))
+                        (table(tables::backups(status)))
                     }
+                    (table(tables::gc_barriers(status)))
                 }
             }
         }
@@ -98,6 +99,7 @@ fn cluster(status: &StatusDocument) -> Markup {
             }
         }
         (table(tables::stores(status)))
+        (table(tables::engines(status)))
         (table(tables::operators(status)))
         @if !status.heat.rows.is_empty() {
             section { h2 { "Load by key range" } (charts::heat(&status.heat)) }

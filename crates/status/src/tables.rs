@@ -1,8 +1,11 @@
 //! Tables and sentences of a document, shared by the page and the command line.
 
+use std::fmt::Display;
+
 use crate::activity::StoreActivity;
 use crate::document::{
-    BarrierSummary, HotRegion, MemberSummary, OperatorSummary, StatusDocument, StoreSummary,
+    BackupStatus, BarrierSummary, HotRegion, MemberSummary, OperatorSummary, StatusDocument,
+    StoreSummary,
 };
 use crate::units::{bytes, count, micros, plural, seconds};
 
@@ -101,6 +104,55 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
     })
 }
 
+/// Returns the table of the stores' engines.
+pub fn engines(status: &StatusDocument) -> StatusTable {
+    const HEADER: [&str; 11] = [
+        "store",
+        "levels",
+        "L0 runs",
+        "debt",
+        "garbage",
+        "flush/s",
+        "compaction/s",
+        "GC/s",
+        "stalls",
+        "write limit/s",
+        "cache hits",
+    ];
+    let reports = status.stores.iter().filter_map(|it| Some((it.id, it.activity.as_ref()?)));
+    let reports =
+        Vec::from_iter(reports.filter_map(|(id, it)| Some((id, it, it.engine.as_ref()?))));
+    table("Engines", &HEADER, &reports, |(id, activity, engine)| {
+        let levels = engine.level_bytes.iter().enumerate().map(|(at, it)| (format!("L{at} "), *it));
+        let stalls = [("memtables ", engine.memtable_stall_us), ("L0 ", engine.l0_stall_us)];
+        let reads = engine.cache_hits.saturating_add(engine.cache_misses);
+        let hits = engine.cache_hits.saturating_mul(100).checked_div(reads);
+        [
+            id.to_string(),
+            nonzero(levels, bytes),
+            engine.l0_runs.to_string(),
+            bytes(engine.debt_bytes),
+            bytes(engine.garbage_bytes),
+            bytes(activity.per_second(engine.flushed_bytes)),
+            bytes(activity.per_second(engine.compacted_bytes)),
+            bytes(activity.per_second(engine.collected_bytes)),
+            nonzero(stalls, micros),
+            nonzero([("", engine.write_limit_bytes)], bytes),
+            hits.map_or("-".into(), |percent| format!("{percent} %")),
+        ]
+    })
+}
+
+/// Lists the figures that are not zero, after their labels.
+fn nonzero(
+    figures: impl IntoIterator<Item = (impl Display, u64)>,
+    unit: fn(u64) -> String,
+) -> String {
+    let shown = figures.into_iter().filter(|(_, figure)| *figure > 0);
+    let shown = Vec::from_iter(shown.map(|(label, figure)| format!("{label}{}", unit(figure))));
+    if shown.is_empty() { "-".into() } else { shown.join(", ") }
+}
+
 /// Returns the table of the scheduler's members.
 pub fn members(status: &StatusDocument) -> StatusTable {
     let row = |it: &MemberSummary| [it.name.clone(), name(it.state), it.address.clone()];
@@ -156,10 +208,22 @@ fn operator(it: &OperatorSummary) -> [String; 4] {
     [it.region.to_string(), it.description.clone(), it.state.clone(), seconds(it.age_s)]
 }
 
+/// Returns the table of backups.
+pub fn backups(status: &StatusDocument) -> StatusTable {
+    table("Backups", &["location", "kind", "age"], &status.backups, |it: &BackupStatus| {
+        let kind = match it.interval_s {
+            None => "last backup",
+            Some(_) if it.is_stalled(status.time_ms) => "log, stalled",
+            Some(_) => "log",
+        };
+        [it.location.clone(), kind.into(), seconds(it.age_s(status.time_ms))]
+    })
+}
+
 /// Returns the table of GC barriers.
 pub fn gc_barriers(status: &StatusDocument) -> StatusTable {
-    let header = &["GC barrier", "holds the last", "expires in"];
-    table("Backups and feeds", header, &status.gc_barriers, |it: &BarrierSummary| {
+    let header = &["name", "holds the last", "expires in"];
+    table("GC barriers", header, &status.gc_barriers, |it: &BarrierSummary| {
         [it.name.clone(), seconds(it.age_s), it.expires_in_s.map_or("never".into(), seconds)]
     })
 }

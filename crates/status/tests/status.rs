@@ -192,6 +192,18 @@ fn a_replaced_store_and_a_removal_are_only_notices() {
 }
 
 #[test]
+fn a_log_backup_stalls_by_its_own_interval() {
+    let mut it = three();
+    let time_ms = it.facts.time_ms - 100_000;
+    let backup =
+        |interval_s| kiva_status::BackupStatus { location: "/b".into(), time_ms, interval_s };
+    it.facts.backups = vec![backup(None), backup(Some(60)), backup(Some(u64::MAX))];
+    assert_eq!(it.status().health, ClusterHealth::Healthy);
+    it.facts.backups.push(backup(Some(10)));
+    assert_eq!(it.messages(), ["backup_log_stalled"]);
+}
+
+#[test]
 fn an_upgrade_is_healthy_and_half_a_restore_is_not() {
     let mut it = three();
     (it.facts.is_upgrading, it.facts.stores[0].is_draining) = (true, true);
@@ -213,16 +225,35 @@ fn a_silent_member_uses_up_the_tolerance_and_a_learner_does_not_count() {
 }
 
 #[test]
+fn the_page_shows_the_engines_that_report() {
+    let (mut it, old) = (three(), activity(1, 1, &[]));
+    let engine = EngineActivity {
+        level_bytes: vec![0, 5, 0, 70],
+        compacted_bytes: 300,
+        l0_stall_us: 180_000,
+        cache_hits: 3,
+        cache_misses: 1,
+        ..EngineActivity::default()
+    };
+    it.activity.record(1, NOW_MS, old.clone());
+    it.activity.record(2, NOW_MS, StoreActivity { engine: Some(engine), ..old });
+    let rows = tables::engines(&it.status()).rows.concat().join("|");
+    assert_eq!(rows, "2|L1 5 B, L3 70 B|0|0 B|0 B|0 B|30 B|0 B|L0 180 ms|-|75 %");
+    assert!(page::render(&it.status()).contains("L0 180 ms"));
+}
+
+#[test]
 fn a_cause_is_named_before_its_effects() {
     let mut it = three();
     let mut now = activity(1_000, 90_000, &[("replication", 90), ("execute", 10)]);
     type Change = fn(&mut StoreActivity, &mut ClusterFacts);
-    let steps: [(_, Change); 8] = [
+    let steps: [(_, Change); 9] = [
         ("replication", |_, _| {}),
         ("cpu", |it, _| it.cpu_percent = 95),
         ("hot_region", |_, facts| facts.regions[1].load.keys_written = 900),
         ("lock_conflicts", |it, _| _ = it.stages_us.insert("lock_wait".into(), 200)),
         ("too_many_requests", |it, _| it.refused = 4),
+        ("flow_control", |it, _| it.engine.get_or_insert_default().write_limit_bytes = 9),
         ("write_stall", |_, facts| facts.stores[0].is_stalled = true),
         ("disk_slow", |it, _| it.sync_us = 180_000),
         ("disk_full", |it, _| it.is_disk_full = true),

@@ -51,6 +51,8 @@ impl RestoreRequest {
 pub(super) struct RestorePlan {
     pub(super) backup: String,
     pub(super) timestamp: Timestamp,
+    raw_timestamp: Option<Timestamp>,
+    is_partial: bool,
     /// Keyspaces that the cluster must have.
     pub(super) keyspaces: Vec<String>,
     pub(super) targets: Vec<RestoreTarget>,
@@ -87,6 +89,9 @@ impl RestorePlan {
         let range = request.scope.range.intersect(&KeyRange::prefix(rewrite.from.clone()));
         let scope = BackupScope { range, ..request.scope.clone() };
         let mut keyspaces = manifests.last().map(|last| last.keyspaces.clone()).unwrap_or_default();
+        let last = manifests.iter().map(|it| &it.summary).find(|it| it.name() == point.backup);
+        let raw_timestamp = last.map(|it| Timestamp(it.raw_timestamp.unwrap_or(it.timestamp)));
+        let is_partial = manifests.iter().any(|it| it.scope != BackupScope::default());
         let mut to_keyspace = None;
         if let Some(only) = &scope.keyspace {
             if !keyspaces.contains(only) {
@@ -124,7 +129,15 @@ impl RestorePlan {
             }
         }
         let (backup, timestamp) = (point.backup, point.timestamp);
-        Ok(Self { backup, timestamp, keyspaces, targets, files: interleave(files) })
+        Ok(Self {
+            backup,
+            timestamp,
+            raw_timestamp,
+            is_partial,
+            keyspaces,
+            targets,
+            files: interleave(files),
+        })
     }
 
     /// Returns the data sets that are written.
@@ -160,7 +173,10 @@ impl RestorePlan {
     }
 
     pub(super) fn report(&self, is_resumed: bool, keys: u64) -> RestoreReport {
+        let has_raw = self.targets.iter().any(|it| it.source.kind != DataKind::Txn);
         RestoreReport {
+            raw_timestamp: self.raw_timestamp.filter(|_| has_raw),
+            is_partial: self.is_partial,
             backup: self.backup.clone(),
             timestamp: self.timestamp,
             targets: self.target_sets(),

@@ -1,5 +1,6 @@
 //! Writes of the records of one file into the cluster. Every write may be repeated.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,8 +32,13 @@ impl BackupJob<'_> {
         let records = records
             .filter(|it| target.source.range.contains(&it.key) && it.replay(file.window, &mut sum))
             .map(|record| BackupRecord { key: target.target_key(record.key), ..record });
+        let steps_left = Cell::new(file.entry.plain_size);
         let writes = stream::iter(batches(records)).map(async |batch| {
-            self.throttle(batch.iter().map(BackupRecord::size).sum()).await;
+            let size = batch.iter().map(BackupRecord::size).sum();
+            self.throttle(size).await;
+            let steps = steps_left.get().min(size as u64);
+            steps_left.set(steps_left.get() - steps);
+            self.progress.advance(steps, 0);
             match &target.target.kind {
                 DataKind::Txn => self.retry(|| commit(client, &batch)).await,
                 DataKind::Raw(cf) => {
@@ -47,6 +53,7 @@ impl BackupJob<'_> {
             }
         });
         writes.buffer_unordered(WRITES_AT_ONCE).try_collect::<()>().await?;
+        self.progress.advance(steps_left.get(), 0);
         Ok(sum)
     }
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use object_store::ClientOptions;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::path::Path;
 use reqwest::Url;
@@ -22,7 +22,8 @@ const ACCESS_KEY_VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
 /// Variables by which a platform announces the role of a pod or a container.
-const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
+const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 7] = [
+    ("AWS_ENDPOINT_URL_STS", AmazonS3ConfigKey::StsEndpoint),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
     ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
     ("AWS_ROLE_SESSION_NAME", AmazonS3ConfigKey::RoleSessionName),
@@ -37,6 +38,12 @@ pub(super) struct S3Settings {
     pub(super) root: Path,
     endpoint: Option<String>,
     region: Option<String>,
+    /// True if the bucket is a part of the host name instead of the path.
+    is_virtual_host: bool,
+    /// True if uploads carry a checksum, which buckets with Object Lock demand.
+    has_checksum: bool,
+    /// Server-side encryption, by the library's names of the settings.
+    encryption: Vec<(&'static str, String)>,
     /// File with the certificates to trust instead of those of the system.
     ca_bundle: Option<String>,
     credentials: S3Credentials,
@@ -71,15 +78,26 @@ impl S3Settings {
         let root = Path::from_url_path(url.path()).map_err(|_| "the path in the URL is invalid")?;
         let mut endpoint = variable("AWS_ENDPOINT_URL_S3").or(variable("AWS_ENDPOINT_URL"));
         let mut region = variable("AWS_REGION").or(variable("AWS_DEFAULT_REGION"));
-        let mut uses_role = false;
+        let (mut uses_role, mut is_virtual_host, mut has_checksum) = (false, false, true);
+        let mut encryption = Vec::new();
         for (name, value) in url.query_pairs() {
             match (&*name, &*value) {
                 ("endpoint", _) => endpoint = Some(value.into_owned()),
                 ("region", _) => region = Some(value.into_owned()),
                 ("credentials", "role") => uses_role = true,
+                ("force-path-style", "true" | "false") => is_virtual_host = value == "false",
+                ("checksum", "sha256" | "off") => has_checksum = value != "off",
+                ("sse", "AES256" | "aws:kms") => {
+                    encryption.push(("server_side_encryption", value.into()))
+                }
+                ("sse-kms-key-id", _) => encryption.extend([
+                    ("server_side_encryption", "aws:kms".into()),
+                    ("sse_kms_key_id", value.into()),
+                ]),
                 _ => {
                     return Err("the URL has an unknown parameter; there are endpoint=URL, \
-                                region=NAME and credentials=role"
+                                region=NAME, credentials=role, force-path-style=false, \
+                                checksum=off, sse=AES256, sse=aws:kms and sse-kms-key-id=ID"
                         .to_owned());
                 }
             }
@@ -89,10 +107,18 @@ impl S3Settings {
         if !is_name(bucket) || !region.as_deref().is_none_or(is_name) {
             return Err("names of buckets and regions have letters, digits, - . and _".to_owned());
         }
+        let in_china = region.as_ref().filter(|region| region.starts_with("cn-"));
+        let endpoint = endpoint.or(in_china.map(|it| format!("https://s3.{it}.amazonaws.com.cn")));
         let endpoint = match endpoint.map(|endpoint| Url::parse(&endpoint)) {
             None => None,
             Some(Ok(url)) if has_user(&url) => return Err(no_secrets.to_owned()),
-            Some(Ok(url)) if matches!(url.scheme(), "http" | "https") => Some(url.to_string()),
+            Some(Ok(url)) if matches!(url.scheme(), "http" | "https") => Some(match url.domain() {
+                _ if !is_virtual_host => url.to_string(),
+                Some(_) => {
+                    url.as_str().trim_end_matches('/').replacen("://", &format!("://{bucket}."), 1)
+                }
+                None => return Err("force-path-style=false needs a host name".to_owned()),
+            }),
             Some(_) => return Err("the endpoint must begin with https:// or http://".to_owned()),
         };
         // A secret from a file often ends with a line feed, which no header may contain.
@@ -121,7 +147,17 @@ impl S3Settings {
             }
         };
         let (bucket, ca_bundle) = (bucket.to_owned(), variable("AWS_CA_BUNDLE"));
-        Ok(Self { bucket, root, endpoint, region, ca_bundle, credentials })
+        Ok(Self {
+            bucket,
+            root,
+            endpoint,
+            region,
+            is_virtual_host,
+            has_checksum,
+            encryption,
+            ca_bundle,
+            credentials,
+        })
     }
 
     /// Returns the credentials that are known before the first request.
@@ -138,7 +174,16 @@ impl S3Settings {
     pub(super) fn connect(&self) -> Result<AmazonS3, String> {
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&self.bucket)
+            .with_virtual_hosted_style_request(self.is_virtual_host)
+            // Several providers lack the call that deletes many objects.
+            .with_disable_bulk_delete(true)
             .with_http_connector(S3Connector(self.http_client()?));
+        if self.has_checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        for (name, value) in &self.encryption {
+            builder = builder.with_config(name.parse().expect("a setting of the library"), value);
+        }
         if let Some(endpoint) = &self.endpoint {
             builder = builder.with_endpoint(endpoint);
         }
@@ -192,6 +237,17 @@ impl S3Settings {
     }
 }
 
+/// Returns true if a request may succeed later. An unreachable server that has never answered is
+/// more likely a wrong address. The library tells the status only in the text of its errors.
+pub(super) fn is_temporary(error: &str, has_answered: bool) -> bool {
+    let status = error.split_once("status code: ").and_then(|(_, rest)| rest.get(..3));
+    match status {
+        Some("408" | "429" | "500" | "502" | "503" | "504") => true,
+        Some(_) => error.contains("<Code>RequestTimeout<"),
+        None => has_answered,
+    }
+}
+
 impl fmt::Display for S3Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(format!("s3://{}/{}", self.bucket, self.root).trim_end_matches('/'))
@@ -240,6 +296,14 @@ mod tests {
         assert_eq!(found.to_string(), "s3://b/p q");
         assert_eq!(found.region.as_deref(), Some("two"));
         assert_eq!(found.endpoint.as_deref(), Some("https://one.invalid/"));
+    }
+
+    #[test]
+    fn the_host_may_have_the_bucket() {
+        let endpoint = |url| parse(url, &KEYS).map(|found| found.endpoint.unwrap());
+        let china = endpoint("s3://b/p?region=cn-north-1&force-path-style=false");
+        assert_eq!(china.unwrap(), "https://b.s3.cn-north-1.amazonaws.com.cn");
+        assert!(endpoint("s3://b/p?endpoint=http://127.0.0.1:1&force-path-style=false").is_err());
     }
 
     #[test]

@@ -12,14 +12,14 @@ use clap::{ArgGroup, Args, Subcommand};
 use humantime::parse_duration;
 use indicatif::HumanBytes;
 use kiva_backup::time::{format_time, parse_time};
-use kiva_backup::{BackupBase, BackupError, BackupLocation, BackupRequest, Retention};
+use kiva_backup::{BackupBase, BackupError, BackupRequest, Retention};
 use kiva_base::Timestamp;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Output, note, thousands};
 use serde_json::json;
 
-use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, parse_rate, start_job};
+use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate, start_job};
 use report::StageBar;
 
 /// Flags of `kiva ctl backup`.
@@ -73,6 +73,9 @@ enum BackupCommand {
         location: String,
         /// Name of the backup
         name: String,
+        /// Also remove the log, if no other backup is left for it
+        #[arg(long)]
+        with_log: bool,
     },
     /// Remove old backups, their log, and the files of interrupted backups
     Expire(BackupExpireArgs),
@@ -90,6 +93,9 @@ struct BackupCreateArgs {
     /// Copy only the changes since the latest backup, for the same keys
     #[arg(long, conflicts_with_all = ["raw", "txn", "only_keyspace", "prefix", "start", "end"])]
     incremental: bool,
+    /// Complete an interrupted backup of the last hour, as of its moment; otherwise begin anew
+    #[arg(long)]
+    resume: bool,
     /// Moment of the transactional keys, such as 2026-08-22T14:02:11Z [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<Timestamp>,
@@ -134,7 +140,7 @@ pub(crate) async fn run(
         BackupCommand::Create(args) => create(&args, connection, out).await?,
         BackupCommand::Log(args) => log::run(&args, connection, out).await?,
         BackupCommand::List { location } => {
-            inspect::list(&BackupLocation::open(&location)?, out).await?;
+            inspect::list(&open_location(&location, None)?, out).await?;
         }
         BackupCommand::Show { location, name } => {
             inspect::show(&location.open()?, flags::named(name.as_deref()), out).await?;
@@ -143,13 +149,13 @@ pub(crate) async fn run(
             let name = flags::named(name.as_deref());
             inspect::verify(&location.open()?, name, concurrency.get(), out).await?;
         }
-        BackupCommand::Remove { location, name } => {
-            BackupLocation::open(&location)?.remove(&name).await?;
+        BackupCommand::Remove { location, name, with_log } => {
+            open_location(&location, None)?.remove(&name, with_log).await?;
             out.answer(&json!({ "removed": name }), || format!("removed {name}"))?;
         }
         BackupCommand::Expire(args) => expire(&args, out).await?,
         BackupCommand::Release { location } => {
-            let (location, bar) = (BackupLocation::open(&location)?, StageBar::hidden());
+            let (location, bar) = (open_location(&location, None)?, StageBar::hidden());
             let limits = ConcurrencyArg::ONE.with_rate(None);
             start_job(connection, &location, limits, &bar).await?.release().await?;
             let done = || format!("no versions are kept for {location} any more");
@@ -166,6 +172,8 @@ async fn create(
 ) -> Result<(), CliError> {
     let base = if args.incremental {
         BackupBase::Latest
+    } else if args.location.series.is_some() {
+        return Err(CliError::usage("--series chooses the base of an --incremental backup"));
     } else {
         BackupBase::None(args.selection.scope()?)
     };
@@ -173,6 +181,7 @@ async fn create(
         base,
         at: args.at,
         hold: args.hold,
+        resumes: args.resume,
         skips_raw_snapshot: args.no_raw_snapshot,
     };
     let (location, bar) = (args.location.open()?, StageBar::new());
@@ -189,6 +198,8 @@ async fn create(
         BackupError::Unavailable(_) if !args.no_raw_snapshot => CliError::from(error).with_hint(
             "see `kiva ctl status`; with --no-raw-snapshot only the selected keys are needed",
         ),
+        BackupError::Storage { action: "write", .. } => CliError::from(error)
+            .with_hint("remove the cause, and repeat the command with --resume"),
         error => error.into(),
     })?;
     out.answer(&inspect::object(&backup), || {
@@ -212,8 +223,11 @@ async fn expire(args: &BackupExpireArgs, out: &mut Output) -> Result<(), CliErro
         (None, Some(count)) => Retention::FullBackups(count),
         (None, None) => return Err(CliError::usage("use --keep or --keep-last")),
     };
-    let location = BackupLocation::open(&args.location)?;
+    let location = open_location(&args.location, None)?;
     let expired = location.expired(retention).await?;
+    for name in &expired.unusable {
+        note(&format!("{name} lacks files or its base, so older backups stay: create a full one"));
+    }
     if !args.dry_run {
         location.remove_expired(&expired).await?;
     }
@@ -222,6 +236,7 @@ async fn expire(args: &BackupExpireArgs, out: &mut Output) -> Result<(), CliErro
             "backups": expired.backups,
             "log_segments": expired.segments.len(),
             "abandoned": expired.abandoned,
+            "unusable": expired.unusable,
             "removed": !args.dry_run,
         }))?);
     }

@@ -19,9 +19,9 @@ use super::upgrade::POLL_INTERVAL;
 /// Flags of `kiva ctl store drain`.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Store id
-    #[arg(value_parser = parse_store)]
-    store: StoreId,
+    /// Store id, or its advertised HOST:PORT [env: KIVA_STORE]
+    #[arg(value_parser = parse_name, required = std::env::var_os("KIVA_STORE").is_none())]
+    store: Option<StoreName>,
     /// Time after which the drain ends, unless the store has started again by then
     #[arg(long = "for", value_name = "SECONDS", value_parser = parse_seconds)]
     #[arg(default_value = "600")]
@@ -31,6 +31,21 @@ pub(crate) struct DrainArgs {
     cancel: bool,
 }
 
+/// Store by its id, or by its address for a hook that does not know the id.
+#[derive(Debug, Clone)]
+enum StoreName {
+    Id(StoreId),
+    Address(String),
+}
+
+fn parse_name(text: &str) -> Result<StoreName, String> {
+    if text.contains(':') {
+        Ok(StoreName::Address(text.into()))
+    } else {
+        parse_store(text).map(StoreName::Id)
+    }
+}
+
 /// Runs the command. Gives up when no leader has left for `timeout`.
 pub(super) async fn run(
     args: &DrainArgs,
@@ -38,7 +53,20 @@ pub(super) async fn run(
     timeout: Duration,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let DrainArgs { store, time, cancel } = *args;
+    let DrainArgs { time, cancel, .. } = *args;
+    let of_variable = || parse_name(&std::env::var("KIVA_STORE").unwrap_or_default());
+    let name = args.store.clone().map_or_else(of_variable, Ok);
+    let store = match &name.map_err(|error| CliError::usage(format!("KIVA_STORE: {error}")))? {
+        StoreName::Id(id) => *id,
+        StoreName::Address(address) => {
+            let stores = scheduler.stores().await?.into_iter().filter(|it| it.address == *address);
+            // A replaced store has the address of its successor.
+            stores.map(|store| store.id).max().ok_or_else(|| {
+                CliError::refused(format!("no store has the address {address:?}"))
+                    .with_hint("`kiva ctl store list` shows the addresses")
+            })?
+        }
+    };
     scheduler.drain_store(store, if cancel { Duration::ZERO } else { time }).await?;
     if !cancel {
         wait_for_no_leaders(store, time, scheduler, timeout).await?;

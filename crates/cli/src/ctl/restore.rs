@@ -43,6 +43,9 @@ pub(crate) struct RestoreArgs {
     /// File with the key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Series of the latest backup, if the location has several; `backup list` shows them
+    #[arg(long, value_name = "ID")]
+    series: Option<String>,
     /// Replace the --prefix of the keys with this one; without --prefix, put it before all keys
     #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end"])]
     to_prefix: Option<String>,
@@ -73,6 +76,7 @@ pub(crate) async fn run(
     let Some(location) = &args.location else { return abandon(connection, out).await };
     let request = request(args)?;
     let (location, bar) = (open_location(location, args.key_file.as_deref())?, StageBar::new());
+    let location = location.with_series(args.series.clone());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
     let report =
@@ -109,6 +113,7 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
             "backup": backup,
             "timestamp": report.timestamp.0,
             "time": time,
+            "raw_timestamp": report.raw_timestamp.map(|ts| ts.0),
             "files": report.files,
             "size": report.size,
             "resumed": report.is_resumed,
@@ -123,8 +128,14 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
         let keys = thousands(report.keys);
         out.line(&format!("restored and verified {keys} keys as of {time}, from {backup}"))?;
     }
+    out.flush()?;
+    if let Some(raw) = report.raw_timestamp.map(format_time).filter(|raw| *raw != time) {
+        note(&format!("raw keys are as of {raw} instead: they have no history"));
+    }
+    if report.is_partial {
+        note("the backup has only a selection of the keys of its cluster");
+    }
     if report.files == 0 || (!args.dry_run && report.keys == 0) {
-        out.flush()?;
         note("the backup has none of the selected keys at that moment");
     }
     Ok(())

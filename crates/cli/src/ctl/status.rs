@@ -83,6 +83,7 @@ fn show(status: &StatusDocument, out: &mut Output) -> std::io::Result<()> {
         tables::operators,
         tables::hot_regions,
         tables::slow_commands,
+        tables::backups,
         tables::gc_barriers,
     ];
     all.iter().try_for_each(|table| show_table(table(status), out))

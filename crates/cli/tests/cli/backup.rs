@@ -3,6 +3,7 @@
 mod bank;
 mod contents;
 mod interrupted;
+mod locations;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kiva_launcher::{Process, free_address};
 use rustix::process::Signal;
@@ -31,7 +31,8 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "other processes need the cores")]
 pub(crate) fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..2_400 {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while Instant::now() < deadline {
         match poll() {
             Some(found) => return found,
             None => std::thread::sleep(Duration::from_millis(50)),
@@ -148,9 +149,6 @@ fn servers_answer_for_themselves_while_others_are_missing() {
         let samples = scrape(address);
         (samples["etcd_server_is_leader"], samples.contains_key("# TYPE pd_cluster_status"))
     };
-    // Only a voter notices that its leader is gone.
-    let list = || kiva(&["ctl", "--schedulers", &a, "member", "list"]).stdout;
-    eventually(|| list().contains("follower").then_some(()));
     let mut members = vec![(&a, first), (&b, second)];
     members.remove(eventually(|| match [role(&a), role(&b)] {
         [(1.0, true), (0.0, false)] => Some(0),

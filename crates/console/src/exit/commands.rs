@@ -154,6 +154,15 @@ fn backup_hint(error: &BackupError) -> Option<String> {
         BackupError::SnapshotLost(_) => {
             "`kiva ctl status` shows why stores restart; --no-raw-snapshot does without them"
         }
+        BackupError::SeveralSeries(_) => {
+            "choose one with --series; better give each its own location"
+        }
+        BackupError::LocationGone(_) => {
+            "mount it again and repeat the command, or create a full backup"
+        }
+        BackupError::IsBaseOfLog(_) => {
+            "create another backup first, or remove both with --with-log"
+        }
         BackupError::NoBackup(_) => "check the location, or run `kiva ctl backup create` first",
         BackupError::OtherApiVersion { backup, .. } => {
             return Some(format!("create a cluster with --api-version {backup}"));

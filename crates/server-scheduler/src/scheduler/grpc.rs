@@ -2,7 +2,7 @@
 
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::{ClusterId, ClusterVersion, Moment, StoreId};
-use kiva_control::member::{EnrolError, Enrolled, MemberCalls};
+use kiva_control::member::{EnrolError, Enrolled, Introduction, MemberCalls};
 use kiva_net::Dialer;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
@@ -46,11 +46,14 @@ fn header(cluster: ClusterId) -> RequestHeader {
 
 #[tonic::async_trait]
 impl MemberCalls for GrpcMemberCalls {
-    async fn introduce(&self, address: &str) -> Result<Option<String>, EnrolError> {
+    async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError> {
         let mut client = MeetingClient::new(connect(&self.dialer, address).await.map_err(failed)?);
         let request = IntroduceRequest { name: self.name.clone() };
         let answer = client.introduce(request).await.map_err(failed)?.into_inner();
-        Ok((answer.cluster_id != 0).then_some(answer.client_address))
+        Ok(Introduction {
+            client_address: (answer.cluster_id != 0).then_some(answer.client_address),
+            initial_revision: answer.initial_revision,
+        })
     }
 
     async fn enrol(

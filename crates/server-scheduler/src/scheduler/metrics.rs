@@ -55,7 +55,10 @@ pub(super) fn register(
         let scheduler = scheduler.borrow().clone();
         out.gauge("service_member_role", "1 if this member serves as the scheduler.")
             .sample(&[("service", "PD")], u8::from(scheduler.is_some()));
-        scheduler.into_iter().for_each(|scheduler| write_cluster(&scheduler, out));
+        if let Some(scheduler) = scheduler {
+            write_cluster(&scheduler, out);
+            crate::backups::write_metrics(&host, &scheduler, out);
+        }
     });
 }
 

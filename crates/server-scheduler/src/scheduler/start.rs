@@ -104,6 +104,7 @@ impl<'a> MemberStart<'a> {
                 advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
             },
             peer_address,
+            initial_revision: config.etcd.initial_revision(&config.data_dir)?,
             flaws: SchedulerFlaws::NONE,
             settings: config.settings()?,
             bootstrap_mode: config.bootstrap_mode()?,
@@ -134,8 +135,7 @@ impl<'a> MemberStart<'a> {
         &self,
         listener: Listener,
     ) -> Result<MemberMeeting, SchedulerStartError> {
-        let MemberConfig { name, client_address, .. } = &self.member.config;
-        let discovery = DiscoveryService::new(name, client_address, self.member.cluster());
+        let discovery = DiscoveryService::new(self.member.config.clone(), self.member.cluster());
         let routes = Routes::new(discovery.clone().into_server());
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
         let route = watch::Sender::new(route);

@@ -2,7 +2,7 @@
 
 use kiva_proto::kivapb::{ReportActivityRequest, SlowQueryReport, StageTime};
 use kiva_status::limits::ROWS_MAX;
-use kiva_status::{SlowCommand, StoreActivity};
+use kiva_status::{EngineActivity, SlowCommand, StoreActivity};
 
 use crate::limits::{ACTIVITY_ERROR_SIZE_MAX, ACTIVITY_NAME_SIZE_MAX};
 
@@ -36,6 +36,20 @@ pub(super) fn from_wire(
         accepts_plain: report.accepts_plain,
         certificate_expiry_s: Some(report.certificate_expiry_s).filter(|expiry| *expiry > 0),
         certificate_error: Some(certificate_error).filter(|error| !error.is_empty()),
+        engine: report.engine.as_ref().map(|it| EngineActivity {
+            level_bytes: it.level_bytes.iter().copied().take(ROWS_MAX).collect(),
+            l0_runs: it.l0_runs,
+            debt_bytes: it.debt_bytes,
+            garbage_bytes: it.garbage_bytes,
+            flushed_bytes: it.flushed_bytes,
+            compacted_bytes: it.compacted_bytes,
+            collected_bytes: it.collected_bytes,
+            memtable_stall_us: it.memtable_stall_us,
+            l0_stall_us: it.l0_stall_us,
+            cache_hits: it.cache_hits,
+            cache_misses: it.cache_misses,
+            write_limit_bytes: it.write_limit_bytes,
+        }),
     };
     (activity, report.slow_queries.iter().take(ROWS_MAX).map(slow).collect())
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use kiva_base::ClusterId;
+use kiva_control::member::MemberConfig;
 use kiva_proto::kivapb::meeting_server::{Meeting as Service, MeetingServer};
 use kiva_proto::kivapb::{IntroduceRequest, IntroduceResponse};
 use tonic::{Request, Response, Status};
@@ -10,14 +11,13 @@ use tonic::{Request, Response, Status};
 /// Description of this member for others. Clones share it.
 #[derive(Clone)]
 pub(crate) struct DiscoveryService {
-    name: Arc<str>,
-    client_address: Arc<str>,
+    member: Arc<MemberConfig>,
     cluster: Arc<OnceLock<ClusterId>>,
 }
 
 impl DiscoveryService {
-    pub(crate) fn new(name: &str, client_address: &str, cluster: Arc<OnceLock<ClusterId>>) -> Self {
-        Self { name: name.into(), client_address: client_address.into(), cluster }
+    pub(crate) fn new(member: MemberConfig, cluster: Arc<OnceLock<ClusterId>>) -> Self {
+        Self { member: member.into(), cluster }
     }
 
     pub(crate) fn into_server(self) -> MeetingServer<Self> {
@@ -33,9 +33,10 @@ impl Service for DiscoveryService {
     ) -> Result<Response<IntroduceResponse>, Status> {
         tracing::debug!(name = request.get_ref().name, "discovery request from another member");
         Ok(Response::new(IntroduceResponse {
-            name: self.name.as_ref().to_owned(),
+            name: self.member.name.clone(),
             cluster_id: self.cluster.get().map_or(0, |cluster| cluster.get()),
-            client_address: self.client_address.as_ref().to_owned(),
+            client_address: self.member.client_address.clone(),
+            initial_revision: Some(self.member.initial_revision),
         }))
     }
 }

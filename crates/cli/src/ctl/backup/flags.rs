@@ -14,6 +14,7 @@ use kiva_client::{ApiVersion, Client, Options};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::CliError;
+use kiva_console::output::note;
 use kiva_console::range::{range_of_flags, refuse_empty};
 
 use super::report::StageBar;
@@ -30,11 +31,15 @@ pub(crate) struct LocationArgs {
     /// File with the encryption key: 64 hexadecimal digits, as from `openssl rand -hex 32`
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Series of the latest backup, if the location has several; `backup list` shows them
+    #[arg(long, value_name = "ID")]
+    pub(crate) series: Option<String>,
 }
 
 impl LocationArgs {
     pub(crate) fn open(&self) -> Result<BackupLocation, CliError> {
-        open_location(&self.location, self.key_file.as_deref())
+        Ok(open_location(&self.location, self.key_file.as_deref())?
+            .with_series(self.series.clone()))
     }
 }
 
@@ -43,7 +48,8 @@ pub(crate) fn open_location(
     url: &str,
     key_file: Option<&Path>,
 ) -> Result<BackupLocation, CliError> {
-    let location = BackupLocation::open(url)?;
+    let location = BackupLocation::open(url)?
+        .with_outage_report(|cause| note(&format!("waiting for S3: {cause}")));
     let Some(path) = key_file else { return Ok(location) };
     let mut contents = Vec::new();
     // Without the path, in case it is the key itself.

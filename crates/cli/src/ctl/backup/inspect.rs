@@ -23,7 +23,8 @@ pub(super) fn object(backup: &BackupSummary) -> Value {
 }
 
 fn kind(backup: &BackupSummary) -> String {
-    if backup.kind == BackupKind::Full { "full" } else { "incremental" }.to_owned()
+    let kind = if backup.kind == BackupKind::Full { "full" } else { "incremental" };
+    format!("{kind}{}", if backup.is_partial { ", some keys" } else { "" })
 }
 
 /// Describes a data set with its range.
@@ -36,6 +37,7 @@ pub(crate) fn describe(set: &DataSet) -> String {
 }
 
 pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<(), CliError> {
+    location.check_exists()?;
     let catalog = location.catalog().await?;
     let spans = catalog.log_spans();
     if out.is_json() {
@@ -54,7 +56,8 @@ pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<
     } else if catalog.backups.is_empty() {
         note(&BackupError::NoBackup(location.to_string()).to_string());
     } else {
-        let mut table = Table::new(&["name", "kind", "records", "size", "encrypted", "cluster"]);
+        let mut table =
+            Table::new(&["name", "kind", "records", "size", "encrypted", "cluster", "series"]);
         for backup in &catalog.backups {
             table.row([
                 backup.name(),
@@ -63,6 +66,7 @@ pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<
                 HumanBytes(backup.size).to_string(),
                 if backup.key_id.is_some() { "yes" } else { "no" }.to_owned(),
                 backup.cluster_id.to_string(),
+                backup.series.escape_debug().to_string(),
             ]);
         }
         out.table(&table)?;
@@ -73,7 +77,7 @@ pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<
     }
     out.flush()?;
     for name in &catalog.incomplete {
-        note(&format!("{name} is no backup: it is in progress, or was interrupted"));
+        note(&format!("{name} is no backup: it is in progress, or was interrupted (see --resume)"));
     }
     catalog.damaged.values().for_each(|error| note(&error.to_string()));
     match catalog.damaged.len() {

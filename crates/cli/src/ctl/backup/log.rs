@@ -50,7 +50,7 @@ pub(super) async fn run(
     let (location, bar) = (args.location.open()?, StageBar::hidden());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let mut log = job.start_log(args.hold).await?;
+    let mut log = job.start_log(args.hold, args.interval).await?;
     let mut signals = Signals::listen()?;
     let follow = async {
         // An error of the first segment ends the command, so that a wrong setup is noticed.

@@ -1,7 +1,7 @@
 //! Progress and errors of backup and restore.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use indicatif::{HumanBytes, ProgressBar};
@@ -16,6 +16,8 @@ const RETRY_NOTES_MAX: usize = 5;
 pub(crate) struct StageBar {
     bar: ProgressBar,
     bytes: AtomicU64,
+    /// True if the steps of the stage are its bytes.
+    counts_bytes: AtomicBool,
     causes: Mutex<BTreeSet<String>>,
 }
 
@@ -30,7 +32,7 @@ impl StageBar {
     }
 
     fn with_bar(bar: ProgressBar) -> Self {
-        Self { bar, bytes: AtomicU64::new(0), causes: Mutex::default() }
+        Self { bar, bytes: AtomicU64::new(0), counts_bytes: false.into(), causes: Mutex::default() }
     }
 
     /// Removes the bar from the terminal.
@@ -41,25 +43,53 @@ impl StageBar {
 
 impl BackupProgress for StageBar {
     fn begin(&self, stage: &'static str, steps: u64) {
+        self.begin_transfer(stage, Some(steps));
+        self.counts_bytes.store(false, Ordering::Relaxed);
+    }
+
+    fn note(&self, text: &str) {
+        self.bar.suspend(|| note(text));
+    }
+
+    fn begin_transfer(&self, stage: &'static str, bytes: Option<u64>) {
+        self.counts_bytes.store(true, Ordering::Relaxed);
         self.bytes.store(0, Ordering::Relaxed);
         self.causes.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.bar.reset();
-        self.bar.set_length(steps);
+        progress::set_stage_length(&self.bar, bytes.filter(|&bytes| bytes > 0));
         self.bar.set_prefix(stage);
         self.bar.set_message("");
     }
 
     fn advance(&self, steps: u64, bytes: u64) {
+        self.bar.inc(if self.counts_bytes.load(Ordering::Relaxed) { bytes } else { steps });
+        if self.bar.length().is_some_and(|estimate| self.bar.position() > estimate) {
+            progress::set_stage_length(&self.bar, None);
+        }
         let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let rate = bytes as f64 / self.bar.elapsed().as_secs_f64().max(1.0);
         self.bar.set_message(format!("{}, {}/s", HumanBytes(bytes), HumanBytes(rate as u64)));
-        self.bar.inc(steps);
     }
 
     fn retry(&self, cause: &BackupError) {
         let mut causes = self.causes.lock().unwrap_or_else(PoisonError::into_inner);
         if causes.len() < RETRY_NOTES_MAX && causes.insert(cause.to_string()) {
-            self.bar.suspend(|| note(&format!("waiting for the cluster: {cause}")));
+            self.note(&format!("waiting for the cluster: {cause}"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_estimate_that_proves_too_low_is_dropped() {
+        let stage = StageBar::hidden();
+        stage.begin_transfer("copying", Some(100));
+        stage.advance(0, 60);
+        assert_eq!((stage.bar.position(), stage.bar.length()), (60, Some(100)));
+        stage.advance(0, 60);
+        assert_eq!(stage.bar.length(), None);
     }
 }

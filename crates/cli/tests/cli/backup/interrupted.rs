@@ -25,7 +25,7 @@ async fn a_running_backup_keeps_its_versions_and_a_killed_one_does_not_exist() {
     let ts = site.client.timestamp().await.expect("ready");
     let mut backup = site.spawn(&format!("backup create {url} --at {ts} {SLOWLY}"));
     let is_data = |path: &std::path::PathBuf| path.extension().is_some_and(|it| it == "data");
-    let file = eventually(async || files_below(&url).into_iter().find(is_data)).await;
+    eventually(async || files_below(&url).into_iter().find(is_data)).await;
     assert_eq!(site.collect_up_to(ts).await, ts);
     backup.kill().await.expect("it runs");
 
@@ -34,10 +34,37 @@ async fn a_running_backup_keeps_its_versions_and_a_killed_one_does_not_exist() {
     site.fails(&format!("restore {url}"), 1, "no complete backup");
     let expire = || site.json(&format!("backup expire {url} --keep 0s"))["abandoned"].clone();
     assert_eq!(expire(), json!([]), "it may still be running");
-    File::open(file).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)).expect("a file");
+    for file in files_below(&url) {
+        File::open(file)
+            .and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH))
+            .expect("a file");
+    }
     assert_ne!(expire(), json!([]));
     assert!(files_below(&url).is_empty());
     site.fails(&format!("backup create {url} --at {}", ts.prev()), 1, "garbage-collected");
+}
+
+#[tokio::test]
+async fn a_killed_backup_resumes_as_of_its_own_moment() {
+    let (site, (_folder, url)) = (two_regions().await, folder());
+    let with_ending = |ending: &str| {
+        Vec::from_iter(
+            files_below(&url).into_iter().filter(|it| it.to_string_lossy().ends_with(ending)),
+        )
+    };
+    site.client.raw().put("a/raw", "old").await.expect("ready");
+    let (_, expected) = txn_pairs(&site.client, "a/").await;
+    let mut backup = site.spawn(&format!("backup create {url} {SLOWLY}"));
+    eventually(async || with_ending("checkpoint.jsonl").pop()).await;
+    backup.kill().await.expect("it runs");
+    commit(&site.client, "a/2", "late").await;
+    site.client.raw().put("a/raw/late", "late").await.expect("ready");
+
+    let files = with_ending(".data").len();
+    site.fails(&format!("backup create {url} --resume"), 0, "resuming");
+    assert_eq!((with_ending(".data").len(), with_ending("checkpoint.jsonl").len()), (files + 1, 0));
+    assert_eq!(site.json(&format!("restore {url} --prefix a/ --to-prefix b/"))["keys"], 3);
+    assert!(txn_pairs(&site.client, "b/").await.1 == expected);
 }
 
 #[tokio::test]
