@@ -15,7 +15,9 @@ mod status;
 
 use kiva_base::KeyError;
 
-pub use changes::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
+pub use changes::{
+    ChangePage, KeyVersion, RangeChange, RangeChanges, ScanChanges, VersionPosition,
+};
 pub use finish::{Cleanup, Commit, Heartbeat, ResolveLocks, Rollback, TxnDecision};
 pub use pessimistic_lock::{LockedKey, PessimisticLock, PessimisticRollback};
 pub use prewrite::{

@@ -5,9 +5,8 @@
 //! there is no checkpoint before it is copied.
 
 use std::cell::{Cell, RefCell};
-use std::time::Instant;
 
-use kiva_base::{KeyRange, Timestamp};
+use kiva_base::{KeyRange, Moment, Timestamp};
 
 use crate::catalog::BackupCatalog;
 use crate::error::BackupError;
@@ -15,7 +14,10 @@ use crate::job::BackupJob;
 use crate::limits::{
     CHECKPOINT_INTERVAL, CHECKPOINT_INTERVAL_PER_FILE, MANIFEST_BYTES_MAX, RESUME_WITHIN,
 };
-use crate::manifest::{BackupKind, BackupManifest, BackupSummary, DataFile, DataSetFiles};
+use crate::manifest::{
+    BackupKind, BackupManifest, BackupSummary, ChangedRanges, DataFile, DataSetFiles,
+    FORMAT_RANGE_CHANGES,
+};
 use crate::runtime;
 use crate::scope::{DataKind, DataSet};
 use crate::time::name_ms;
@@ -25,7 +27,7 @@ pub(crate) struct CopiedFiles {
     /// Manifest with an entry for each data set of the copy.
     manifest: RefCell<BackupManifest>,
     /// Time of the last checkpoint; `None` while none may be written.
-    saved: Cell<Option<Instant>>,
+    saved: Cell<Option<Moment>>,
 }
 
 fn checkpoint_path(name: &str) -> String {
@@ -37,7 +39,7 @@ impl CopiedFiles {
     pub(crate) fn new(mut manifest: BackupManifest, sets: &[DataSet]) -> Self {
         let mut take = |set: &DataSet| match manifest.data.iter().position(|it| it.set == *set) {
             Some(at) => manifest.data.swap_remove(at),
-            None => DataSetFiles { set: set.clone(), files: Vec::new() },
+            None => DataSetFiles { set: set.clone(), files: Vec::new(), changed: None },
         };
         manifest.data = sets.iter().map(&mut take).collect();
         Self { manifest: manifest.into(), saved: None.into() }
@@ -61,9 +63,9 @@ impl CopiedFiles {
     }
 
     /// Allows checkpoints from now on, unless the copy is a log segment.
-    pub(crate) fn begin_checkpoints(&self) {
+    pub(crate) fn begin_checkpoints(&self, now: Moment) {
         let is_backup = self.manifest.borrow().summary.kind != BackupKind::Log;
-        self.saved.set(is_backup.then(runtime::now));
+        self.saved.set(is_backup.then_some(now));
     }
 
     /// Adds files of a data set, and writes a checkpoint if one is due.
@@ -79,25 +81,33 @@ impl CopiedFiles {
         self.manifest.borrow_mut().data[set].files.extend(files);
         let count: usize = self.manifest.borrow().data.iter().map(|it| it.files.len()).sum();
         let interval = CHECKPOINT_INTERVAL + CHECKPOINT_INTERVAL_PER_FILE * count as u32;
-        if self.saved.get().is_none_or(|saved| runtime::now() < saved + interval) {
+        if self.saved.get().is_none_or(|saved| job.clock().now() < saved + interval) {
             return Ok(());
         }
-        self.saved.set(Some(runtime::now()));
+        self.saved.set(Some(job.clock().now()));
         let manifest = self.manifest();
         job.hold_for_resume(&manifest.summary).await?;
         let path = checkpoint_path(&manifest.summary.name());
         job.location.put(&path, manifest.encode(job.location.key())).await
     }
 
+    /// Adds the changed ranges of a data set. No checkpoint has them.
+    pub(crate) fn set_changed(&self, set: usize, changed: Option<ChangedRanges>) {
+        self.manifest.borrow_mut().data[set].changed = changed;
+    }
+
     /// Returns the manifest of the files so far.
     pub(crate) fn manifest(&self) -> BackupManifest {
         let mut manifest = self.manifest.borrow().clone();
         let BackupManifest { summary, data, .. } = &mut manifest;
-        data.retain(|data| !data.files.is_empty());
+        data.retain(|data| !data.files.is_empty() || data.changed.is_some());
+        if data.iter().any(|data| data.changed.is_some()) {
+            summary.format = FORMAT_RANGE_CHANGES;
+        }
         for data in data.iter_mut() {
             data.files.sort_by(|one, other| one.range.start().cmp(other.range.start()));
         }
-        let files = || data.iter().flat_map(|data| &data.files);
+        let files = || data.iter().flat_map(DataSetFiles::all_files);
         summary.records = files().map(|file| file.records).sum();
         summary.size = files().map(|file| file.size).sum();
         summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
@@ -150,7 +160,7 @@ impl BackupJob<'_> {
     pub(crate) async fn has_files(&self, manifest: &BackupManifest) -> Result<bool, BackupError> {
         let mut listed = self.location.list(&manifest.summary.name()).await?.files;
         listed.sort();
-        let mut files = manifest.data.iter().flat_map(|data| &data.files);
+        let mut files = manifest.data.iter().flat_map(DataSetFiles::all_files);
         Ok(files.all(|file| listed.binary_search(&file.name).is_ok()))
     }
 
@@ -175,7 +185,11 @@ mod tests {
             DataFile { name, size, sha256, records, plain_size, range }
         };
         let set = DataSet { keyspace: None, kind: DataKind::Txn, range: KeyRange::ALL };
-        let data = vec![DataSetFiles { set: set.clone(), files: copied.clone().map(file).into() }];
+        let data = vec![DataSetFiles {
+            set: set.clone(),
+            files: copied.clone().map(file).into(),
+            changed: None,
+        }];
         let (scope, keyspaces) = Default::default();
         let files = CopiedFiles::new(
             BackupManifest { summary: summary(0, 1), scope, keyspaces, data },

@@ -4,9 +4,9 @@ use std::pin::pin;
 
 use futures_util::future::select;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kiva_base::Timestamp;
+use kiva_base::{Clock, Timestamp};
 use kiva_client::RawSnapshot;
-use kiva_client::feed::KeyVersion;
+use kiva_client::feed::{ChangeScan, KeyVersion};
 use kiva_client::rpc::RegionOrder;
 
 use crate::checkpoint::CopiedFiles;
@@ -17,7 +17,6 @@ use crate::limits::SNAPSHOT_RENEW_INTERVAL;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, FORMAT};
 use crate::read::{PairReader, ScanTask};
 use crate::record::{BackupRecord, CommitWindow, VersionInterval, pair_hash};
-use crate::runtime;
 use crate::scope::{BackupScope, DataKind, DataSet};
 
 /// Description of the files to write.
@@ -38,6 +37,32 @@ impl BackupJob<'_> {
     /// Writes the data files, and returns their manifest without writing it. The caller keeps the
     /// versions from being collected.
     pub(crate) async fn copy(&self, order: &CopyOrder<'_>) -> Result<BackupManifest, BackupError> {
+        let (keyspaces, sets) = self.data_sets(order).await?;
+        let window = CommitWindow { after: order.unchanged_until, ..order.window };
+        let mut journals = vec![None; sets.len()];
+        if order.kind != BackupKind::Full {
+            for (journal, set) in journals.iter_mut().zip(&sets) {
+                *journal = self.range_changes(set, window).await?;
+            }
+        }
+        let start = order.checkpoint.clone().unwrap_or_else(|| {
+            let (summary, scope) = (self.empty_summary(order), order.scope.clone());
+            BackupManifest { summary, scope, keyspaces, data: Vec::new() }
+        });
+        let (folder, has_journal) = (start.summary.name(), journals.iter().any(Option::is_some));
+        let copied = self.copy_sets(order, start, &sets, has_journal).await?;
+        for (position, (set, ended)) in sets.iter().zip(journals).enumerate() {
+            let changed = self.copy_changed_ranges(&folder, set, window, ended.unwrap_or_default());
+            copied.set_changed(position, changed.await?);
+        }
+        Ok(copied.manifest())
+    }
+
+    /// Returns the keyspaces and the data sets to copy.
+    async fn data_sets(
+        &self,
+        order: &CopyOrder<'_>,
+    ) -> Result<(Vec<String>, Vec<DataSet>), BackupError> {
         // Asked after the timestamp, so that no keyspace with an older commit is missing.
         let mut keyspaces = self.keyspaces().await?;
         if let Some(only) = &order.scope.keyspace {
@@ -48,20 +73,27 @@ impl BackupJob<'_> {
         }
         let mut sets = order.scope.data_sets(self.api_version, &keyspaces);
         sets.retain(|set| set.kind == DataKind::Txn || order.kind != BackupKind::Log);
+        Ok((keyspaces, sets))
+    }
+
+    /// Copies the pairs or changes that `start` lacks.
+    async fn copy_sets(
+        &self,
+        order: &CopyOrder<'_>,
+        start: BackupManifest,
+        sets: &[DataSet],
+        has_journal: bool,
+    ) -> Result<CopiedFiles, BackupError> {
         let has_changes =
             |set: &DataSet| set.kind == DataKind::Txn && order.kind != BackupKind::Full;
         // Changes are few: a file for each region would be tiny.
         let parts_max =
             |set: &DataSet| if has_changes(set) { self.concurrency } else { usize::MAX };
-        let start = order.checkpoint.clone().unwrap_or_else(|| {
-            let (summary, scope) = (self.empty_summary(order), order.scope.clone());
-            BackupManifest { summary, scope, keyspaces, data: Vec::new() }
-        });
         let folder = start.summary.name();
         let is_raw_done = order.raw.is_none() && start.summary.raw_timestamp.is_some();
         self.progress.begin_transfer("copying", self.bytes_left(&start).await);
-        let (copied, mut tasks) = (CopiedFiles::new(start, &sets), Vec::new());
-        for ScanTask { set, client, range } in self.scan_tasks(&sets, parts_max).await? {
+        let (copied, mut tasks) = (CopiedFiles::new(start, sets), Vec::new());
+        for ScanTask { set, client, range } in self.scan_tasks(sets, parts_max).await? {
             if sets[set].kind == DataKind::Txn || !is_raw_done {
                 let task = |range| ScanTask { set, client: client.clone(), range };
                 tasks.extend(copied.missing(set, &range).into_iter().map(task));
@@ -70,7 +102,17 @@ impl BackupJob<'_> {
         let copy_task = async |task: &ScanTask| {
             let (set, mut writer) = (&sets[task.set], DataFileWriter::new(self.location, &folder));
             if has_changes(set) {
-                self.copy_changes(task, order, &mut writer, &copied).await?;
+                let (after, until) = (order.unchanged_until, order.window.until);
+                let scan = task.client.scan_changes(task.range.clone(), after, until);
+                let scan = if has_journal { scan.without_import_check() } else { scan };
+                self.copy_changes(
+                    task.set,
+                    scan.with_old_values(),
+                    order.kind,
+                    &mut writer,
+                    &copied,
+                )
+                .await?;
             } else {
                 let mut reader = match (&set.kind, &order.raw) {
                     (DataKind::Raw(cf), Some(raw)) => PairReader::of_snapshot(self, task, cf, raw),
@@ -84,7 +126,6 @@ impl BackupJob<'_> {
             copied.add(self, task.set, writer.finish().await?).await
         };
         let copy_tasks = |is_raw: bool| {
-            let sets = &sets;
             let chosen =
                 tasks.iter().filter(move |it| is_raw != (sets[it.set].kind == DataKind::Txn));
             stream::iter(chosen)
@@ -93,13 +134,13 @@ impl BackupJob<'_> {
                 .try_collect::<()>()
         };
         if order.raw.is_none() {
-            copied.begin_checkpoints();
+            copied.begin_checkpoints(self.clock().now());
         }
         // Raw keys come first, because their snapshot takes space and does not survive a restart.
-        with_snapshot(order.raw.as_ref(), copy_tasks(true)).await?;
-        copied.begin_checkpoints();
+        with_snapshot(self.clock(), order.raw.as_ref(), copy_tasks(true)).await?;
+        copied.begin_checkpoints(self.clock().now());
         copy_tasks(false).await?;
-        Ok(copied.manifest())
+        Ok(copied)
     }
 
     /// Estimates the bytes to copy from the sizes of the regions, if all their keys are copied.
@@ -136,14 +177,13 @@ impl BackupJob<'_> {
 
     async fn copy_changes(
         &self,
-        task: &ScanTask,
-        order: &CopyOrder<'_>,
+        set: usize,
+        mut scan: ChangeScan,
+        kind: BackupKind,
         writer: &mut DataFileWriter<'_>,
         copied: &CopiedFiles,
     ) -> Result<(), BackupError> {
-        let (range, after, until) = (task.range.clone(), order.unchanged_until, order.window.until);
-        let mut scan = task.client.scan_changes(range, after, until).with_old_values();
-        let mut encoder = ChangeEncoder { kind: order.kind, newer: None };
+        let mut encoder = ChangeEncoder { kind, newer: None };
         let mut attempts = Attempts::default();
         loop {
             let page = match scan.next().await {
@@ -161,20 +201,21 @@ impl BackupJob<'_> {
             self.throttle(values.flatten().map(|bytes| bytes.len()).sum()).await;
             let records: Vec<_> = page.into_iter().filter_map(|it| encoder.push(it)).collect();
             writer.add(&records).await?;
-            copied.add(self, task.set, writer.take_files()).await?;
+            copied.add(self, set, writer.take_files()).await?;
         }
     }
 }
 
 /// Renews a snapshot while `work` runs, and then releases it.
 async fn with_snapshot<T>(
+    clock: &dyn Clock,
     snapshot: Option<&RawSnapshot>,
     work: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T, BackupError> {
     let Some(snapshot) = snapshot else { return work.await };
     let renewals = async {
         loop {
-            runtime::sleep(SNAPSHOT_RENEW_INTERVAL).await;
+            clock.sleep(SNAPSHOT_RENEW_INTERVAL).await;
             // Only a scan fails for a lost part: that of this store may be copied already.
             let _ = snapshot.renew().await;
         }

@@ -13,6 +13,7 @@ use crate::error::BackupError;
 use crate::job::BackupJob;
 use crate::limits::SNAPSHOT_ATTEMPTS;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary};
+use crate::range_changes::{INEXACT_WARNING, inexact_ranges};
 use crate::record::CommitWindow;
 use crate::registry::{BACKUPS, LOGS};
 use crate::restore::unfinished_restore;
@@ -126,6 +127,9 @@ impl BackupJob<'_> {
                 let _ = self.location.delete(&backup_name(until)).await;
             }
             let manifest = self.commit(copied?).await?;
+            if !inexact_ranges([&manifest], until).is_empty() {
+                self.progress.note(INEXACT_WARNING);
+            }
             let [hold, ..] = self.barrier_names(&manifest.summary.series);
             let ttl = if self.has_versions(&scope) { request.hold } else { Duration::ZERO };
             self.set_barrier(&hold, until, ttl).await?;

@@ -2,8 +2,8 @@
 
 use kiva_base::Timestamp;
 use kiva_client::{
-    ApiVersion, CommitError, ConnectError, GcBarrierError, Key, RawError, RawSnapshotError,
-    SchedulerError, TxnReadError,
+    ApiVersion, CommitError, ConnectError, FeedError, GcBarrierError, Key, RawError,
+    RawSnapshotError, SchedulerError, TxnReadError,
 };
 
 use crate::time::format_time;
@@ -197,6 +197,15 @@ impl From<TxnReadError> for BackupError {
     fn from(error: TxnReadError) -> Self {
         match error {
             TxnReadError::TooOld { as_of } => Self::Collected(as_of),
+            error => Self::of_client(&error, error.is_retryable()),
+        }
+    }
+}
+
+impl From<FeedError> for BackupError {
+    fn from(error: FeedError) -> Self {
+        match error {
+            FeedError::TooOld { after } => Self::Collected(after),
             error => Self::of_client(&error, error.is_retryable()),
         }
     }

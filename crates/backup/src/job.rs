@@ -2,9 +2,9 @@
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use kiva_base::Timestamp;
+use kiva_base::{Clock, Moment, Timestamp};
 use kiva_client::limits::GC_BARRIER_TTL;
 use kiva_client::{ApiVersion, Client};
 
@@ -47,7 +47,7 @@ pub struct BackupJob<'a> {
     pub(crate) concurrency: usize,
     pub(crate) cluster_id: u64,
     pub(crate) api_version: ApiVersion,
-    started: Instant,
+    started: Moment,
     rate_limit: Option<Mutex<RateLimit>>,
 }
 
@@ -64,11 +64,11 @@ impl<'a> BackupJob<'a> {
         Ok(Self {
             cluster_id: scheduler.members().await?.cluster.get(),
             api_version: scheduler.api_version().await?,
+            started: client.clock().now(),
             client,
             location,
             progress,
             concurrency: limits.concurrency.get(),
-            started: runtime::now(),
             rate_limit: limits.bytes_per_s.map(limit),
         })
     }
@@ -76,6 +76,10 @@ impl<'a> BackupJob<'a> {
     /// Returns a client for requests that name no keys.
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        self.client.clock()
     }
 
     /// Returns a client for the keys of a data set.
@@ -112,21 +116,21 @@ impl<'a> BackupJob<'a> {
         }
         let first_failure = *attempts.first_failure.get_or_insert_with(|| {
             self.progress.retry(&error);
-            runtime::now()
+            self.clock().now()
         });
-        if runtime::now() - first_failure > RETRY_FOR {
+        if self.clock().now().since(first_failure) > RETRY_FOR {
             return Err(error);
         }
-        runtime::sleep(RETRY_PAUSE).await;
+        self.clock().sleep(RETRY_PAUSE).await;
         Ok(())
     }
 
     /// Counts bytes that are transferred, and waits as long as the rate limit demands.
     pub(crate) async fn throttle(&self, bytes: usize) {
         if let Some(limit) = &self.rate_limit {
-            let now = runtime::now() - self.started;
+            let now = self.clock().now().since(self.started);
             let wait = limit.lock().unwrap_or_else(PoisonError::into_inner).take(bytes, now);
-            runtime::sleep(wait).await;
+            self.clock().sleep(wait).await;
         }
         self.progress.advance(0, bytes as u64);
     }
@@ -198,7 +202,7 @@ impl<'a> BackupJob<'a> {
 /// Failures of one step.
 #[derive(Default)]
 pub(crate) struct Attempts {
-    first_failure: Option<Instant>,
+    first_failure: Option<Moment>,
 }
 
 /// Rate limit that all workers share.

@@ -18,6 +18,8 @@ use crate::time::backup_name;
 
 /// Format of manifests and data files.
 pub(crate) const FORMAT: u64 = 1;
+/// Format of a manifest that versions without range changes would restore wrongly.
+pub(crate) const FORMAT_RANGE_CHANGES: u64 = 2;
 
 /// Kind of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +96,39 @@ pub struct DataSetFiles {
     pub set: DataSet,
     /// Files with the records.
     pub files: Vec<DataFile>,
+    /// Imports and range deletions since the previous backup or segment, or during this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<ChangedRanges>,
+}
+
+impl DataSetFiles {
+    /// Returns the files with the records, and those of changed ranges.
+    pub fn all_files(&self) -> impl Iterator<Item = &DataFile> {
+        self.files.iter().chain(self.changed.iter().flat_map(|changed| &changed.files))
+    }
+}
+
+/// Ranges whose past has changed, with a new base for the records of their backup or segment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedRanges {
+    /// Timestamp of the base.
+    pub as_of: u64,
+    /// Changes that ended before the copy.
+    pub ended: Vec<ChangedRange>,
+    /// Pairs in their ranges.
+    pub files: Vec<DataFile>,
+    /// Changes during the copy, which has them in part.
+    pub running: Vec<ChangedRange>,
+}
+
+/// Stored form of a [`RangeChange`](kiva_client::feed::RangeChange).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedRange {
+    #[serde(with = "hex_range")]
+    pub(crate) range: KeyRange,
+    pub(crate) commit_ts: u64,
+    pub(crate) begin_ts: u64,
+    pub(crate) end_ts: u64,
 }
 
 /// Entry of a data file.
@@ -209,7 +244,7 @@ pub(crate) fn decode_summary<'a>(
     let lines = [lines.next(), lines.next()].map(Option::unwrap_or_default);
     let malformed = |_| damaged(name, "its summary is malformed");
     let head: Value = serde_json::from_slice(lines[0]).map_err(malformed)?;
-    if let Some(format) = head["format"].as_u64().filter(|&format| format > FORMAT) {
+    if let Some(format) = head["format"].as_u64().filter(|&format| format > FORMAT_RANGE_CHANGES) {
         return Err(BackupError::NewerFormat { file: manifest_path(name), format });
     }
     let summary: BackupSummary = serde_json::from_value(head).map_err(malformed)?;
@@ -320,9 +355,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_later_format_is_named() {
-        let mut file = b"{\"format\":2}\n\n".to_vec();
+        let mut file = b"{\"format\":3}\n\n".to_vec();
         file.extend(checksum_line(&file));
         let error = decode_summary("x", &file).unwrap_err().to_string();
-        assert_eq!(error, "x/manifest.jsonl has format 2, which needs a later version of Kiva");
+        assert_eq!(error, "x/manifest.jsonl has format 3, which needs a later version of Kiva");
     }
 }

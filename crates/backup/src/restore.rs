@@ -22,7 +22,6 @@ use crate::job::BackupJob;
 use crate::limits::{RETRY_PAUSE, SCATTER_WAIT_MAX, SPLITS_AT_ONCE, STATE_SAVE_INTERVAL};
 use crate::read::PairReader;
 use crate::record::PairSum;
-use crate::runtime;
 use crate::scope::DataSet;
 use plan::RestorePlan;
 pub use plan::{PrefixRewrite, RestoreRequest};
@@ -39,6 +38,9 @@ pub struct RestoreReport {
     pub raw_timestamp: Option<Timestamp>,
     /// True if the backup has only a selection of the cluster's keys.
     pub is_partial: bool,
+    /// Ranges of the backup that an import or a range deletion was changing around that moment.
+    /// They are restored as far as they were copied, and not verified.
+    pub inexact: Vec<DataSet>,
     /// Data sets that are written.
     pub targets: Vec<DataSet>,
     /// Number of data files.
@@ -193,13 +195,13 @@ impl BackupJob<'_> {
             }
         }
         moving.sort();
-        let deadline = runtime::now() + SCATTER_WAIT_MAX;
-        while runtime::now() < deadline {
+        let deadline = self.clock().now() + SCATTER_WAIT_MAX;
+        while self.clock().now() < deadline {
             let operators = self.retry(|| scheduler.operators(false)).await?;
             if operators.iter().all(|operator| moving.binary_search(&operator.region).is_err()) {
                 break;
             }
-            runtime::sleep(RETRY_PAUSE).await;
+            self.clock().sleep(RETRY_PAUSE).await;
         }
         Ok(())
     }
@@ -216,7 +218,7 @@ impl BackupJob<'_> {
         }
         let rest = plan.files.get(state.files_done..).unwrap_or_default();
         self.progress.begin("restoring", rest.iter().map(|file| file.entry.plain_size).sum());
-        let mut saved = runtime::now();
+        let mut saved = self.clock().now();
         for layer in rest.chunk_by(|one, other| one.layer == other.layer) {
             let writes = stream::iter(layer).map(async |file| {
                 let (target, client) = (&plan.targets[file.target], &clients[file.target]);
@@ -226,9 +228,9 @@ impl BackupJob<'_> {
             let mut writes = writes.buffered(self.concurrency);
             while let Some((target, sum)) = writes.try_next().await? {
                 state.add_file(target, sum);
-                if runtime::now() - saved >= STATE_SAVE_INTERVAL {
+                if self.clock().now().since(saved) >= STATE_SAVE_INTERVAL {
                     self.save_state(Some(state)).await?;
-                    saved = runtime::now();
+                    saved = self.clock().now();
                 }
             }
         }
@@ -252,7 +254,9 @@ impl BackupJob<'_> {
                 self.progress.advance(counted as u64, 0);
                 for mut record in page {
                     record.key = target.source_key(record.key);
-                    sum.add_record(&record);
+                    if !target.inexact.contains(&record.key) {
+                        sum.add_record(&record);
+                    }
                 }
             }
             Ok::<_, BackupError>((task.set, sum, keys))

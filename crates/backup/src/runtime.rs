@@ -25,9 +25,10 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// Runs a long computation or a blocking call on another thread.
+/// Runs a long computation or a blocking call on another thread, unless it is simulated.
 pub(crate) async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return work() };
+    match runtime.spawn_blocking(work).await {
         Ok(result) => result,
         Err(failure) => resume_unwind(failure.into_panic()),
     }

@@ -13,6 +13,7 @@ use std::{fmt, fs, io};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use reqwest::Url;
@@ -78,6 +79,11 @@ impl BackupLocation {
             }
             Some(_) => Err(invalid("a location is a folder, file:///PATH or s3://BUCKET/PATH")),
         }
+    }
+
+    /// Creates a location in memory, for simulations. Clones share it.
+    pub fn in_memory() -> Self {
+        Self::new(Arc::new(InMemory::new()), Path::default(), "memory".into())
     }
 
     fn open_folder(path: PathBuf) -> Result<Self, BackupError> {

@@ -188,6 +188,14 @@ impl KeyRange {
         Self { start, end }
     }
 
+    /// The smallest range that contains both.
+    #[must_use]
+    pub fn hull(&self, other: &Self) -> Self {
+        let is_bounded = !self.end.is_empty() && !other.end.is_empty();
+        let end = if is_bounded { (&self.end).max(&other.end).clone() } else { Bytes::new() };
+        Self { start: (&self.start).min(&other.start).clone(), end }
+    }
+
     /// True if a key is inside both ranges.
     pub fn overlaps(&self, other: &Self) -> bool {
         let start = (&self.start).max(&other.start);

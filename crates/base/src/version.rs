@@ -67,6 +67,8 @@ pub enum Feature {
     Users,
     /// Format 4 of the engine: its own tables, blob files and a manifest log.
     ValueSeparation,
+    /// Journal of imports and range deletions in the scheduler.
+    RangeJournal,
 }
 
 impl Feature {
@@ -82,6 +84,7 @@ impl Feature {
         Self::VersionedDirectories,
         Self::Users,
         Self::ValueSeparation,
+        Self::RangeJournal,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -106,6 +109,7 @@ impl Feature {
             Self::VersionedDirectories => (3, "versioned-directories"),
             Self::Users => (3, "users"),
             Self::ValueSeparation => (4, "value-separation"),
+            Self::RangeJournal => (4, "range-journal"),
         };
         (ClusterVersion(since), name)
     }

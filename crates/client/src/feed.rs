@@ -46,7 +46,7 @@ use crate::error::{SchedulerError, TxnReadError};
 use crate::gc_barrier::GcBarrierError;
 use crate::limits::FEED_BUFFER_SIZE;
 use crate::raw::KvPair;
-pub use kiva_api::store::KeyVersion;
+pub use kiva_api::store::{KeyVersion, RangeChange};
 pub use pages::ChangeScan;
 use reader::FeedReader;
 
@@ -59,6 +59,7 @@ impl Client {
             after: None,
             until: Timestamp::MAX,
             with_snapshot: false,
+            with_resets: false,
             with_old_values: false,
             barrier: None,
             buffer_size: FEED_BUFFER_SIZE,
@@ -75,6 +76,7 @@ pub struct FeedBuilder {
     after: Option<Timestamp>,
     until: Timestamp,
     with_snapshot: bool,
+    with_resets: bool,
     with_old_values: bool,
     /// Name and TTL of a GC barrier.
     barrier: Option<(String, Duration)>,
@@ -96,6 +98,12 @@ impl FeedBuilder {
     /// Delivers the pairs that exist at the start timestamp before the changes after it.
     pub fn with_snapshot(self) -> Self {
         Self { with_snapshot: true, ..self }
+    }
+
+    /// Delivers bulk imports and range deletions as [`FeedEvent::Reset`]. Otherwise they end the
+    /// feed with [`FeedError::RangeChanged`].
+    pub fn with_resets(self) -> Self {
+        Self { with_resets: true, ..self }
     }
 
     /// Adds the replaced value to each change.
@@ -152,9 +160,10 @@ impl Feed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FeedEvent {
-    /// Some of the pairs that exist at the start. All of them precede the first other event.
+    /// Some of the pairs that exist at the start, or in the range of a [`Reset`](Self::Reset). All
+    /// of them precede the next other event.
     Snapshot {
-        /// Start timestamp of the feed.
+        /// Start timestamp of the feed, or the last resolved one.
         version: Timestamp,
         /// Pairs in key order, at least one.
         pairs: Vec<KvPair>,
@@ -165,6 +174,9 @@ pub enum FeedEvent {
     /// All commits at or below this timestamp have been delivered, and none above it. A new feed
     /// can resume [after](FeedBuilder::after) it. The first one is the start timestamp.
     Resolved(Timestamp),
+    /// A bulk import or a range deletion has changed this range. The consumer removes its keys, and
+    /// gets the current ones as a snapshot. Sent only [on request](FeedBuilder::with_resets).
+    Reset(KeyRange),
 }
 
 /// Writes of one transaction within the range of a feed.
@@ -206,6 +218,15 @@ pub enum FeedError {
         /// Position of the feed.
         after: Timestamp,
     },
+    /// Bulk import or range deletion in a feed without [resets](FeedBuilder::with_resets).
+    #[error(
+        "a bulk import or a range deletion has changed keys that the feed has delivered up to \
+         {after}: start again with resets, or with a snapshot"
+    )]
+    RangeChanged {
+        /// Position of the feed.
+        after: Timestamp,
+    },
     /// Start in the future, or after the end.
     #[error("the feed cannot start at {after}: that is after its end or the present, {limit}")]
     InvalidStart {
@@ -228,7 +249,7 @@ impl FeedError {
         match self {
             Self::Read(error) => error.is_retryable(),
             Self::Scheduler(error) => error.is_retryable(),
-            Self::TooOld { .. } | Self::InvalidStart { .. } => false,
+            Self::TooOld { .. } | Self::InvalidStart { .. } | Self::RangeChanged { .. } => false,
         }
     }
 }

@@ -75,6 +75,14 @@ impl KeyCodec {
         (self.wire(&Key(range.start().clone())), end)
     }
 
+    /// Returns the user keys within a range of wire keys, if there are any.
+    pub(crate) fn user_range(&self, wire: &KeyRange) -> Option<KeyRange> {
+        let own = Some(wire.intersect(&KeyRange::prefix(self.prefix.clone())));
+        let own = own.filter(|own| !own.is_empty())?;
+        let user = |key: &Bytes| self.user(key.clone()).unwrap_or_default().0;
+        KeyRange::new(user(own.start()), user(own.end()))
+    }
+
     /// Converts a wire key to the user's key.
     pub(crate) fn user(&self, wire: Bytes) -> Result<Key, DecodeError> {
         if wire.starts_with(&self.prefix) {

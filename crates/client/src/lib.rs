@@ -291,6 +291,11 @@ impl Client {
         Ok(self.core.timestamp(&mut retry).await?)
     }
 
+    /// Returns the clock of the client's ports.
+    pub fn clock(&self) -> &dyn kiva_base::Clock {
+        &*self.core.clock
+    }
+
     /// Returns a handle for requests to the scheduler.
     pub fn scheduler(&self) -> SchedulerClient {
         SchedulerClient::new(self.core.clone())

@@ -165,6 +165,11 @@ pub trait SchedulerPort: Send + Sync {
     ) -> SchedulerFuture<Timestamp> {
         unsupported()
     }
+    /// Returns the imports and range deletions that end at or after a timestamp; `None` if the
+    /// scheduler has no journal of them.
+    fn range_changes(&self, _since: Timestamp) -> SchedulerFuture<Option<store::RangeChanges>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// Makes all later timestamps larger than this one.
     fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
         unsupported()

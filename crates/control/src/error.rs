@@ -94,7 +94,7 @@ impl SchedulerClientError {
     }
 }
 
-/// Repeats a call of a starting store while the scheduler has no leader, up to [`JOIN_TIMEOUT`].
+/// Repeats a call while the scheduler has no leader, up to [`JOIN_TIMEOUT`].
 pub async fn retry_during_election<T, F: Future<Output = SchedulerCallResult<T>>>(
     clock: &dyn Clock,
     is_stopping: impl Fn() -> bool,

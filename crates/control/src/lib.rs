@@ -20,6 +20,7 @@ mod initial_regions;
 pub mod limits;
 pub mod member;
 pub mod port;
+pub mod range_journal;
 pub mod recovery;
 pub mod registration;
 pub mod report_queue;

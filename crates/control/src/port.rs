@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use kiva_api::placement::VersionReport;
+use kiva_api::store::RangeChange;
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::WaitFor;
 use kiva_base::{ClusterVersion, KeyRange, Region, RegionId, StoreId, Timestamp};
@@ -53,6 +54,12 @@ pub trait SchedulerCalls: Send + Sync {
     async fn timestamp(&self) -> SchedulerCallResult<Timestamp>;
     /// Returns the GC safe point.
     async fn safe_point(&self) -> SchedulerCallResult<Timestamp>;
+    /// Writes an entry of the range journal, and returns the beginning of its change.
+    async fn record_range_change(
+        &self,
+        change: RangeChange,
+        is_finished: bool,
+    ) -> SchedulerCallResult<Timestamp>;
     /// Opens a heartbeat stream. The scheduler ends it when it has processed all `reports`.
     async fn open_stream(
         &self,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::LocalBoxFuture;
-use kiva_base::Timestamp;
+use kiva_base::{KeyRange, Timestamp};
 use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs, PairLine, serialize_bytes};
@@ -39,6 +39,10 @@ pub struct WatchArgs {
     /// Show the pairs that exist at the start first
     #[arg(long)]
     snapshot: bool,
+    /// After a bulk import or a range deletion, show a `reset` of the range and its pairs instead
+    /// of failing
+    #[arg(long)]
+    resets: bool,
     /// Show the value that each change has replaced
     #[arg(long)]
     old_values: bool,
@@ -110,6 +114,9 @@ async fn run(
     if args.snapshot {
         watch = watch.with_snapshot();
     }
+    if args.resets {
+        watch = watch.with_resets();
+    }
     if args.old_values {
         watch = watch.with_old_values();
     }
@@ -121,6 +128,7 @@ async fn run(
         encoding: args.encoding.get(),
         with_old_values: args.old_values,
         until,
+        resolved: Timestamp::ZERO,
         resolved_due: Timestamp::ZERO,
     };
     while let Some(event) = next_event(&mut feed).await? {
@@ -149,6 +157,7 @@ struct FeedPrinter {
     encoding: Encoding,
     with_old_values: bool,
     until: Timestamp,
+    resolved: Timestamp,
     /// Smallest resolved timestamp that is worth a line.
     resolved_due: Timestamp,
 }
@@ -163,7 +172,17 @@ impl FeedPrinter {
                 self.resolved_due = Timestamp::ZERO;
                 self.print_commit(txn, out)
             }
+            FeedEvent::Reset(range) => {
+                self.resolved_due = Timestamp::ZERO;
+                let ts = self.resolved.0;
+                out.answer(&EventLine::Reset { ts, range: RangeLine(range) }, || {
+                    let [start, end] =
+                        [range.start(), range.end()].map(|it| self.encoding.show(it));
+                    format!("{ts}\treset\t{start}\t{end}")
+                })
+            }
             FeedEvent::Resolved(ts) => {
+                self.resolved = *ts;
                 if out.is_json() && *ts >= self.resolved_due {
                     out.object(&EventLine::Resolved { ts: ts.0 })?;
                     let due = Timestamp::new(ts.physical_ms() + RESOLVED_INTERVAL_MS, 0);
@@ -226,6 +245,23 @@ enum EventLine<'a> {
     Resolved {
         ts: u64,
     },
+    Reset {
+        ts: u64,
+        #[serde(flatten)]
+        range: RangeLine<'a>,
+    },
+}
+
+/// JSON fields of a range.
+struct RangeLine<'a>(&'a KeyRange);
+
+impl Serialize for RangeLine<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        serialize_bytes(&mut map, "start", self.0.start())?;
+        serialize_bytes(&mut map, "end", self.0.end())?;
+        map.end()
+    }
 }
 
 /// JSON object of a change. Absent values are `null`.

@@ -4,7 +4,7 @@
 //! longer read or written, such as a dropped table.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{Key, KeyRange};
+use kiva_base::{Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, WriteBatch};
 use kiva_txn::classify::{is_txn_record, legacy_value_key};
 
@@ -28,6 +28,11 @@ impl Executor {
         let Some(range) = self.api().stored_range(mode, start, end) else {
             return Ok(());
         };
+        let keys = KeyRange::new(start.0.clone(), end.0.clone()).filter(|_| mode == KeyMode::Txn);
+        self.journaled(keys, Timestamp::ZERO, self.destroy_stored(range)).await
+    }
+
+    async fn destroy_stored(&self, range: KeyRange) -> Result<(), Error> {
         for cf in client_families(self.api()) {
             self.destroy_in_family(*cf, range.clone()).await?;
         }

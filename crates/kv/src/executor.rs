@@ -15,8 +15,8 @@ mod raw_snapshot;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -55,6 +55,7 @@ use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX, FLOW_CONTROL_WAIT_MAX};
 use crate::memory_locks::overlay;
 use crate::metrics::{CommandKind, CommandStage, CommandTotals};
 use crate::options::Options;
+use crate::range_journal::RangeJournalPort;
 use crate::raw::family::family;
 use crate::raw::layout::LegacyRawRelocation;
 use crate::slow_query_log::{CommandTimer, SlowQuery, SlowQueryLog};
@@ -107,6 +108,7 @@ struct Shared {
     replicates_pessimistic_locks: bool,
     replicates_sql_locks: bool,
     raw_snapshots: Arc<raw_snapshot::RawSnapshots>,
+    range_journal: OnceLock<Box<dyn RangeJournalPort>>,
 }
 
 /// Statistics of the executor.
@@ -159,6 +161,7 @@ impl Executor {
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             replicates_sql_locks: options.replicates_sql_locks,
             raw_snapshots: Arc::default(),
+            range_journal: OnceLock::new(),
             flow_control: flow_control::FlowControl::new(options.write_rate_min),
             proposed: AtomicU64::new(0),
         };
@@ -170,6 +173,15 @@ impl Executor {
     /// are accepted.
     pub fn set_timestamp_source(&self, source: Arc<dyn TimestampSource>) {
         self.shared.concurrency.future_ts().set_source(source, self.shared.clock.clone());
+    }
+
+    /// Sets the journal of imports and range deletions. Later calls have no effect.
+    pub fn set_range_journal(&self, journal: Box<dyn RangeJournalPort>) {
+        let _ = self.shared.range_journal.set(journal);
+    }
+
+    pub(crate) fn range_journal(&self) -> Option<&dyn RangeJournalPort> {
+        self.shared.range_journal.get().map(Box::as_ref)
     }
 
     /// Returns the API version of the cluster.

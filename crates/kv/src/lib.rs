@@ -68,6 +68,7 @@ mod memory_locks;
 pub mod metrics;
 pub mod options;
 pub mod orphans;
+pub mod range_journal;
 pub mod raw;
 pub mod safe_ts;
 mod slow_query_log;

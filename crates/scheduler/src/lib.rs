@@ -60,6 +60,7 @@ pub mod operator;
 pub mod operator_history;
 pub mod quota;
 mod range_index;
+pub mod range_journal;
 pub mod recovery;
 pub mod region_labels;
 pub mod regions;

@@ -294,3 +294,9 @@ const _: () = assert!(IDS_LOW < IDS_BATCH);
 const _: () = assert!(MAINTENANCE_INTERVAL.as_millis() * 3 <= TIMESTAMP_WINDOW.as_millis());
 const _: () = assert!(TIMESTAMPS_MAX as u64 == Timestamp::PER_MS);
 const _: () = assert!(TIMESTAMP_WINDOW.as_millis() < CLOCK_SKEW_MAX.as_millis());
+
+/// Most entries of the range journal. Beyond that the oldest ones are merged.
+pub const RANGE_JOURNAL_MAX: usize = 4_096;
+
+/// Longest bound of a range in that journal, in bytes, so that all of it fits into one response.
+pub const RANGE_JOURNAL_KEY_MAX: usize = 128;

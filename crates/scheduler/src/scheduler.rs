@@ -15,6 +15,7 @@ mod members;
 pub(crate) mod metrics;
 mod placement;
 mod quotas;
+mod range_journal;
 mod registration;
 mod rule_groups;
 mod time;
@@ -85,6 +86,9 @@ struct Shared {
     is_closed: AtomicBool,
     /// Serializes changes: each is decided, saved and applied before the next one starts.
     writer: WaitingMutex<StateWriter>,
+    /// Held from the allocation of a range change's end until it is saved. Otherwise a reader could
+    /// pass that timestamp while it sees the change as running, and would never see it end.
+    journal_turn: WaitingMutex<()>,
     /// Read by every lookup; write-locked briefly by heartbeats and saved changes.
     state: RwLock<State>,
     /// Held for a few dozen instructions per request for timestamps.
@@ -172,6 +176,7 @@ impl Scheduler {
                 storage,
                 is_closed: AtomicBool::new(false),
                 writer: WaitingMutex::default(),
+                journal_turn: WaitingMutex::default(),
                 quotas: Mutex::default(),
                 timekeeper: Mutex::new(timekeeper),
                 node_reports: Mutex::default(),

@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_api::store::RangeChange;
 use kiva_auth::AuthPolicy;
 use kiva_base::{ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
+use prost::Message;
 
 use crate::cluster::{ClusterView, Locations, StoreCondition};
 use crate::config::{ConfigOverrides, ScheduleConfig};
@@ -27,6 +29,7 @@ use crate::log_loss::StoreLog;
 use crate::members::{Member, MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
 use crate::operator_history::{OperatorHistory, OperatorOutcome};
+use crate::range_journal::{JournalPatch, RangeJournal};
 use crate::region_labels::{LabelPatch, RegionLabels};
 use crate::regions::{RegionHeartbeat, RegionMap};
 use crate::rules::{Rule, RuleGroup, Rules};
@@ -106,6 +109,8 @@ pub enum StateCommand {
     PutGcBarrier(GcBarrier),
     /// Removes the GC barrier of a service.
     RemoveGcBarrier(Bytes),
+    /// Records an import or a range deletion.
+    PatchRangeJournal(JournalPatch),
     /// Saves regions from heartbeats, as they were when the command was created. Deferred, so that
     /// lookups work right after a restart without a write per heartbeat.
     SaveRegions {
@@ -128,6 +133,7 @@ pub struct State {
     /// Progress of the members; in memory only.
     member_progress: Option<MemberProgress>,
     safe_points: SafePoints,
+    range_journal: RangeJournal,
     external_ts: Timestamp,
     config: Arc<ScheduleConfig>,
     /// Temporary overrides of the configuration; in memory only.
@@ -158,6 +164,7 @@ impl State {
             members: Members::default(),
             member_progress: None,
             safe_points: SafePoints::default(),
+            range_journal: RangeJournal::default(),
             external_ts: Timestamp::ZERO,
             config: Arc::default(),
             overrides: ConfigOverrides::default(),
@@ -232,6 +239,11 @@ impl State {
     /// Returns the GC safe points and barriers.
     pub fn safe_points(&self) -> &SafePoints {
         &self.safe_points
+    }
+
+    /// Returns the recent imports and range deletions.
+    pub fn range_journal(&self) -> &RangeJournal {
+        &self.range_journal
     }
 
     /// Returns the timestamp for external readers; zero if not set.
@@ -453,6 +465,7 @@ impl State {
             StateCommand::SetExternalTimestamp(ts) => self.external_ts = ts,
             StateCommand::PutGcBarrier(barrier) => self.safe_points.put_barrier(barrier),
             StateCommand::RemoveGcBarrier(service) => self.safe_points.remove_barrier(&service),
+            StateCommand::PatchRangeJournal(patch) => self.range_journal.apply(patch),
             // The regions in memory are at least as new.
             StateCommand::SaveRegions { .. } => {}
         }
@@ -480,6 +493,7 @@ const IDS: &[u8] = b"s/ids";
 const SAFE_POINT: &[u8] = b"s/safe-point";
 const EXTERNAL: &[u8] = b"s/external";
 const GC_BARRIER: &[u8] = b"s/hold/";
+const RANGE_CHANGE: &[u8] = b"s/range-change/";
 const CONFIG: &[u8] = b"s/policy";
 const MEMBER: &[u8] = b"s/member/";
 const STORE: &[u8] = b"s/store/";
@@ -585,6 +599,17 @@ impl StateCommand {
             }
             Self::RemoveGcBarrier(service) => {
                 batch.delete(FAMILY, &[GC_BARRIER, &service[..]].concat())
+            }
+            Self::PatchRangeJournal(patch) => {
+                for change in patch.values().flatten() {
+                    put(
+                        &key_with_id(RANGE_CHANGE, change.begin_ts.0),
+                        &change.encode().encode_to_vec(),
+                    );
+                }
+                for (begin_ts, _) in patch.iter().filter(|(_, change)| change.is_none()) {
+                    batch.delete(FAMILY, &key_with_id(RANGE_CHANGE, begin_ts.0));
+                }
             }
             Self::SaveRegions { saved, removed: gone } => {
                 for report in saved {
@@ -712,6 +737,7 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         });
         Ok(())
     })?;
+    state.range_journal.apply(load_range_changes(snapshot)?);
     state.members = load_members(snapshot)?;
     state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
     for_each_record(snapshot, STORE, |_, body| {
@@ -758,6 +784,17 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     })?;
     state.regions.on_loaded(on_disk);
     Ok(Some(state))
+}
+
+fn load_range_changes(snapshot: &dyn EngineSnapshot) -> Result<JournalPatch, SchedulerOpenError> {
+    let mut patch = JournalPatch::new();
+    for_each_record(snapshot, RANGE_CHANGE, |_, body| {
+        let change =
+            RangeChange::decode(Message::decode(body).map_err(to_text)?).map_err(to_text)?;
+        patch.insert(change.begin_ts, Some(change));
+        Ok(())
+    })?;
+    Ok(patch)
 }
 
 fn load_config(

@@ -13,6 +13,7 @@ use std::future::ready;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use kiva_api::placement::{ClusterNode, VersionReport};
+use kiva_api::store::RangeChange;
 use kiva_base::clock::BoxFuture;
 use kiva_base::error::WaitFor;
 use kiva_base::{ClusterId, ClusterVersion, KeyRange, Region, RegionId, StoreId, Timestamp};
@@ -23,7 +24,8 @@ use kiva_control::wire::{report_to_wire, split_ids_from_wire, step_from_wire};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::{
-    IsRangeServedRequest, ReportLogRequest, ReportVersionRequest, ReportWaitsRequest,
+    IsRangeServedRequest, RecordRangeChangeRequest, ReportLogRequest, ReportVersionRequest,
+    ReportWaitsRequest,
 };
 use kiva_proto::metapb;
 use kiva_proto::pdpb::pd_client::PdClient;
@@ -257,6 +259,17 @@ impl SchedulerCalls for SchedulerConnection {
             ReportMinResolvedTsRequest { header, store_id: store.get(), min_resolved_ts: ts.0 };
         if_implemented("ReportMinResolvedTS", self.pd().report_min_resolved_ts(request).await)
             .map(drop)
+    }
+
+    async fn record_range_change(
+        &self,
+        change: RangeChange,
+        is_finished: bool,
+    ) -> SchedulerCallResult<Timestamp> {
+        let (header, change) = (self.header(), Some(change.encode()));
+        let request = RecordRangeChangeRequest { header, change, is_finished };
+        let mut service = self.cluster_service();
+        Ok(Timestamp(checked!("RecordRangeChange", service.record_range_change(request)).begin_ts))
     }
 
     async fn report_waits(

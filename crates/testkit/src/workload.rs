@@ -10,6 +10,7 @@
 //! | `bank` | transfer money in transactions | snapshot isolation, constant total |
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
 //! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |
+//! | `backup` | commit, import and delete ranges; back up, watch | restores and feeds match |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
 //! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
 //! | [`append`] | write lists and read them back | each list is complete and in order |
@@ -24,6 +25,8 @@
 //! 4. [`Workload::verdict`] returns the result.
 
 pub mod append;
+#[cfg(feature = "cluster")]
+pub mod backup;
 #[cfg(feature = "cluster")]
 pub mod bank;
 #[cfg(feature = "cluster")]
@@ -42,6 +45,7 @@ pub mod scheduler;
 use std::error::Error;
 use std::fmt;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,6 +105,12 @@ pub trait KvClient: Send + Sync {
         &self,
         _: manual_large_txn::LargeTxnRequest,
     ) -> BoxFuture<'_, Result<manual_large_txn::LargeTxnResult, OpError>> {
+        Box::pin(std::future::ready(Err(OpError::Refused)))
+    }
+
+    /// Imports or deletes keys of one region. Refused by clusters without transactions.
+    #[cfg(feature = "cluster")]
+    fn change_range(&self, _: backup::BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
         Box::pin(std::future::ready(Err(OpError::Refused)))
     }
 
@@ -180,6 +190,9 @@ impl WorkloadClient {
     }
 }
 
+/// Task of a client, which stays on its thread.
+pub type ClientTask = Pin<Box<dyn Future<Output = ()>>>;
+
 /// Several clients, and a check of their observations.
 pub trait Workload: Send + Sync {
     /// Returns the command-line name.
@@ -189,7 +202,7 @@ pub trait Workload: Send + Sync {
     fn clients(&self) -> u64;
 
     /// Runs one client until its work is done or it is stopped.
-    fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()>;
+    fn client(&self, client: WorkloadClient) -> ClientTask;
 
     /// Makes all clients finish after their current operation.
     fn stop(&self);
@@ -198,7 +211,7 @@ pub trait Workload: Send + Sync {
     fn has_failed(&self) -> bool;
 
     /// Reads all data back after the clients have finished; retries until it succeeds.
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()>;
+    fn verify(&self, client: WorkloadClient) -> ClientTask;
 
     /// Checks all observations, and returns a summary.
     fn verdict(&self) -> Result<String, Box<dyn Error>>;

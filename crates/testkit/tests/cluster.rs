@@ -156,6 +156,16 @@ fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
 }
 
 #[test]
+fn restores_and_feeds_include_imports_and_range_deletions() {
+    let runs = pass(0..seeds().div_ceil(8), WorkloadKind::Backup);
+    if runs.len() >= 3 {
+        for name in ["exact", "resets"] {
+            assert!(sum_of_verdicts(&runs, name) >= runs.len() as u64, "too few {name}");
+        }
+    }
+}
+
+#[test]
 fn a_raw_snapshot_is_of_one_moment() {
     let runs = pass(0..seeds().div_ceil(4), WorkloadKind::RawSnapshots);
     if runs.len() >= 10 {

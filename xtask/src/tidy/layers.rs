@@ -72,7 +72,7 @@ const TABLE: &[Row] = &[
     row(
         "testkit",
         "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \
-         status control",
+         status control backup",
     ),
 ];
 

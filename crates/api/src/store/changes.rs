@@ -1,7 +1,9 @@
 //! Reads of committed changes, on which the change feed is built.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use kiva_base::{Key, LockInfo, Timestamp};
+use kiva_base::{Key, KeyRange, LockInfo, Timestamp};
 
 /// Bytes that a version counts besides its key and values, so that tiny ones fill a page too.
 const VERSION_OVERHEAD: usize = 128;
@@ -78,4 +80,31 @@ pub enum ChangePage {
     },
     /// Locks that may be committed in the interval, and must be resolved first. Never empty.
     Locked(Vec<LockInfo>),
+}
+
+/// Bulk import or range deletion. Unlike a transaction, it changes what past timestamps read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RangeChange {
+    /// Range that includes all changed keys.
+    pub range: KeyRange,
+    /// First timestamp whose reads may change: that of the imported versions; zero for a deletion.
+    pub commit_ts: Timestamp,
+    /// Timestamp that was allocated before the first write. It identifies the change.
+    pub begin_ts: Timestamp,
+    /// Timestamp that was allocated after the last write; until then, the end of a lease.
+    pub end_ts: Timestamp,
+}
+
+impl RangeChange {
+    /// Time after its last renewal at which the change of a crashed store counts as finished.
+    pub const LEASE: Duration = Duration::from_secs(30);
+}
+
+/// Recent entries of the range journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RangeChanges {
+    /// Changes in the order of their beginnings.
+    pub changes: Vec<RangeChange>,
+    /// GC safe point. Changes that ended below it may be missing.
+    pub safe_point: Timestamp,
 }

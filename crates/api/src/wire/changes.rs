@@ -1,15 +1,40 @@
 //! Reads of committed changes.
 
-use kiva_base::{Key, KeyError, Timestamp};
+use kiva_base::codec::DecodeError;
+use kiva_base::{Key, KeyError, KeyRange, Timestamp};
 use kiva_proto::errorpb;
 use kiva_proto::kivapb::{
-    ChangePosition, CommittedVersion, ScanChangesRequest, ScanChangesResponse,
+    ChangePosition, CommittedVersion, RangeJournalEntry, ScanChangesRequest, ScanChangesResponse,
 };
 use kiva_proto::kvrpcpb::Context;
 
 use super::error::{decode_key_error, decode_lock, encode_key_error, encode_lock};
 use super::response::{ReplyMessage, StoreResponse};
-use crate::store::{ChangePage, KeyResult, KeyVersion, ScanChanges, VersionPosition};
+use crate::store::{ChangePage, KeyResult, KeyVersion, RangeChange, ScanChanges, VersionPosition};
+
+impl RangeChange {
+    /// Encodes the change.
+    pub fn encode(&self) -> RangeJournalEntry {
+        RangeJournalEntry {
+            start_key: self.range.start().clone(),
+            end_key: self.range.end().clone(),
+            commit_ts: self.commit_ts.0,
+            begin_ts: self.begin_ts.0,
+            end_ts: self.end_ts.0,
+        }
+    }
+
+    /// Decodes a change.
+    pub fn decode(entry: RangeJournalEntry) -> Result<Self, DecodeError> {
+        let range = KeyRange::new(entry.start_key, entry.end_key);
+        Ok(Self {
+            range: range.ok_or(DecodeError::Malformed("the range of a change"))?,
+            commit_ts: Timestamp(entry.commit_ts),
+            begin_ts: Timestamp(entry.begin_ts),
+            end_ts: Timestamp(entry.end_ts),
+        })
+    }
+}
 
 impl ScanChanges {
     /// Encodes the request.

@@ -1,8 +1,8 @@
 //! Plan of a restore: the files in their order, and the place of their keys in the cluster.
 
 use bytes::Bytes;
-use kiva_base::Timestamp;
 use kiva_base::key::prefix_end;
+use kiva_base::{RangeSet, Timestamp};
 use kiva_client::{Key, KeyRange};
 
 use super::RestoreReport;
@@ -10,7 +10,8 @@ use crate::catalog::RestorePoint;
 use crate::crypto::short_hash;
 use crate::error::BackupError;
 use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
-use crate::manifest::{BackupManifest, DataFile, to_json};
+use crate::manifest::{BackupManifest, DataFile, DataSetFiles, to_json};
+use crate::range_changes::{inexact_ranges, ranges_in};
 use crate::record::CommitWindow;
 use crate::scope::{BackupScope, DataKind, DataSet};
 
@@ -53,6 +54,7 @@ pub(super) struct RestorePlan {
     pub(super) timestamp: Timestamp,
     raw_timestamp: Option<Timestamp>,
     is_partial: bool,
+    inexact: Vec<DataSet>,
     /// Keyspaces that the cluster must have.
     pub(super) keyspaces: Vec<String>,
     pub(super) targets: Vec<RestoreTarget>,
@@ -65,6 +67,8 @@ pub(super) struct RestoreTarget {
     pub(super) source: DataSet,
     pub(super) target: DataSet,
     rewrite: PrefixRewrite,
+    /// Keys of the source that the checksum leaves out, because their records may not add up.
+    pub(super) inexact: RangeSet,
 }
 
 /// Data file of a plan.
@@ -76,6 +80,8 @@ pub(super) struct PlannedFile {
     pub(super) folder: String,
     pub(super) entry: DataFile,
     pub(super) window: CommitWindow,
+    /// Keys to take from it; never empty.
+    pub(super) keys: RangeSet,
 }
 
 impl RestorePlan {
@@ -100,33 +106,26 @@ impl RestorePlan {
             to_keyspace = request.to_keyspace.clone();
             keyspaces = vec![to_keyspace.clone().unwrap_or_else(|| only.clone())];
         }
+        let mut inexact = inexact_ranges(&manifests, point.timestamp);
+        let inexact_sets = inexact.iter().flat_map(|(set, keys)| {
+            keys.ranges().iter().map(|range| DataSet { range: range.clone(), ..set.clone() })
+        });
+        let inexact_sets = inexact_sets.filter_map(|set| scope.clip(&set)).collect();
         let (mut targets, mut files) = (Vec::<RestoreTarget>::new(), Vec::new());
-        for (step, ((folder, window), manifest)) in
-            point.steps.into_iter().zip(manifests).enumerate()
-        {
-            for data in manifest.data {
-                // Each backup has all raw keys, so only the last one counts.
-                let layer = match data.set.kind {
-                    DataKind::Txn => step,
-                    DataKind::Raw(_) if folder == point.backup => 0,
-                    DataKind::Raw(_) => continue,
-                };
-                let Some(source) = scope.clip(&data.set) else { continue };
-                for entry in data.files.into_iter().filter(|it| it.range.overlaps(&source.range)) {
-                    let known = targets.iter().position(|target| target.source == source);
-                    let target = known.unwrap_or_else(|| {
-                        targets.push(RestoreTarget::new(&source, &rewrite, to_keyspace.as_ref()));
-                        targets.len() - 1
-                    });
-                    files.push(PlannedFile {
-                        layer,
-                        target,
-                        folder: folder.clone(),
-                        entry,
-                        window,
-                    });
-                }
+        for (set, file) in select_files(&point, &manifests) {
+            let Some(source) = scope.clip(set) else { continue };
+            let keys = file.keys.within(&source.range);
+            if keys.is_empty() {
+                continue;
             }
+            let known = targets.iter().position(|target| target.source == source);
+            let target = known.unwrap_or_else(|| {
+                let target = RestoreTarget::new(&source, &rewrite, to_keyspace.as_ref());
+                let inexact = ranges_in(&mut inexact, set).clone();
+                targets.push(RestoreTarget { inexact, ..target });
+                targets.len() - 1
+            });
+            files.push(PlannedFile { target, keys, ..file });
         }
         let (backup, timestamp) = (point.backup, point.timestamp);
         Ok(Self {
@@ -134,6 +133,7 @@ impl RestorePlan {
             timestamp,
             raw_timestamp,
             is_partial,
+            inexact: inexact_sets,
             keyspaces,
             targets,
             files: interleave(files),
@@ -154,17 +154,16 @@ impl RestorePlan {
     /// Returns for each target the keys at which its regions should begin.
     pub(super) fn split_keys(&self, stores: u64) -> Vec<Vec<Key>> {
         let mut files: Vec<_> = self.files.iter().filter(|file| file.layer == 0).collect();
-        files.sort_by_key(|file| file.entry.range.start());
+        files.sort_by_key(|file| file.keys.ranges()[0].start());
         let total: u64 = files.iter().map(|file| file.entry.plain_size).sum();
         let share = total / (stores.max(1) * REGIONS_PER_STORE);
         let region_size = share.clamp(REGION_BYTES_MIN, REGION_BYTES_MAX);
         let mut keys = vec![Vec::new(); self.targets.len()];
         let mut sizes = vec![0; self.targets.len()];
-        for PlannedFile { target, entry, .. } in files {
-            // A later file than the first of its target begins within the selected range.
+        for PlannedFile { target, entry, keys: taken, .. } in files {
             if sizes[*target] >= region_size {
                 keys[*target]
-                    .push(Key(self.targets[*target].target_key(entry.range.start().clone())));
+                    .push(Key(self.targets[*target].target_key(taken.ranges()[0].start().clone())));
                 sizes[*target] = 0;
             }
             sizes[*target] += entry.plain_size;
@@ -177,6 +176,7 @@ impl RestorePlan {
         RestoreReport {
             raw_timestamp: self.raw_timestamp.filter(|_| has_raw),
             is_partial: self.is_partial,
+            inexact: self.inexact.clone(),
             backup: self.backup.clone(),
             timestamp: self.timestamp,
             targets: self.target_sets(),
@@ -186,6 +186,45 @@ impl RestorePlan {
             keys,
         }
     }
+}
+
+/// Returns the files of all steps in their order, without targets. The keys of a changed range come
+/// from the last step that has copied it, and from the steps after that.
+fn select_files<'a>(
+    point: &RestorePoint,
+    manifests: &'a [BackupManifest],
+) -> Vec<(&'a DataSet, PlannedFile)> {
+    let (mut selected, mut replaced_later) = (Vec::new(), Vec::new());
+    for (step, ((folder, window), manifest)) in point.steps.iter().zip(manifests).enumerate().rev()
+    {
+        for DataSetFiles { set, files, changed } in manifest.data.iter().rev() {
+            // Each backup has all raw keys, so only the last one counts.
+            let layer = match set.kind {
+                DataKind::Txn => step,
+                DataKind::Raw(_) if *folder == point.backup => 0,
+                DataKind::Raw(_) => continue,
+            };
+            let mut select = |files: &[DataFile], layer, window, keys: &RangeSet| {
+                for entry in files.iter().rev().cloned() {
+                    let (folder, keys) = (folder.clone(), keys.within(&entry.range));
+                    let file = PlannedFile { layer, target: 0, folder, entry, window, keys };
+                    selected.push((set, file));
+                }
+            };
+            let replaced = ranges_in(&mut replaced_later, set);
+            if let Some(changed) = changed {
+                let keys = changed.replaced(point.timestamp).without(replaced);
+                // The window may begin after the base, at a backup that lacks the change.
+                let window = CommitWindow { after: Timestamp(changed.as_of), ..*window };
+                select(files, layer, window, &keys);
+                select(&changed.files, 0, window, &keys);
+                *replaced = replaced.union(&keys);
+            }
+            select(files, layer, *window, &RangeSet::from_iter([KeyRange::ALL]).without(replaced));
+        }
+    }
+    selected.reverse();
+    selected
 }
 
 /// Sorts files by layer, and within it so that consecutive ones belong to different regions.
@@ -218,7 +257,12 @@ impl RestoreTarget {
             kind: source.kind.clone(),
             range: range.expect("another prefix keeps the order of keys"),
         };
-        Self { source: source.clone(), target, rewrite: rewrite.clone() }
+        Self {
+            source: source.clone(),
+            target,
+            rewrite: rewrite.clone(),
+            inexact: RangeSet::default(),
+        }
     }
 
     /// Converts a key of the source range to its key in the cluster.

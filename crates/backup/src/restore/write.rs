@@ -27,10 +27,13 @@ impl BackupJob<'_> {
         target: &RestoreTarget,
         client: &Client,
     ) -> Result<PairSum, BackupError> {
-        let mut sum = PairSum::default();
+        let [mut sum, mut ignored] = [PairSum::default(); 2];
         let records = self.location.read_records(&file.folder, &file.entry).await?;
         let records = records
-            .filter(|it| target.source.range.contains(&it.key) && it.replay(file.window, &mut sum))
+            .filter(|it| {
+                let sum = if target.inexact.contains(&it.key) { &mut ignored } else { &mut sum };
+                file.keys.contains(&it.key) && it.replay(file.window, sum)
+            })
             .map(|record| BackupRecord { key: target.target_key(record.key), ..record });
         let steps_left = Cell::new(file.entry.plain_size);
         let writes = stream::iter(batches(records)).map(async |batch| {

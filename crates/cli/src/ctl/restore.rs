@@ -117,6 +117,7 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
             "files": report.files,
             "size": report.size,
             "resumed": report.is_resumed,
+            "inexact": report.inexact.iter().map(describe).collect::<Vec<_>>(),
             "keys": (!args.dry_run).then_some(report.keys),
         }))?;
     } else if args.dry_run {
@@ -131,6 +132,13 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
     out.flush()?;
     if let Some(raw) = report.raw_timestamp.map(format_time).filter(|raw| *raw != time) {
         note(&format!("raw keys are as of {raw} instead: they have no history"));
+    }
+    if !report.inexact.is_empty() {
+        let ranges = Vec::from_iter(report.inexact.iter().map(describe)).join("\n  ");
+        note(&format!(
+            "an import or a range deletion ran around that moment, so these may be incomplete and \
+             are not verified; --at chooses another moment:\n  {ranges}"
+        ));
     }
     if report.is_partial {
         note("the backup has only a selection of the keys of its cluster");

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use kiva_api::store::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
+use kiva_api::store::{ChangePage, KeyVersion, RangeChange, ScanChanges, VersionPosition};
 use kiva_base::{Key, KeyRange, Timestamp};
 
+use super::FeedError;
 use crate::Client;
 use crate::error::TxnReadError;
 use crate::limits::{CALL_TIMEOUT, CHANGE_PAGE_SIZE};
@@ -17,11 +18,31 @@ impl Client {
     /// must not lie in the future, as for a [snapshot](Client::snapshot).
     ///
     /// Unlike a [feed](Client::watch) it reads the range once however much has changed, because it
-    /// does not sort by time.
+    /// does not sort by time. It does not include [range changes](Client::range_changes).
     pub fn scan_changes(&self, range: KeyRange, after: Timestamp, until: Timestamp) -> ChangeScan {
         let first = first_request(&self.core, &range);
         let rest = first.map(|first| ScanChanges { after, until, seen_at: after, ..first });
         ChangeScan { core: self.core.clone(), rest }
+    }
+
+    /// Returns the bulk imports and range deletions within `range` that end at or after `since`;
+    /// `None` if the cluster is too old to record them. Data that was read before the end of such a
+    /// change has to be read again.
+    pub async fn range_changes(
+        &self,
+        range: &KeyRange,
+        since: Timestamp,
+    ) -> Result<Option<Vec<RangeChange>>, FeedError> {
+        let journal = self.scheduler().call(|port| port.range_changes(since)).await?;
+        let Some(journal) = journal else { return Ok(None) };
+        if since < journal.safe_point {
+            return Err(FeedError::TooOld { after: since });
+        }
+        let clip = |change: RangeChange| {
+            let range = self.core.txn.user_range(&change.range)?.intersect(range);
+            (!range.is_empty()).then_some(RangeChange { range, ..change })
+        };
+        Ok(Some(journal.changes.into_iter().filter_map(clip).collect()))
     }
 }
 
@@ -37,6 +58,14 @@ impl ChangeScan {
     #[must_use]
     pub fn with_old_values(mut self) -> Self {
         self.rest.iter_mut().for_each(|request| request.with_old_values = true);
+        self
+    }
+
+    /// Keeps stores from refusing the scan after an import, for callers that handle
+    /// [range changes](Client::range_changes).
+    #[must_use]
+    pub fn without_import_check(mut self) -> Self {
+        self.rest.iter_mut().for_each(|request| request.seen_at = Timestamp::MAX);
         self
     }
 

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use kiva_api::store::ScanChanges;
-use kiva_base::{KeyRange, Moment, Timestamp, successor};
+use kiva_base::{KeyRange, Moment, RangeSet, Timestamp, successor};
 
 use super::buffer::ReorderBuffer;
 use super::pages::first_request;
 use super::round::{FeedRound, OversizedRound};
 use super::{FeedBuilder, FeedError, FeedEvent};
+use crate::Client;
 use crate::limits::{
     CHANGE_PAGE_SIZE, FEED_BARRIER_INTERVAL, FEED_BUFFER_SIZE, FEED_LAG, FEED_PARTS_PER_BUFFER,
     FEED_PAUSE_MAX, FEED_PAUSE_MIN, FEED_PAUSE_PER_REGION,
@@ -22,6 +24,8 @@ pub(super) struct FeedReader {
     position: Timestamp,
     /// Timestamp that was allocated before the data up to `position` was read.
     seen_at: Timestamp,
+    /// True if the scheduler tells about imports, so that the stores need not.
+    has_journal: bool,
     /// Time of the last renewal of the GC barrier, and the position at that time.
     renewed: Option<(Moment, Timestamp)>,
 }
@@ -31,6 +35,13 @@ enum FeedStage {
     Snapshot(Option<KeyRange>),
     /// The next round begins after this pause.
     Pause(Duration),
+    /// Ranges that are delivered again before the round that `began`.
+    Resets {
+        /// Rest of the range in progress.
+        rest: Option<KeyRange>,
+        ranges: Vec<KeyRange>,
+        began: Timestamp,
+    },
     /// A round that began at this timestamp.
     Round(Box<FeedRound>, Timestamp),
     Oversized(Box<OversizedRound>),
@@ -51,7 +62,9 @@ impl FeedReader {
         }
         let stage = FeedStage::Snapshot(options.with_snapshot.then(|| options.range.clone()));
         let seen_at = if options.with_snapshot { now } else { after };
-        let mut reader = Self { options, stage, position: after, seen_at, renewed: None };
+        let has_journal = client.range_changes(&options.range, seen_at).await?.is_some();
+        let mut reader =
+            Self { options, stage, position: after, seen_at, has_journal, renewed: None };
         reader.renew_barrier().await?;
         // An empty interval makes all leaders index their commits. Otherwise the first rounds would
         // scan each region that is being written.
@@ -74,24 +87,26 @@ impl FeedReader {
         let part_size = self.options.buffer_size / FEED_PARTS_PER_BUFFER;
         let mut events = Vec::new();
         match &mut self.stage {
-            FeedStage::Snapshot(Some(range)) => {
-                let version = self.position;
-                let pairs = client.snapshot(version).scan_page(range.clone(), usize::MAX).await?;
-                let next = pairs.last().map(|last| successor(last.key.as_bytes()));
-                let rest = next.and_then(|next| KeyRange::new(next, range.end().clone()));
-                self.stage = FeedStage::Snapshot(rest);
-                events
-                    .extend((!pairs.is_empty()).then_some(FeedEvent::Snapshot { version, pairs }));
+            FeedStage::Snapshot(rest @ Some(_))
+            | FeedStage::Resets { rest: rest @ Some(_), .. } => {
+                events.extend(read_snapshot(&client, self.position, rest).await?);
             }
             FeedStage::Snapshot(None) => events.push(self.resolve(self.position, Duration::ZERO)),
             FeedStage::Pause(pause) => {
                 client.core.clock.sleep(*pause).await;
-                let now = client.timestamp().await?;
-                client.core.clock.sleep(FEED_LAG).await;
-                // A calculated commit timestamp, and so the position, can be ahead.
-                if now > self.position {
-                    let round = self.round(now.min(self.options.until));
-                    self.stage = FeedStage::Round(Box::new(round), now);
+                self.stage = self.after_pause().await?;
+            }
+            FeedStage::Resets { rest, ranges, began } => {
+                *rest = ranges.pop();
+                let began = *began;
+                if let Some(range) = rest {
+                    events.push(FeedEvent::Reset(range.clone()));
+                } else if self.position < self.options.until {
+                    let round = self.round(began.min(self.options.until));
+                    self.stage = FeedStage::Round(Box::new(round), began);
+                } else {
+                    self.seen_at = began;
+                    events.push(self.resolve(self.position, Duration::ZERO));
                 }
             }
             FeedStage::Round(round, _) if !round.is_finished() => round.step(&client.core).await?,
@@ -123,11 +138,34 @@ impl FeedReader {
         Ok(Some(events))
     }
 
+    /// Looks for imports and range deletions below the position, and returns the next stage.
+    async fn after_pause(&mut self) -> Result<FeedStage, FeedError> {
+        let FeedBuilder { client, range, until, with_resets, .. } = &self.options;
+        let now = client.timestamp().await?;
+        let journal = client.range_changes(range, self.seen_at);
+        let journal = join(journal, client.core.clock.sleep(FEED_LAG)).await.0?;
+        self.has_journal = journal.is_some();
+        let changes = journal.into_iter().flatten().filter(|it| it.commit_ts <= self.position);
+        let (ended, running): (Vec<_>, Vec<_>) = changes.partition(|it| it.end_ts < now);
+        if self.position >= *until && ended.is_empty() {
+            let waits = !running.is_empty();
+            return Ok(if waits { FeedStage::Pause(FEED_PAUSE_MIN) } else { FeedStage::Finished });
+        }
+        // A calculated commit timestamp, and so the position, can be ahead.
+        if now <= self.position {
+            return Ok(FeedStage::Pause(Duration::ZERO));
+        }
+        if !with_resets && !ended.is_empty() {
+            return Err(FeedError::RangeChanged { after: self.position });
+        }
+        let ranges = RangeSet::from_iter(ended.into_iter().map(|change| change.range));
+        Ok(FeedStage::Resets { rest: None, ranges: ranges.ranges().to_vec(), began: now })
+    }
+
     /// Moves to a timestamp whose commits are all delivered, and returns the event for that.
     fn resolve(&mut self, ts: Timestamp, pause: Duration) -> FeedEvent {
         self.position = ts;
-        self.stage =
-            if ts < self.options.until { FeedStage::Pause(pause) } else { FeedStage::Finished };
+        self.stage = FeedStage::Pause(if ts < self.options.until { pause } else { Duration::ZERO });
         FeedEvent::Resolved(ts)
     }
 
@@ -141,7 +179,7 @@ impl FeedReader {
         Some(ScanChanges {
             after: self.position,
             until,
-            seen_at: self.seen_at,
+            seen_at: if self.has_journal { Timestamp::MAX } else { self.seen_at },
             // The pages in flight shrink with the buffer.
             page_size: buffer_size / (FEED_BUFFER_SIZE / CHANGE_PAGE_SIZE),
             with_old_values: *with_old_values,
@@ -165,4 +203,17 @@ impl FeedReader {
         self.renewed = Some((now, self.position));
         Ok(())
     }
+}
+
+/// Reads the first pairs of a range, and removes them from it.
+async fn read_snapshot(
+    client: &Client,
+    version: Timestamp,
+    rest: &mut Option<KeyRange>,
+) -> Result<Option<FeedEvent>, FeedError> {
+    let Some(range) = rest else { return Ok(None) };
+    let pairs = client.snapshot(version).scan_page(range.clone(), usize::MAX).await?;
+    let next = pairs.last().map(|last| successor(last.key.as_bytes()));
+    *rest = next.and_then(|next| KeyRange::new(next, range.end().clone()));
+    Ok((!pairs.is_empty()).then_some(FeedEvent::Snapshot { version, pairs }))
 }

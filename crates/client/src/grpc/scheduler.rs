@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_channel::mpsc;
+use kiva_api::store::{RangeChange, RangeChanges};
 use kiva_api::wire::{decode_regions, decode_timestamps};
 use kiva_base::api_version::ApiVersion;
 use kiva_base::codec::DecodeError;
@@ -312,6 +313,21 @@ impl SchedulerPort for GrpcScheduler {
             };
             let answer = accepted!(leader.client.update_service_gc_safe_point(request).await);
             Ok(Timestamp(answer.min_safe_point))
+        })
+    }
+
+    fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
+        self.call(move |leader| async move {
+            let header = header(leader.cluster);
+            let request = kivapb::ListRangeChangesRequest { header, since_ts: since.0 };
+            let answer = match leader.cluster_client().list_range_changes(request).await {
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                answer => accepted!(answer),
+            };
+            let changes = answer.changes.into_iter().map(RangeChange::decode);
+            let changes = changes.collect::<Result<_, _>>()?;
+            let safe_point = Timestamp(answer.safe_point);
+            Ok(answer.is_enabled.then_some(RangeChanges { changes, safe_point }))
         })
     }
 

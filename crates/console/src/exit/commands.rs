@@ -75,6 +75,8 @@ impl From<FeedError> for CliError {
             FeedError::Read(error) => error.into(),
             FeedError::Scheduler(error) => error.into(),
             FeedError::InvalidStart { .. } => Self::usage(error),
+            FeedError::RangeChanged { after } => Self::refused(error)
+                .with_hint(format!("--resets --after {after} shows the changed ranges again")),
             FeedError::TooOld { .. } => Self::refused(error).with_hint(
                 "use --snapshot without --after; --hold NAME keeps the changes for the next time",
             ),

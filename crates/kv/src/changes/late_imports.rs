@@ -3,6 +3,7 @@
 //! The client of an import chooses the commit timestamp, usually long before the versions are
 //! written. A feed that has passed it by then would miss them without notice, so the store refuses
 //! its next request. This knowledge is in memory only, and stays on the store that led the region.
+//! It serves clients and clusters that are too old for the [range journal](crate::range_journal).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -31,9 +32,7 @@ impl LateImports {
         let mut imports = self.imports();
         let first = || LateImport { range: range.clone(), written_ts: max_ts };
         let import = imports.entry(commit_ts).or_insert_with(first);
-        let start = range.start().min(import.range.start()).clone();
-        let end = range.end().max(import.range.end()).clone();
-        import.range = KeyRange::new(start, end).expect("the bounds of two ranges are in order");
+        import.range = import.range.hull(&range);
         import.written_ts = import.written_ts.max(max_ts);
         if imports.len() > LATE_IMPORTS_MAX {
             imports.pop_first();

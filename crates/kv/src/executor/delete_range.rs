@@ -1,16 +1,31 @@
 //! Execution of range deletes, which take several log entries.
 
+use kiva_base::{KeyRange, Timestamp};
 use kiva_engine::without_disk_reads;
 use kiva_raftstore::load::Access;
 
 use super::Executor;
 use crate::admission::AdmissionClass;
-use crate::command::{CommandContext, MultiEntryWrite};
+use crate::command::{Command, CommandContext, MultiEntryWrite};
+use crate::delete_versions::DeleteVersions;
 use crate::error::Error;
 use crate::latch::LatchScope;
 use crate::metrics::CommandStage;
 
 impl Executor {
+    /// Deletes transactional keys with their history, and tells feeds and backups about it.
+    pub async fn delete_versions(
+        &self,
+        ctx: &CommandContext,
+        command: DeleteVersions,
+    ) -> Result<(), Error> {
+        let access = self.shared.check_access(ctx, Access::Write, false, &command);
+        access.inspect_err(self.error_counter(command.kind()))?;
+        let range = KeyRange::new(command.start.0.clone(), command.end.0.clone());
+        let range = range.filter(|_| !command.notify_only);
+        self.journaled(range, Timestamp::ZERO, self.delete_range(ctx, command)).await
+    }
+
     /// Deletes a range in batches, each with exclusive latches and a log entry of its own. Batches
     /// applied before a failure stay, and the error then says that the result is unknown.
     pub async fn delete_range<C: MultiEntryWrite>(

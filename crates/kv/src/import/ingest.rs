@@ -23,15 +23,22 @@ pub(super) async fn ingest(
     slots: &[Mutex<()>],
 ) -> Result<(), Error> {
     // Keys ascend, so the first and the last chunk show the range before anything is written.
+    let mut keys = Vec::new();
     for &chunk in file.chunks().first().into_iter().chain(file.chunks().last()) {
-        executor.check_write(&ctx, &file.read(executor, &[chunk]).await?)?;
+        let versions = file.read(executor, &[chunk]).await?;
+        executor.check_write(&ctx, &versions)?;
+        keys.extend(key_range(&versions));
     }
-    for chunks in file.entries() {
-        let _slot = select_all(slots.iter().map(Mutex::lock)).await.0;
-        let versions = file.read(executor, chunks).await?;
-        write_versions(executor, &mut ctx, versions).await?;
-    }
-    Ok(())
+    let write = async {
+        for chunks in file.entries() {
+            let _slot = select_all(slots.iter().map(Mutex::lock)).await.0;
+            let versions = file.read(executor, chunks).await?;
+            write_versions(executor, &mut ctx, versions).await?;
+        }
+        Ok(())
+    };
+    let range = keys.into_iter().reduce(|first, last| first.hull(&last));
+    executor.journaled(range, file.commit_ts, write).await
 }
 
 /// Writes the versions to the regions that have their keys now, and leaves the last one in `ctx`.
@@ -75,7 +82,8 @@ async fn write_prefix(
         versions.pairs.len()
     };
     let prefix = WriteVersions { pairs: versions.pairs[..count].to_vec(), ..*versions };
-    let range = key_range(executor, &prefix);
+    let range = key_range(&prefix)
+        .and_then(|keys| executor.txn_range(&Key(keys.start().clone()), &Key(keys.end().clone())));
     let written = executor.write(ctx, prefix).await;
     if let (Some(range), Ok(()) | Err(Error::Unknown)) = (range, &written) {
         let manager = executor.concurrency_manager();
@@ -84,10 +92,10 @@ async fn write_prefix(
     written.map(|()| count)
 }
 
-/// Returns the encoded range from the first to the last key, if there are any.
-fn key_range(executor: &Executor, versions: &WriteVersions) -> Option<KeyRange> {
+/// Returns the range from the first to the last key, if there are any.
+fn key_range(versions: &WriteVersions) -> Option<KeyRange> {
     let ((first, _), (last, _)) = (versions.pairs.first()?, versions.pairs.last()?);
-    executor.txn_range(first, &Key(kiva_base::successor(last.as_bytes())))
+    KeyRange::new(first.as_bytes().to_vec(), kiva_base::successor(last.as_bytes()))
 }
 
 /// Returns true for errors that a split or a moment of overload causes.

@@ -39,7 +39,7 @@ pub(super) struct UploadFile {
     usage: Arc<Usage>,
     size: u64,
     /// Commit timestamp of all pairs; zero before the first.
-    commit_ts: Timestamp,
+    pub(super) commit_ts: Timestamp,
     chunks: Vec<Chunk>,
 }
 

@@ -21,6 +21,7 @@ impl StateCommand {
             Self::PutConfig(config) => config_feature(config),
             Self::PutRuleGroups(_) | Self::PatchRegionLabels(_) => Some(Feature::RuleGroups),
             Self::PutAuthPolicy(policy) => policy.is_enabled.then_some(Feature::Users),
+            Self::PatchRangeJournal(_) => Some(Feature::RangeJournal),
             _ => None,
         }
     }

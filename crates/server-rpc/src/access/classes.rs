@@ -66,7 +66,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "kivapb.Cluster",
         Client,
         "GetSettings DescribeRegion ListRegions DescribeStore ListMembers ListOperators \
-         ListOutcomes ExplainRegion GetUpgrade",
+         ListOutcomes ExplainRegion GetUpgrade ListRangeChanges",
     ),
     (
         "kivapb.Cluster",
@@ -77,7 +77,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     (
         "kivapb.Cluster",
         Node,
-        "Enrol ReportLog ReportWaits ReportActivity ReportVersion IsRangeServed",
+        "Enrol ReportLog ReportWaits ReportActivity ReportVersion IsRangeServed RecordRangeChange",
     ),
     ("kivapb.Changes", Client, "ScanChanges"),
     ("kivapb.RawSnapshots", Client, "Step"),

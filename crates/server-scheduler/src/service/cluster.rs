@@ -3,7 +3,8 @@
 //! the cluster.
 
 use kiva_api::placement::{ConfigChange, MemberDetail, OperatorInfo};
-use kiva_base::{ClusterVersion, KeyRange, StoreId};
+use kiva_api::store::RangeChange;
+use kiva_base::{ClusterVersion, KeyRange, StoreId, Timestamp};
 use kiva_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use kiva_proto::kivapb::cluster_server::Cluster;
 use kiva_proto::kivapb::{self, IsRangeServedRequest, IsRangeServedResponse, *};
@@ -333,9 +334,40 @@ impl Cluster for SchedulerService {
     ) -> Served<AdvanceTimestampResponse> {
         let AdvanceTimestampRequest { header, past } = request.into_inner();
         self.check(&header)?;
-        let advanced = self.scheduler.advance_timestamp(kiva_base::Timestamp(past)).await;
+        let advanced = self.scheduler.advance_timestamp(Timestamp(past)).await;
         let (header, _) = self.respond(advanced)?;
         Ok(Response::new(AdvanceTimestampResponse { header }))
+    }
+
+    async fn record_range_change(
+        &self,
+        request: Request<RecordRangeChangeRequest>,
+    ) -> Served<RecordRangeChangeResponse> {
+        let RecordRangeChangeRequest { header, change, is_finished } = request.into_inner();
+        self.check(&header)?;
+        let change = change.and_then(|change| RangeChange::decode(change).ok());
+        let change = change.ok_or_else(|| Status::invalid_argument("no valid range change"))?;
+        let now = self.scheduler.timestamps(1);
+        let recorded = self.scheduler.record_range_change(change, is_finished, now).await;
+        let (header, begin_ts) = self.respond(recorded.map(|ts| ts.0))?;
+        Ok(Response::new(RecordRangeChangeResponse { header, begin_ts: begin_ts.unwrap_or(0) }))
+    }
+
+    async fn list_range_changes(
+        &self,
+        request: Request<ListRangeChangesRequest>,
+    ) -> Served<ListRangeChangesResponse> {
+        let ListRangeChangesRequest { header, since_ts } = request.into_inner();
+        self.check(&header)?;
+        let (header, found) =
+            self.respond(self.scheduler.range_changes(Timestamp(since_ts)).await)?;
+        let found = found.flatten();
+        Ok(Response::new(ListRangeChangesResponse {
+            header,
+            is_enabled: found.is_some(),
+            changes: found.iter().flat_map(|it| &it.changes).map(RangeChange::encode).collect(),
+            safe_point: found.map_or(0, |it| it.safe_point.0),
+        }))
     }
 
     async fn add_keyspace(

@@ -14,6 +14,7 @@ use kiva_client::Client;
 use kiva_control::agent::{AgentOptions, StoreAgent};
 use kiva_control::error::retry_during_election;
 use kiva_control::port::{ClientFactory, LogVerdict};
+use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
 use kiva_control::report_queue::ReportQueue;
 use kiva_engine::Engine;
@@ -261,6 +262,8 @@ impl<'a> StoreStart<'a> {
             .map_err(io_error("start", "the read threads"))?;
         let executor = self.executor(api, version, opened.router.clone(), pool.clone());
         executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
+        let journal = SchedulerJournal(Arc::new(store.scheduler.clone()), Arc::new(SystemClock));
+        executor.set_range_journal(Box::new(journal));
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         opened.set_observer(&observer);
         let queue = ReportQueue::default();

@@ -17,6 +17,7 @@
 //! happen and clients are polled ([`super::runner`]).
 
 mod administrator;
+mod bulk;
 mod client;
 mod client_ports;
 mod config;

@@ -15,9 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::Key;
-use kiva_base::clock::BoxFuture;
 
-use super::{OpError, Workload, WorkloadClient};
+use super::{ClientTask, OpError, Workload, WorkloadClient};
 use crate::check::Value;
 use crate::script::format_bytes;
 use crate::sim::Probability;
@@ -150,7 +149,7 @@ impl Workload for Append {
         self.options.clients
     }
 
-    fn client(&self, mut client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, mut client: WorkloadClient) -> ClientTask {
         let shared = Arc::clone(&self.shared);
         let options = self.options.clone();
         let range = self.range(client.number);
@@ -177,7 +176,7 @@ impl Workload for Append {
         self.shared.lock().failure.is_some()
     }
 
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         let shared = Arc::clone(&self.shared);
         let ranges: Vec<_> = (0..self.options.clients).map(|number| self.range(number)).collect();
         Box::pin(async move {

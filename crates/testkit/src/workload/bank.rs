@@ -22,11 +22,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::clock::BoxFuture;
 use kiva_base::{Key, KeyRange, Timestamp};
 use kiva_client::{ReadFrom, Transaction, TxnReadError};
 
-use super::{Workload, WorkloadClient};
+use super::{ClientTask, Workload, WorkloadClient};
 use crate::check::Value;
 use crate::check::feed::FeedCopy;
 use crate::check::snapshot_isolation::{self, Anomaly, ObservedOutcome, ObservedRead};
@@ -188,7 +187,7 @@ impl Workload for Bank {
         self.options.clients + self.options.consumers
     }
 
-    fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, client: WorkloadClient) -> ClientTask {
         let (shared, pause) = (self.shared.clone(), self.options.pause.clone());
         let mut bank_client = BankClient { client, shared };
         if bank_client.client.number >= self.options.clients {
@@ -222,7 +221,7 @@ impl Workload for Bank {
         self.shared.lock().failure.is_some()
     }
 
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         let mut bank_client = BankClient { client, shared: self.shared.clone() };
         Box::pin(async move {
             let shared = bank_client.shared.clone();

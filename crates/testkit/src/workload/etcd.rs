@@ -12,12 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::clock::BoxFuture;
 use kiva_etcd::pb::watch_request::RequestUnion;
 use kiva_etcd::pb::*;
 use kiva_etcd::{EtcdError, EtcdResult};
 
-use super::{RETRY_PAUSE, Workload, WorkloadClient};
+use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
 use crate::check::etcd::{EtcdHistory, KvCall};
 use crate::sim::Probability;
 use watcher::Watcher;
@@ -188,7 +187,7 @@ impl Workload for EtcdWorkload {
         8
     }
 
-    fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, client: WorkloadClient) -> ClientTask {
         let workload = self.clone();
         match client.number {
             0 => Box::pin(Watcher::audit(workload, client).run()),
@@ -206,7 +205,7 @@ impl Workload for EtcdWorkload {
         self.violation().is_some()
     }
 
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         Box::pin(self.clone().finish(client))
     }
 

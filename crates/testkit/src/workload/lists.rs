@@ -10,9 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::Key;
-use kiva_base::clock::BoxFuture;
 
-use super::{Workload, WorkloadClient};
+use super::{ClientTask, Workload, WorkloadClient};
 use crate::check::Value;
 use crate::check::dependency_graph::{ListAppendTxn, check};
 use crate::sim::Probability;
@@ -81,7 +80,7 @@ impl Workload for Lists {
         CLIENTS
     }
 
-    fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, client: WorkloadClient) -> ClientTask {
         let mut list_client = ListClient { client, shared: self.shared.clone() };
         Box::pin(async move {
             while !list_client.shared.is_stopped.load(Ordering::Relaxed) {
@@ -101,7 +100,7 @@ impl Workload for Lists {
         false
     }
 
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         let mut reader = ListClient { client, shared: self.shared.clone() };
         Box::pin(async move { while reader.read_all().await.is_err() {} })
     }

@@ -11,11 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::clock::BoxFuture;
 use kiva_base::{Key, KeyRange, successor};
 use kiva_client::{RawSnapshot, RawSnapshotError};
 
-use super::{Workload, WorkloadClient};
+use super::{ClientTask, Workload, WorkloadClient};
 
 const WRITERS: usize = 3;
 const READERS: u64 = 2;
@@ -126,7 +125,7 @@ impl Workload for RawSnapshotWorkload {
         WRITERS as u64 + READERS
     }
 
-    fn client(&self, mut client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, mut client: WorkloadClient) -> ClientTask {
         let workload = self.clone();
         Box::pin(async move {
             if client.number < WRITERS as u64 {
@@ -146,7 +145,7 @@ impl Workload for RawSnapshotWorkload {
         self.lock().violation.is_some()
     }
 
-    fn verify(&self, mut client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, mut client: WorkloadClient) -> ClientTask {
         let workload = self.clone();
         Box::pin(async move { while !workload.check_snapshot(&mut client).await {} })
     }

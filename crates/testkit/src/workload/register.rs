@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kiva_base::Key;
-use kiva_base::clock::BoxFuture;
 
-use super::{OpError, Workload, WorkloadClient};
+use super::{ClientTask, OpError, Workload, WorkloadClient};
 use crate::check::{KvOp, ObservedReply, OpHistory, OpOutcome, Value, linearizable};
 
 /// Options of the workload.
@@ -94,7 +93,7 @@ impl Workload for Register {
         self.options.clients
     }
 
-    fn client(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, client: WorkloadClient) -> ClientTask {
         let mut register_client = self.new_client(client);
         let options = self.options.clone();
         let is_stopped = Arc::clone(&self.is_stopped);
@@ -119,7 +118,7 @@ impl Workload for Register {
         false
     }
 
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         let mut register_client = self.new_client(client);
         Box::pin(async move {
             for key in 0..register_client.last_values.len() {

@@ -19,9 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::clock::BoxFuture;
-
-use super::{Workload, WorkloadClient};
+use super::{ClientTask, Workload, WorkloadClient};
 
 /// Request to the scheduler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -146,7 +144,7 @@ impl Workload for SchedulerWorkload {
         5
     }
 
-    fn client(&self, mut client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn client(&self, mut client: WorkloadClient) -> ClientTask {
         let (observations, is_stopped) = (self.observations.clone(), self.is_stopped.clone());
         Box::pin(async move {
             while !is_stopped.load(Ordering::Relaxed) {
@@ -185,7 +183,7 @@ impl Workload for SchedulerWorkload {
     }
 
     /// Reports the newest version of the region, followed by a delayed report of the previous one.
-    fn verify(&self, client: WorkloadClient) -> BoxFuture<'static, ()> {
+    fn verify(&self, client: WorkloadClient) -> ClientTask {
         let observations = self.observations.clone();
         Box::pin(async move {
             let newest = observations.lock().unwrap_or_else(PoisonError::into_inner).version + 1;

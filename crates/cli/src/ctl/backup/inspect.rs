@@ -131,9 +131,9 @@ pub(super) async fn show(
     for data in &data {
         table.row([
             describe(&data.set),
-            thousands(data.files.len() as u64),
-            thousands(data.files.iter().map(|file| file.records).sum()),
-            HumanBytes(data.files.iter().map(|file| file.size).sum()).to_string(),
+            thousands(data.all_files().count() as u64),
+            thousands(data.all_files().map(|file| file.records).sum()),
+            HumanBytes(data.all_files().map(|file| file.size).sum()).to_string(),
         ]);
     }
     out.line("")?;

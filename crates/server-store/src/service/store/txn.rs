@@ -146,7 +146,7 @@ impl Methods {
             end: request.end_key.into(),
             notify_only: request.notify_only,
         };
-        self.executor.delete_range(&target, command).await?;
+        self.executor.delete_versions(&target, command).await?;
         Ok(DeleteRangeResponse::default())
     }
 

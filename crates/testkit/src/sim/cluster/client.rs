@@ -17,10 +17,11 @@ use kiva_kv::{CommandContext, Error, Executor};
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler_member::MemberScheduler;
-use super::{client_ports, large_txn};
+use super::{bulk, client_ports, large_txn};
 use crate::check::Value;
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
+use crate::workload::backup::BulkRequest;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{self, SchedulerReply};
 use crate::workload::{CasResult, KvClient, OpError, manual_large_txn};
@@ -267,6 +268,15 @@ impl KvClient for SimClient {
         Box::pin(self.send_large_txn(request))
     }
 
+    fn change_range(&self, request: BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
+        let bounds = match &request {
+            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
+            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
+        };
+        let body = RequestBody::Bulk(bounds.map(Key::encode), Box::new(request));
+        Box::pin(async move { self.request(body).await.map(drop) })
+    }
+
     fn call_etcd(&self, member: u64, call: EtcdCall) -> BoxFuture<'_, EtcdResult<EtcdReply>> {
         let clock = Arc::new(self.clock.clone());
         let connection = EtcdConnection { host: self.host, calls: self.calls.clone(), clock };
@@ -325,6 +335,7 @@ pub(super) async fn serve(
             let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
+        RequestBody::Bulk(_, request) => bulk::execute(*request, executor, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use kiva_api::placement::StoreDetail;
+use kiva_api::placement::{OperatorInfo, StoreDetail};
 use kiva_api::store::{
-    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall, RawSnapshotReply,
-    ScanChanges,
+    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawSnapshotCall,
+    RawSnapshotReply, ScanChanges,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
@@ -70,7 +70,7 @@ impl SimPorts {
 
     fn call_scheduler<T: Send + 'static>(
         &self,
-        answer: impl FnOnce(&SimCluster) -> T + Send + 'static,
+        answer: impl FnOnce(&mut SimCluster) -> T + Send + 'static,
     ) -> SchedulerFuture<T> {
         let ports = self.clone();
         let mut rng = SimRng::from_seed(self.next_seed());
@@ -369,11 +369,25 @@ impl SchedulerPort for SimPorts {
         self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.collect_up_to(to)))
     }
 
+    fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
+        self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.range_changes(since)))
+    }
+
+    fn operators(&self, _: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
+        self.call_scheduler(|_| Vec::new())
+    }
+
     /// Sets a barrier that never expires, so that its owner can rely on it under all faults.
-    fn update_gc_barrier(&self, name: String, ts: Timestamp, _: i64) -> SchedulerFuture<Timestamp> {
+    fn update_gc_barrier(
+        &self,
+        name: String,
+        ts: Timestamp,
+        ttl_s: i64,
+    ) -> SchedulerFuture<Timestamp> {
+        let ttl_s = if ttl_s == 0 { 0 } else { i64::MAX };
         self.call_scheduler(move |cluster| {
             let leader = &cluster.scheduler.leader;
-            accepted(leader.update_service_safe_point(name.into(), i64::MAX, ts)).0.safe_point
+            accepted(leader.update_service_safe_point(name.into(), ttl_s, ts)).0.safe_point
         })
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_channel::mpsc;
 use futures_util::stream::{BoxStream, StreamExt};
 use kiva_api::placement::{ClusterNode, StoreInfo, VersionReport};
+use kiva_api::store::RangeChange;
 use kiva_base::clock::with_timeout;
 use kiva_base::error::WaitFor;
 use kiva_base::{
@@ -196,6 +197,18 @@ impl SchedulerCalls for SimConnection {
 
     async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {
         self.call(|it| Ok(at_once(it.safe_point())?)).await
+    }
+
+    async fn record_range_change(
+        &self,
+        change: RangeChange,
+        is_finished: bool,
+    ) -> SchedulerCallResult<Timestamp> {
+        self.call_member(move |cluster, _| {
+            let now = ready(Ok(cluster.tso.draw(cluster.time.now(), 1)));
+            at_once(cluster.scheduler.leader.record_range_change(change, is_finished, now))
+        })
+        .await
     }
 
     async fn open_stream(

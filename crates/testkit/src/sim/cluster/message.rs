@@ -8,6 +8,7 @@ use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
 use crate::check::Value;
 use crate::sim::calls::CallId;
+use crate::workload::backup::BulkRequest;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
 use crate::workload::{CasResult, manual_large_txn};
@@ -67,6 +68,8 @@ pub(super) enum RequestBody {
     },
     /// Request of a large transaction, with an encoded key of its region.
     LargeTxn(EncodedKey, Box<manual_large_txn::LargeTxnRequest>),
+    /// Import or range deletion, with its first and last encoded key.
+    Bulk([EncodedKey; 2], Box<BulkRequest>),
     /// Command of the real client.
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
     /// Request of a change feed of the real client.
@@ -87,7 +90,7 @@ impl RequestBody {
         match self {
             Self::Get(key) | Self::Put(key, _) | Self::Delete(key) => key.as_bytes(),
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
-            Self::LargeTxn(key, _) => key.as_bytes(),
+            Self::LargeTxn(key, _) | Self::Bulk([key, _], _) => key.as_bytes(),
             Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
             Self::Etcd(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => &[],
         }
@@ -105,6 +108,9 @@ impl RequestBody {
 
     /// Returns true when all keys are in this region; after a split, some may be in another one.
     pub(super) fn fits_region(&self, region: &Region) -> bool {
+        if let Self::Bulk([_, last], _) = self {
+            return region.contains(last.as_bytes());
+        }
         let Self::LargeTxn(_, step) = self else { return true };
         step.keys().into_iter().all(|key| region.contains(key.encode().as_bytes()))
     }

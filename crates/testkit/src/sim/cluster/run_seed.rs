@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use kiva_api::store::RangeChange;
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
@@ -50,6 +51,8 @@ pub enum WorkloadKind {
     LargeBank,
     /// Bank transfers, and consumers of their change feed.
     Feed,
+    /// Backups, their log, restores and a feed, with imports and range deletions.
+    Backup,
     /// Sequences of raw keys, and snapshots of them, with splits and merges.
     RawSnapshots,
     /// Transactions on lists by the real client, with splits and merges.
@@ -108,6 +111,7 @@ impl WorkloadKind {
                     workload::bank::Options { clients: 5, consumers: 3, ..Default::default() };
                 Box::new(Bank::new(options))
             }
+            Self::Backup => Box::new(workload::backup::BackupWorkload::default()),
             Self::RawSnapshots => Box::new(RawSnapshotWorkload::default()),
             // The operator is the only client.
             Self::Members => Box::new(Register::new(workload::register::Options {
@@ -177,6 +181,7 @@ impl WorkloadKind {
             | Self::Bank
             | Self::LargeBank
             | Self::Feed
+            | Self::Backup
             | Self::RawSnapshots
             | Self::Lists => {
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
@@ -223,7 +228,11 @@ pub fn simulate(
         let mut config = SimConfig::random(&sim.rng);
         let uses_transactions = matches!(
             kind,
-            WorkloadKind::Bank | WorkloadKind::LargeBank | WorkloadKind::Feed | WorkloadKind::Lists
+            WorkloadKind::Bank
+                | WorkloadKind::LargeBank
+                | WorkloadKind::Feed
+                | WorkloadKind::Backup
+                | WorkloadKind::Lists
         );
         let changes_members =
             matches!(kind, WorkloadKind::Membership | WorkloadKind::Splits | WorkloadKind::Merges);
@@ -286,6 +295,7 @@ pub fn simulate(
             Box::new(SimCluster::new(&mut sim, config))
         };
         let expiry = match kind {
+            WorkloadKind::Backup => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
             WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,

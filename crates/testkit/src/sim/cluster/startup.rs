@@ -10,6 +10,7 @@ use kiva_base::{Clock, StoreId};
 use kiva_control::agent::{AgentOptions, StoreAgent};
 use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
+use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
 use kiva_engine::memory::MemoryEngine;
 use kiva_kv::{ApiVersion, InlinePool};
@@ -181,6 +182,8 @@ impl SimCluster {
                 flaws: config.options.flaws,
             },
         };
+        let journal = SchedulerJournal(agent.scheduler.clone(), Arc::new(ports.clock.clone()));
+        agent.executor.set_range_journal(Box::new(journal));
         agent.machine.add_log(Path::new("log"), process.log.clone());
         machine.process = Some(process);
         let has_transactions = config.version_lifetime.is_some();

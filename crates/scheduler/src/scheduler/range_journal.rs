@@ -1,0 +1,45 @@
+//! Requests for the [range journal](crate::range_journal).
+
+use kiva_api::store::{RangeChange, RangeChanges};
+use kiva_base::{Feature, Timestamp};
+
+use super::Scheduler;
+use crate::error::Error;
+use crate::state::StateCommand;
+
+impl Scheduler {
+    /// Begins a change if its `begin_ts` is zero, renews its lease, or finishes it. Saves, and
+    /// returns its beginning. `now` allocates a timestamp.
+    pub async fn record_range_change(
+        &self,
+        change: RangeChange,
+        is_finished: bool,
+        now: impl Future<Output = Result<Timestamp, Error>>,
+    ) -> Result<Timestamp, Error> {
+        let _turn = self.shared.journal_turn.lock().await;
+        let now = now.await?;
+        let lease_end =
+            Timestamp::new(now.physical_ms() + RangeChange::LEASE.as_millis() as u64, 0);
+        let begin_ts = if change.begin_ts.is_zero() { now } else { change.begin_ts };
+        let end_ts = if is_finished { now } else { lease_end };
+        let mut writer = self.writer().await?;
+        let patch = {
+            let (state, change) = (self.shared.state(), RangeChange { begin_ts, end_ts, ..change });
+            state.range_journal().record(change, state.safe_points().safe_point())
+        };
+        self.save(&mut writer, StateCommand::PatchRangeJournal(patch)).await?;
+        Ok(begin_ts)
+    }
+
+    /// Returns the changes that end at or after `since`; `None` if stores do not record them yet.
+    pub async fn range_changes(&self, since: Timestamp) -> Result<Option<RangeChanges>, Error> {
+        let _turn = self.shared.journal_turn.lock().await;
+        // Completes the write of a cancelled request.
+        let _writer = self.writer().await?;
+        let is_enabled = self.cluster_version().allows(Feature::RangeJournal);
+        let state = self.shared.state();
+        let changes = state.range_journal().since(since).cloned().collect();
+        let safe_point = state.safe_points().safe_point();
+        Ok(is_enabled.then_some(RangeChanges { changes, safe_point }))
+    }
+}
