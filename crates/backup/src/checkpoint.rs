@@ -160,8 +160,7 @@ impl BackupJob<'_> {
     pub(crate) async fn has_files(&self, manifest: &BackupManifest) -> Result<bool, BackupError> {
         let mut listed = self.location.list(&manifest.summary.name()).await?.files;
         listed.sort();
-        let mut files = manifest.data.iter().flat_map(DataSetFiles::all_files);
-        Ok(files.all(|file| listed.binary_search(&file.name).is_ok()))
+        Ok(manifest.files().all(|file| listed.binary_search(&file.name).is_ok()))
     }
 
     async fn hold_for_resume(&self, backup: &BackupSummary) -> Result<(), BackupError> {
@@ -192,7 +191,13 @@ mod tests {
         }];
         let (scope, keyspaces) = Default::default();
         let files = CopiedFiles::new(
-            BackupManifest { summary: summary(0, 1), scope, keyspaces, data },
+            BackupManifest {
+                summary: summary(0, 1),
+                scope,
+                keyspaces,
+                data,
+                metadata: Default::default(),
+            },
             &[set],
         );
         let keys = ["", "a", "b", "c", "d", "e", "f", "g"];

@@ -47,7 +47,13 @@ impl BackupJob<'_> {
         }
         let start = order.checkpoint.clone().unwrap_or_else(|| {
             let (summary, scope) = (self.empty_summary(order), order.scope.clone());
-            BackupManifest { summary, scope, keyspaces, data: Vec::new() }
+            BackupManifest {
+                summary,
+                scope,
+                keyspaces,
+                data: Vec::new(),
+                metadata: Default::default(),
+            }
         });
         let (folder, has_journal) = (start.summary.name(), journals.iter().any(Option::is_some));
         let copied = self.copy_sets(order, start, &sets, has_journal).await?;

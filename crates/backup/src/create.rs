@@ -118,7 +118,7 @@ impl BackupJob<'_> {
         // The outer barrier lasts until the hold is set. The end of the inner one proves that no
         // version was collected during the copy.
         let complete = async {
-            let copied = self.with_versions(oldest, self.copy(&order)).await;
+            let copied = self.with_versions(oldest, self.copy_with_metadata(&order)).await;
             // A folder that takes no more files is most likely full.
             let is_full =
                 self.location.is_folder() && matches!(copied, Err(BackupError::Storage { .. }));
@@ -138,6 +138,19 @@ impl BackupJob<'_> {
             Ok(manifest.summary)
         };
         self.with_versions(until, complete).await
+    }
+
+    async fn copy_with_metadata(
+        &self,
+        order: &CopyOrder<'_>,
+    ) -> Result<BackupManifest, BackupError> {
+        // Read first, so that they are close to the moment of the keys.
+        let settings = self.read_settings(order.scope).await?;
+        let mut manifest = self.copy(order).await?;
+        if let Some(settings) = &settings {
+            self.copy_metadata(settings, &mut manifest).await?;
+        }
+        Ok(manifest)
     }
 
     /// Writes the manifest, unless the location has lost files meanwhile.

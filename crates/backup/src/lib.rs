@@ -18,7 +18,7 @@
 //! | `create`, `log`, `restore`, `verify`, `retention` | the operations |
 //! | `job`, `read`, `copy` | access to the cluster: retries, rate limit, scans into files |
 //! | `checkpoint`, `registry` | resuming a backup; its record for the status page |
-//! | `range_changes` | imports and range deletions |
+//! | `range_changes`, `metadata` | imports and range deletions; users, rules and settings |
 //! | `catalog` | contents of a location, and the choice of backups for a moment |
 //! | `manifest`, `data_file`, `record`, `crypto` | formats |
 //! | `storage` | folders and S3 |
@@ -36,6 +36,7 @@ mod job;
 pub mod limits;
 mod log;
 mod manifest;
+mod metadata;
 mod range_changes;
 mod read;
 mod record;
@@ -56,6 +57,7 @@ pub use job::{BackupJob, BackupProgress, TransferLimits};
 pub use log::LogBackup;
 pub use manifest::{
     BackupKind, BackupManifest, BackupSummary, ChangedRange, ChangedRanges, DataFile, DataSetFiles,
+    MetadataFiles,
 };
 pub use restore::{PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore};
 pub use retention::{ExpiredBackups, Retention};

@@ -79,3 +79,6 @@ const _: () = assert!(FILE_BYTES_TARGET + 8 * MIB < FILE_BYTES_MAX);
 const _: () = assert!(WRITE_BYTES < kiva_client::limits::BATCH_SIZE_MAX);
 const _: () = assert!(WRITE_KEYS <= kiva_client::limits::BATCH_KEYS_MAX);
 const _: () = assert!(RETRY_FOR.as_secs() < kiva_client::limits::GC_BARRIER_TTL.as_secs());
+
+/// Most records of metadata in a request. The scheduler may need a write for each.
+pub const METADATA_RECORDS_AT_ONCE: usize = 100;

@@ -13,6 +13,7 @@ use crate::copy::CopyOrder;
 use crate::error::BackupError;
 use crate::job::BackupJob;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, segment_name};
+use crate::metadata::ExportedSettings;
 use crate::record::CommitWindow;
 use crate::scope::BackupScope;
 
@@ -27,6 +28,8 @@ pub struct LogBackup<'a> {
     checkpoint: Timestamp,
     /// Last segment, if it has no changes.
     empty: Option<CommitWindow>,
+    /// Settings that this process has copied last.
+    settings: Option<ExportedSettings>,
 }
 
 impl BackupJob<'_> {
@@ -55,6 +58,7 @@ impl BackupJob<'_> {
             hold,
             checkpoint,
             empty: None,
+            settings: None,
         })
     }
 }
@@ -71,7 +75,9 @@ impl LogBackup<'_> {
         let catalog = self.job.location.catalog().await?;
         let latest = catalog.backups.iter().rfind(|backup| backup.series == self.series);
         match latest.map(|backup| Timestamp(backup.timestamp)) {
-            Some(ts) if ts > self.checkpoint => (self.checkpoint, self.empty) = (ts, None),
+            Some(ts) if ts > self.checkpoint => {
+                (self.checkpoint, self.empty, self.settings) = (ts, None, None)
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -97,8 +103,13 @@ impl LogBackup<'_> {
             // Renews the barrier also while the location is unavailable.
             job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
             self.check_location().await?;
+            let until = job.timestamp().await?;
+            let settings = job.read_settings(&self.scope).await?;
+            let changed = settings.as_ref().filter(|_| settings != self.settings);
+            // Settings hold for their whole segment, so it must not reach further back.
+            self.empty.take_if(|_| changed.is_some());
             let after = self.empty.map_or(self.checkpoint, |empty| empty.after);
-            let window = CommitWindow { after, until: job.timestamp().await? };
+            let window = CommitWindow { after, until };
             if window.until <= self.checkpoint {
                 return Err(BackupError::Future(self.checkpoint));
             }
@@ -111,13 +122,16 @@ impl LogBackup<'_> {
                 raw: None,
                 checkpoint: None,
             };
-            let manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
+            let mut manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
+            if let Some(settings) = changed {
+                job.copy_metadata(settings, &mut manifest).await?;
+            }
+            let is_empty = manifest.data.is_empty() && changed.is_none();
             job.location.commit(&manifest).await?;
             // The barrier must not pass changes that went into the folder below a mount point.
             self.check_location().await?;
-            self.checkpoint = window.until;
-            let replaced =
-                std::mem::replace(&mut self.empty, manifest.data.is_empty().then_some(window));
+            (self.checkpoint, self.settings) = (until, settings);
+            let replaced = std::mem::replace(&mut self.empty, is_empty.then_some(window));
             job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
             if let Some(replaced) = replaced {
                 job.location.delete(&segment_name(&self.series, replaced)).await?;

@@ -79,6 +79,17 @@ pub struct BackupManifest {
     pub keyspaces: Vec<String>,
     /// Data sets that have records.
     pub data: Vec<DataSetFiles>,
+    /// Data of the scheduler.
+    pub metadata: MetadataFiles,
+}
+
+/// Files with data of the scheduler; `None` for a part that was not copied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataFiles {
+    /// Settings, rules, resource groups and users.
+    pub settings: Option<Vec<DataFile>>,
+    /// Keys of etcd's API.
+    pub etcd_keys: Option<Vec<DataFile>>,
 }
 
 /// Second line of a manifest.
@@ -87,6 +98,8 @@ struct ManifestContents {
     scope: BackupScope,
     keyspaces: Vec<String>,
     data: Vec<DataSetFiles>,
+    #[serde(default)]
+    metadata: MetadataFiles,
 }
 
 /// A data set and its files, in key order.
@@ -190,11 +203,17 @@ pub(crate) fn manifest_path(name: &str) -> String {
 }
 
 impl BackupManifest {
+    /// Returns all its data files.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &DataFile> {
+        let metadata = self.metadata.settings.iter().chain(&self.metadata.etcd_keys).flatten();
+        self.data.iter().flat_map(DataSetFiles::all_files).chain(metadata)
+    }
+
     /// Encodes the manifest, with the key that its summary names.
     pub(crate) fn encode(&self, key: Option<&EncryptionKey>) -> Vec<u8> {
-        let Self { summary, scope, keyspaces, data } = self.clone();
+        let Self { summary, scope, keyspaces, data, metadata } = self.clone();
         let summary = to_json(&summary);
-        let mut contents = to_json(&ManifestContents { scope, keyspaces, data });
+        let mut contents = to_json(&ManifestContents { scope, keyspaces, data, metadata });
         if let Some(key) = key {
             contents = to_json(&hex::encode(key.seal(&summary, &contents)));
         }
@@ -223,10 +242,10 @@ impl BackupManifest {
                 Some(opened.ok_or_else(|| damaged(name, "it cannot be decrypted"))?)
             }
         };
-        let ManifestContents { scope, keyspaces, data } =
+        let ManifestContents { scope, keyspaces, data, metadata } =
             serde_json::from_slice(opened.as_deref().unwrap_or(body))
                 .map_err(|_| damaged(name, "its contents are malformed"))?;
-        Ok(Self { summary, scope, keyspaces, data })
+        Ok(Self { summary, scope, keyspaces, data, metadata })
     }
 }
 
@@ -318,6 +337,7 @@ pub(crate) mod tests {
             scope: BackupScope { range: KeyRange::prefix("k"), ..BackupScope::default() },
             keyspaces: vec!["secret".into()],
             data: Vec::new(),
+            metadata: MetadataFiles::default(),
         }
     }
 

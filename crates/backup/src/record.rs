@@ -11,6 +11,8 @@ use kiva_base::Timestamp;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::limits::WRITE_BYTES;
+
 const HAS_VALUE: u8 = 1;
 const HAS_EXPIRY: u8 = 2;
 const IS_CHANGE: u8 = 4;
@@ -144,6 +146,25 @@ impl AddAssign for PairSum {
 /// Returns the hash of a pair.
 pub(crate) fn pair_hash(key: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(key))
+}
+
+/// Groups records into writes.
+pub(crate) fn batches(
+    records: impl Iterator<Item = BackupRecord>,
+    keys_max: usize,
+) -> impl Iterator<Item = Vec<BackupRecord>> {
+    let mut records = records.peekable();
+    std::iter::from_fn(move || {
+        let mut batch = vec![records.next()?];
+        let mut size = batch[0].size();
+        while batch.len() < keys_max
+            && let Some(record) = records.next_if(|record| size + record.size() <= WRITE_BYTES)
+        {
+            size += record.size();
+            batch.push(record);
+        }
+        Some(batch)
+    })
 }
 
 #[cfg(test)]

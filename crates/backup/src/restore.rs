@@ -41,6 +41,8 @@ pub struct RestoreReport {
     /// Ranges of the backup that an import or a range deletion was changing around that moment.
     /// They are restored as far as they were copied, and not verified.
     pub inexact: Vec<DataSet>,
+    /// Number of records for the scheduler; `None` if they are wanted, and were not backed up.
+    pub metadata: Option<u64>,
     /// Data sets that are written.
     pub targets: Vec<DataSet>,
     /// Number of data files.
@@ -158,6 +160,7 @@ impl BackupJob<'_> {
             self.save_state(Some(state)).await?;
             return Err(BackupError::Mismatch(plan.targets[target].target.to_string()));
         }
+        self.restore_metadata(&plan.metadata).await?;
         self.save_state(None).await?;
         Ok(keys)
     }

@@ -53,6 +53,11 @@ pub enum DataKind {
 }
 
 impl BackupScope {
+    /// Returns true if users, rules and the other data of the scheduler belong to the scope.
+    pub(crate) fn has_metadata(&self) -> bool {
+        self.keyspace.is_none() && self.range == KeyRange::ALL
+    }
+
     /// Returns the data sets of a cluster with these keyspaces, as far as they are in the scope.
     pub(crate) fn data_sets(&self, api_version: ApiVersion, keyspaces: &[String]) -> Vec<DataSet> {
         let set = |keyspace: Option<&String>, kind, range| DataSet {

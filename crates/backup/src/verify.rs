@@ -8,7 +8,6 @@ use kiva_base::Timestamp;
 
 use crate::error::BackupError;
 use crate::job::BackupProgress;
-use crate::manifest::DataSetFiles;
 use crate::range_changes::{INEXACT_WARNING, inexact_ranges};
 use crate::storage::BackupLocation;
 
@@ -42,8 +41,7 @@ impl BackupLocation {
             for manifest in &manifests {
                 report.add(manifest.as_ref().map(|_| 0).map_err(Clone::clone))?;
                 let Ok(manifest) = manifest else { continue };
-                let entries = manifest.data.iter().flat_map(DataSetFiles::all_files);
-                files.extend(entries.map(|entry| (manifest.summary.name(), entry)));
+                files.extend(manifest.files().map(|entry| (manifest.summary.name(), entry)));
             }
             if !inexact_ranges(manifests.iter().flatten(), timestamp).is_empty() {
                 progress.note(INEXACT_WARNING);

@@ -69,6 +69,8 @@ pub enum Feature {
     ValueSeparation,
     /// Journal of imports and range deletions in the scheduler.
     RangeJournal,
+    /// State of backups and restores in the scheduler's records instead of etcd's keys.
+    ToolRecords,
 }
 
 impl Feature {
@@ -85,6 +87,7 @@ impl Feature {
         Self::Users,
         Self::ValueSeparation,
         Self::RangeJournal,
+        Self::ToolRecords,
     ];
 
     /// Returns the first cluster version with the feature.
@@ -110,6 +113,7 @@ impl Feature {
             Self::Users => (3, "users"),
             Self::ValueSeparation => (4, "value-separation"),
             Self::RangeJournal => (4, "range-journal"),
+            Self::ToolRecords => (4, "tool-records"),
         };
         (ClusterVersion(since), name)
     }

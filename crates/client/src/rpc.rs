@@ -170,6 +170,18 @@ pub trait SchedulerPort: Send + Sync {
     fn range_changes(&self, _since: Timestamp) -> SchedulerFuture<Option<store::RangeChanges>> {
         Box::pin(std::future::ready(Ok(None)))
     }
+    /// Returns a page of metadata; `None` if the scheduler exports none.
+    fn export_metadata(
+        &self,
+        _: MetadataPart,
+        _cursor: Bytes,
+    ) -> SchedulerFuture<Option<MetadataPage>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+    /// Adds the exported records that the cluster lacks. Returns warnings.
+    fn import_metadata(&self, _: Vec<(Bytes, Bytes)>) -> SchedulerFuture<Vec<String>> {
+        unsupported()
+    }
     /// Makes all later timestamps larger than this one.
     fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
         unsupported()
@@ -298,6 +310,26 @@ fn unsupported<T: Send + 'static>() -> SchedulerFuture<T> {
     let refusal =
         SchedulerCallError::Refused("this scheduler does not support administration".to_owned());
     Box::pin(std::future::ready(Err(refusal)))
+}
+
+/// Part of the data that the scheduler keeps for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetadataPart {
+    /// Settings, placement rules, resource groups, users and roles.
+    Settings,
+    /// Keys of etcd's API.
+    EtcdKeys,
+}
+
+/// Page of exported metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MetadataPage {
+    /// Keys and values in key order, which only a scheduler decodes.
+    pub records: Vec<(Bytes, Bytes)>,
+    /// Cursor of the next page; empty after the last one.
+    pub next: Bytes,
+    /// Descriptions of what was left out.
+    pub warnings: Vec<String>,
 }
 
 /// Result of a call to the scheduler.

@@ -11,8 +11,9 @@ use crate::limits::{REGIONS_PAGE, SPLIT_ATTEMPTS_MAX};
 use crate::region_request::ClientCore;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerFuture,
-    SchedulerPort, StoreDetail, StoreInfo, StoreSettings, UpgradeAction, UpgradeStatus,
+    MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder,
+    SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings, UpgradeAction,
+    UpgradeStatus,
 };
 use kiva_base::api_version::{ApiVersion, KeyMode};
 
@@ -304,7 +305,7 @@ impl SchedulerClient {
     }
 
     /// Returns the global setting `name` below `path`. The scheduler keeps such settings for tools,
-    /// as the key `path/name` of etcd's API.
+    /// as the key `path/name` of etcd's API unless the path begins with `/kiva/`.
     pub async fn global_config(
         &self,
         path: &str,
@@ -324,6 +325,24 @@ impl SchedulerClient {
             scheduler.set_global_config(path.to_owned(), name.to_owned(), value.clone())
         })
         .await
+    }
+
+    /// Returns a page of metadata, the first one for an empty cursor; `None` if the scheduler is
+    /// too old to export any.
+    pub async fn export_metadata(
+        &self,
+        part: MetadataPart,
+        cursor: &Bytes,
+    ) -> Result<Option<MetadataPage>, SchedulerError> {
+        self.call(|scheduler| scheduler.export_metadata(part, cursor.clone())).await
+    }
+
+    /// Adds the exported records that the cluster lacks. Returns descriptions of what is left out.
+    pub async fn import_metadata(
+        &self,
+        records: &[(Bytes, Bytes)],
+    ) -> Result<Vec<String>, SchedulerError> {
+        self.call(|scheduler| scheduler.import_metadata(records.to_vec())).await
     }
 
     /// Returns the GC safe point, below which old versions may be missing.

@@ -15,7 +15,7 @@ use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::*;
 use crate::range::{collect, header};
 use crate::records::size_of;
-use crate::validate::{operations, refuse_if};
+use crate::validate::{check_version, operations, refuse_if};
 use crate::view::{MvccView, VersionVisitor};
 
 pub(crate) use entries::roll_back_entry;
@@ -140,6 +140,7 @@ impl Draft {
     /// Adds the keys of another store that are missing here, at their own revisions where these are
     /// still free.
     pub(crate) fn import(&mut self, mut import: Import) -> EtcdResult<()> {
+        import.kvs.iter().try_for_each(check_version)?;
         if self.state.revision == 1 {
             // The other store's history is not imported, so no watch may start within it.
             self.state.compacted = import.revision;

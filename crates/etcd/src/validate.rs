@@ -8,7 +8,7 @@ use crate::error::{EtcdError, EtcdResult};
 use crate::keys::{bounds, span};
 use crate::limits::{KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use crate::pb::range_request::{SortOrder, SortTarget};
-use crate::pb::{Operation, RequestOp};
+use crate::pb::{KeyValue, Operation, RequestOp};
 
 /// Returns `error` if the condition holds.
 pub(crate) fn refuse_if(condition: bool, error: EtcdError) -> EtcdResult<()> {
@@ -96,4 +96,10 @@ pub(crate) fn any(operation: &Operation, predicate: &mut impl FnMut(&Operation) 
     }
     let Operation::RequestTxn(txn) = operation else { return false };
     operations(&txn.success).chain(operations(&txn.failure)).any(|it| any(it, predicate))
+}
+
+/// Checks a version that comes from another cluster. Its numbers need room to count on.
+pub(crate) fn check_version(it: &KeyValue) -> EtcdResult<()> {
+    let is_large = it.key.len() > KEY_SIZE_MAX || it.value.len() > VALUE_SIZE_MAX;
+    refuse_if(is_large || it.mod_revision.max(it.version) > i64::MAX / 2, EtcdError::TOO_LARGE)
 }

@@ -128,6 +128,22 @@ impl MvccView {
         }
     }
 
+    /// Returns the first versions of a range, until they have `size_min` bytes.
+    pub fn page(
+        &self,
+        keys: &KeyRange,
+        revision: i64,
+        size_min: usize,
+    ) -> EtcdResult<Vec<KeyValue>> {
+        let (mut page, mut size) = (Vec::new(), 0);
+        self.scan(keys, self.readable(revision)?, &mut |version| {
+            size += records::size_of(&version) as usize;
+            page.push(version);
+            Ok(size < size_min)
+        })?;
+        Ok(page)
+    }
+
     /// Returns users and roles.
     pub(crate) fn auth(&self) -> EtcdResult<AuthState> {
         let stored =

@@ -8,6 +8,7 @@
 //! the cluster version and drains.
 
 mod auth;
+mod backup;
 mod config;
 mod fence;
 mod gc;

@@ -111,6 +111,8 @@ pub enum StateCommand {
     RemoveGcBarrier(Bytes),
     /// Records an import or a range deletion.
     PatchRangeJournal(JournalPatch),
+    /// Writes or removes a record of `kiva ctl`.
+    PutToolRecord(Bytes, Option<Bytes>),
     /// Saves regions from heartbeats, as they were when the command was created. Deferred, so that
     /// lookups work right after a restart without a write per heartbeat.
     SaveRegions {
@@ -134,6 +136,7 @@ pub struct State {
     member_progress: Option<MemberProgress>,
     safe_points: SafePoints,
     range_journal: RangeJournal,
+    tool_records: BTreeMap<Bytes, Bytes>,
     external_ts: Timestamp,
     config: Arc<ScheduleConfig>,
     /// Temporary overrides of the configuration; in memory only.
@@ -165,6 +168,7 @@ impl State {
             member_progress: None,
             safe_points: SafePoints::default(),
             range_journal: RangeJournal::default(),
+            tool_records: BTreeMap::new(),
             external_ts: Timestamp::ZERO,
             config: Arc::default(),
             overrides: ConfigOverrides::default(),
@@ -244,6 +248,11 @@ impl State {
     /// Returns the recent imports and range deletions.
     pub fn range_journal(&self) -> &RangeJournal {
         &self.range_journal
+    }
+
+    /// Returns the records of `kiva ctl`, such as the state of a restore.
+    pub fn tool_records(&self) -> &BTreeMap<Bytes, Bytes> {
+        &self.tool_records
     }
 
     /// Returns the timestamp for external readers; zero if not set.
@@ -466,6 +475,10 @@ impl State {
             StateCommand::PutGcBarrier(barrier) => self.safe_points.put_barrier(barrier),
             StateCommand::RemoveGcBarrier(service) => self.safe_points.remove_barrier(&service),
             StateCommand::PatchRangeJournal(patch) => self.range_journal.apply(patch),
+            StateCommand::PutToolRecord(key, Some(value)) => {
+                _ = self.tool_records.insert(key, value)
+            }
+            StateCommand::PutToolRecord(key, None) => _ = self.tool_records.remove(&key),
             // The regions in memory are at least as new.
             StateCommand::SaveRegions { .. } => {}
         }
@@ -494,6 +507,7 @@ const SAFE_POINT: &[u8] = b"s/safe-point";
 const EXTERNAL: &[u8] = b"s/external";
 const GC_BARRIER: &[u8] = b"s/hold/";
 const RANGE_CHANGE: &[u8] = b"s/range-change/";
+const TOOL: &[u8] = b"s/tool/";
 const CONFIG: &[u8] = b"s/policy";
 const MEMBER: &[u8] = b"s/member/";
 const STORE: &[u8] = b"s/store/";
@@ -611,6 +625,8 @@ impl StateCommand {
                     batch.delete(FAMILY, &key_with_id(RANGE_CHANGE, begin_ts.0));
                 }
             }
+            Self::PutToolRecord(key, Some(value)) => put(&[TOOL, key].concat(), value),
+            Self::PutToolRecord(key, None) => batch.delete(FAMILY, &[TOOL, key].concat()),
             Self::SaveRegions { saved, removed: gone } => {
                 for report in saved {
                     put(&key_with_id(REGION, report.region.id.get()), &wire::encode_region(report));
@@ -738,6 +754,10 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
         Ok(())
     })?;
     state.range_journal.apply(load_range_changes(snapshot)?);
+    for_each_record(snapshot, TOOL, |key, body| {
+        state.tool_records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(body));
+        Ok(())
+    })?;
     state.members = load_members(snapshot)?;
     state.auth_policy = Arc::new(load_auth_policy(snapshot, None)?.unwrap_or_default());
     for_each_record(snapshot, STORE, |_, body| {

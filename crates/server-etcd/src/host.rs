@@ -133,7 +133,7 @@ impl EtcdPlace {
 }
 
 /// Returns a new secret for signing tokens.
-pub(crate) fn token_key() -> kiva_etcd::EtcdResult<Bytes> {
+pub fn token_key() -> kiva_etcd::EtcdResult<Bytes> {
     let mut key = vec![0; 32];
     getrandom::fill(&mut key).map_err(kiva_etcd::EtcdError::other)?;
     Ok(key.into())

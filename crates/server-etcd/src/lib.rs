@@ -18,5 +18,5 @@ mod start;
 pub use config::EtcdConfig;
 pub use error::status;
 pub use front::{ClientFront, PeerFront};
-pub use host::{ETCD_VERSION, EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace};
+pub use host::{ETCD_VERSION, EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
 pub use start::{EtcdStartError, RunningEtcd};

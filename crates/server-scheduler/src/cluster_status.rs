@@ -9,7 +9,6 @@ use kiva_base::StoreId;
 use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::Scheduler;
-use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::blocking;
 use kiva_status::{
     ActivityHistory, ClusterFacts, HeatHistory, SlowCommand, StatusDocument, StoreActivity,
@@ -57,13 +56,13 @@ impl StatusSource {
     }
 
     /// Returns the current status. The scheduler itself does not know of backups and restores.
-    pub(crate) async fn document(&self, etcd: EtcdHandle, is_restoring: bool) -> StatusDocument {
+    pub(crate) async fn document(&self, is_restoring: bool) -> StatusDocument {
         let unreachable_stores = self.unreachable_stores().await;
         let this = self.clone();
         blocking(move || {
             // The lock also keeps many readers from occupying all cores.
             let (commands, heat) = &*this.histories();
-            let backups = crate::backups::load(&etcd, &this.leader.scheduler);
+            let backups = crate::backups::load(&this.leader.scheduler);
             diagnose(
                 ClusterFacts { backups, is_restoring, unreachable_stores, ..this.leader.facts() },
                 commands,

@@ -151,7 +151,7 @@ async fn health() -> Json<Value> {
 }
 
 async fn status_document(State(service): State<SchedulerService>) -> Json<StatusDocument> {
-    Json(service.status.document(service.etcd.clone(), service.is_restoring().await).await)
+    Json(service.status.document(service.is_restoring().await).await)
 }
 
 async fn members_health(State(service): State<SchedulerService>) -> Json<Value> {

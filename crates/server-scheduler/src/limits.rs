@@ -99,3 +99,6 @@ pub const RESOURCE_GROUP_NAME_MAX: usize = 256;
 /// Maximum size of an HTTP request with placement rules or labels: those of a table with 8,192
 /// partitions arrive together.
 pub const RULES_BODY_MAX: usize = 12 * 1024 * 1024;
+
+/// Bytes from which a page of exported metadata takes no further record.
+pub const METADATA_PAGE_BYTES: usize = 1024 * 1024;

@@ -11,6 +11,7 @@ use crate::crypto::short_hash;
 use crate::error::BackupError;
 use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
 use crate::manifest::{BackupManifest, DataFile, DataSetFiles, to_json};
+use crate::metadata::metadata_files;
 use crate::range_changes::{inexact_ranges, ranges_in};
 use crate::record::CommitWindow;
 use crate::scope::{BackupScope, DataKind, DataSet};
@@ -28,6 +29,9 @@ pub struct RestoreRequest {
     pub rewrite: Option<PrefixRewrite>,
     /// Other keyspace for the keyspace of the scope.
     pub to_keyspace: Option<String>,
+    /// True to leave out users, rules and the other data of the scheduler. A restore of a part
+    /// always does.
+    pub skips_metadata: bool,
 }
 
 /// Replacement of a prefix. Keys without it are not restored.
@@ -42,7 +46,7 @@ pub struct PrefixRewrite {
 impl RestoreRequest {
     /// Returns a hash that is equal for equal requests, and does not show their keys.
     pub(super) fn fingerprint(&self) -> String {
-        let Self { backup, at, scope, rewrite, to_keyspace } = self;
+        let Self { backup, at, scope, rewrite, to_keyspace, skips_metadata: _ } = self;
         let rewrite = rewrite.as_ref().map(|it| [&it.from, &it.to].map(hex::encode));
         short_hash(&to_json(&(backup, at.map(|at| at.0), scope, rewrite, to_keyspace)))
     }
@@ -60,6 +64,9 @@ pub(super) struct RestorePlan {
     pub(super) targets: Vec<RestoreTarget>,
     /// Files by layer.
     pub(super) files: Vec<PlannedFile>,
+    /// Files with data of the scheduler, and their folders.
+    pub(super) metadata: Vec<(String, DataFile)>,
+    lacks_metadata: bool,
 }
 
 /// Selected part of a data set of the backup, and its place in the cluster.
@@ -127,6 +134,8 @@ impl RestorePlan {
             });
             files.push(PlannedFile { target, keys, ..file });
         }
+        let wants_metadata =
+            scope.has_metadata() && request.rewrite.is_none() && !request.skips_metadata;
         let (backup, timestamp) = (point.backup, point.timestamp);
         Ok(Self {
             backup,
@@ -137,6 +146,9 @@ impl RestorePlan {
             keyspaces,
             targets,
             files: interleave(files),
+            metadata: if wants_metadata { metadata_files(&manifests) } else { Vec::new() },
+            lacks_metadata: wants_metadata
+                && manifests.iter().all(|it| it.metadata.settings.is_none()),
         })
     }
 
@@ -177,6 +189,8 @@ impl RestorePlan {
             raw_timestamp: self.raw_timestamp.filter(|_| has_raw),
             is_partial: self.is_partial,
             inexact: self.inexact.clone(),
+            metadata: (!self.lacks_metadata)
+                .then(|| self.metadata.iter().map(|(_, file)| file.records).sum()),
             backup: self.backup.clone(),
             timestamp: self.timestamp,
             targets: self.target_sets(),

@@ -10,8 +10,8 @@ use kiva_client::{Client, Key, KvPair, Raw};
 use super::plan::{PlannedFile, RestoreTarget};
 use crate::error::BackupError;
 use crate::job::BackupJob;
-use crate::limits::{KEY_REQUESTS_AT_ONCE, WRITE_BYTES, WRITE_KEYS, WRITES_AT_ONCE};
-use crate::record::{BackupRecord, PairSum};
+use crate::limits::{KEY_REQUESTS_AT_ONCE, WRITE_KEYS, WRITES_AT_ONCE};
+use crate::record::{BackupRecord, PairSum, batches};
 use crate::runtime;
 use crate::scope::DataKind;
 
@@ -36,7 +36,7 @@ impl BackupJob<'_> {
             })
             .map(|record| BackupRecord { key: target.target_key(record.key), ..record });
         let steps_left = Cell::new(file.entry.plain_size);
-        let writes = stream::iter(batches(records)).map(async |batch| {
+        let writes = stream::iter(batches(records, WRITE_KEYS)).map(async |batch| {
             let size = batch.iter().map(BackupRecord::size).sum();
             self.throttle(size).await;
             let steps = steps_left.get().min(size as u64);
@@ -59,22 +59,6 @@ impl BackupJob<'_> {
         self.progress.advance(steps_left.get(), 0);
         Ok(sum)
     }
-}
-
-/// Groups records into writes.
-fn batches(records: impl Iterator<Item = BackupRecord>) -> impl Iterator<Item = Vec<BackupRecord>> {
-    let mut records = records.peekable();
-    std::iter::from_fn(move || {
-        let mut batch = vec![records.next()?];
-        let mut size = batch[0].size();
-        while batch.len() < WRITE_KEYS
-            && let Some(record) = records.next_if(|record| size + record.size() <= WRITE_BYTES)
-        {
-            size += record.size();
-            batch.push(record);
-        }
-        Some(batch)
-    })
 }
 
 /// Writes a batch in one transaction. An attempt that arrives after a later write of one of its

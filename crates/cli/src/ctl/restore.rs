@@ -52,6 +52,9 @@ pub(crate) struct RestoreArgs {
     /// Write the keys of --only-keyspace into this keyspace, which is created if necessary
     #[arg(long, value_name = "NAME", requires = "only_keyspace")]
     to_keyspace: Option<String>,
+    /// Leave out users, settings, placement rules, resource groups and etcd's keys
+    #[arg(long)]
+    no_metadata: bool,
     /// Check the cluster and show the extent, without writing
     #[arg(long)]
     dry_run: bool,
@@ -100,6 +103,7 @@ fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
     Ok(RestoreRequest {
         backup: named(args.name.as_deref()).map(str::to_owned),
         at: args.at,
+        skips_metadata: args.no_metadata,
         rewrite: to.map(|to| PrefixRewrite { from: scope.range.start().clone(), to }),
         to_keyspace: args.to_keyspace.clone(),
         scope,
@@ -116,6 +120,7 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
             "raw_timestamp": report.raw_timestamp.map(|ts| ts.0),
             "files": report.files,
             "size": report.size,
+            "metadata_records": report.metadata,
             "resumed": report.is_resumed,
             "inexact": report.inexact.iter().map(describe).collect::<Vec<_>>(),
             "keys": (!args.dry_run).then_some(report.keys),
@@ -142,6 +147,14 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
     }
     if report.is_partial {
         note("the backup has only a selection of the keys of its cluster");
+    } else if report.metadata.is_none() {
+        note("the backup is too old to have users, rules and settings: set them up again");
+    }
+    if let Some(records @ 1..) = report.metadata {
+        note(&format!(
+            "with {} records of users, rules, settings and etcd's keys",
+            thousands(records)
+        ));
     }
     if report.files == 0 || (!args.dry_run && report.keys == 0) {
         note("the backup has none of the selected keys at that moment");

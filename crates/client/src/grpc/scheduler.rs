@@ -31,9 +31,9 @@ use super::describe;
 use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster};
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder, SchedulerCallError as Error,
-    SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings, StoreStatus,
-    UpgradeAction, UpgradeStatus,
+    MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder,
+    SchedulerCallError as Error, SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo,
+    StoreSettings, StoreStatus, UpgradeAction, UpgradeStatus,
 };
 use crate::runtime::within;
 use crate::wire;
@@ -328,6 +328,32 @@ impl SchedulerPort for GrpcScheduler {
             let changes = changes.collect::<Result<_, _>>()?;
             let safe_point = Timestamp(answer.safe_point);
             Ok(answer.is_enabled.then_some(RangeChanges { changes, safe_point }))
+        })
+    }
+
+    fn export_metadata(
+        &self,
+        part: MetadataPart,
+        cursor: Bytes,
+    ) -> SchedulerFuture<Option<MetadataPage>> {
+        self.call(move |leader| async move {
+            let (header, is_etcd) = (header(leader.cluster), part == MetadataPart::EtcdKeys);
+            let request = kivapb::ExportMetadataRequest { header, is_etcd, cursor };
+            let answer = match leader.cluster_client().export_metadata(request).await {
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                answer => accepted!(answer),
+            };
+            let records = answer.records.into_iter().map(|it| (it.key, it.value)).collect();
+            Ok(Some(MetadataPage { records, next: answer.next, warnings: answer.warnings }))
+        })
+    }
+
+    fn import_metadata(&self, records: Vec<(Bytes, Bytes)>) -> SchedulerFuture<Vec<String>> {
+        let records = records.into_iter().map(|(key, value)| kivapb::MetadataRecord { key, value });
+        let records = records.collect();
+        self.call(move |leader| async move {
+            let request = kivapb::ImportMetadataRequest { header: header(leader.cluster), records };
+            Ok(accepted!(leader.cluster_client().import_metadata(request).await).warnings)
         })
     }
 

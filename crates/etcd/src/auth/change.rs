@@ -18,7 +18,7 @@ pub(crate) fn changed(before: &AuthState, change: AuthChange) -> EtcdResult<Auth
     refuse_if(auth.is_enabled && !has_root, EtcdError::INVALID_AUTH_CHANGE)?;
     refuse_if(auth.encoded_len() > AUTH_SIZE_MAX, EtcdError::TOO_LARGE)?;
     let enables = auth.is_enabled && !before.is_enabled;
-    auth.revision += u64::from(auth != *before && !enables);
+    auth.revision = auth.revision.saturating_add(u64::from(auth != *before && !enables));
     Ok(auth)
 }
 
@@ -30,6 +30,7 @@ fn apply(auth: &mut AuthState, change: Change) -> EtcdResult<()> {
             refuse_if(!has_role(root, ROOT), EtcdError::NO_ROOT_ROLE)?;
             (auth.is_enabled, auth.token_key) = (true, token_key);
         }
+        Change::Replace(new) => *auth = new,
         Change::Disable(_) => auth.is_enabled = false,
         Change::UserAdd(new) => {
             refuse_if(new.name.is_empty(), EtcdError::USER_EMPTY)?;

@@ -22,6 +22,7 @@ impl StateCommand {
             Self::PutRuleGroups(_) | Self::PatchRegionLabels(_) => Some(Feature::RuleGroups),
             Self::PutAuthPolicy(policy) => policy.is_enabled.then_some(Feature::Users),
             Self::PatchRangeJournal(_) => Some(Feature::RangeJournal),
+            Self::PutToolRecord(..) => Some(Feature::ToolRecords),
             _ => None,
         }
     }

@@ -66,13 +66,13 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "kivapb.Cluster",
         Client,
         "GetSettings DescribeRegion ListRegions DescribeStore ListMembers ListOperators \
-         ListOutcomes ExplainRegion GetUpgrade ListRangeChanges",
+         ListOutcomes ExplainRegion GetUpgrade ListRangeChanges ExportMetadata",
     ),
     (
         "kivapb.Cluster",
         Operate,
         "RemoveStore ChangeStore RemoveMember AddOperator CancelOperator ChangeWays AddKeyspace \
-         AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog",
+         AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog ImportMetadata",
     ),
     (
         "kivapb.Cluster",
@@ -148,6 +148,7 @@ const ROUTES: &[(&str, CallClass)] = &[
 /// checked. Once users are enabled, they are for administrators.
 const FOR_ADMINS: &[&str] = &[
     "/import_sstpb.ImportSST/",
+    "/kivapb.Cluster/ExportMetadata",
     "/kivapb.RawSnapshots/",
     "/meta_storagepb.MetaStorage/",
     "/pdpb.PD/LoadGlobalConfig",

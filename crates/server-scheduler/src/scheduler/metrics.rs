@@ -57,7 +57,7 @@ pub(super) fn register(
             .sample(&[("service", "PD")], u8::from(scheduler.is_some()));
         if let Some(scheduler) = scheduler {
             write_cluster(&scheduler, out);
-            crate::backups::write_metrics(&host, &scheduler, out);
+            crate::backups::write_metrics(&scheduler, out);
         }
     });
 }

@@ -370,6 +370,31 @@ impl Cluster for SchedulerService {
         }))
     }
 
+    async fn export_metadata(
+        &self,
+        request: Request<ExportMetadataRequest>,
+    ) -> Served<ExportMetadataResponse> {
+        let (_, extensions, ExportMetadataRequest { header, is_etcd, cursor }) =
+            request.into_parts();
+        self.check(&header)?;
+        let page = if is_etcd {
+            self.export_etcd(extensions.get(), cursor).await?
+        } else {
+            self.export_settings(extensions.get(), cursor).await?
+        };
+        Ok(Response::new(ExportMetadataResponse { header: self.header(), ..page }))
+    }
+
+    async fn import_metadata(
+        &self,
+        request: Request<ImportMetadataRequest>,
+    ) -> Served<ImportMetadataResponse> {
+        let (_, extensions, ImportMetadataRequest { header, records }) = request.into_parts();
+        self.check(&header)?;
+        let warnings = self.import_records(extensions.get(), records).await?;
+        Ok(Response::new(ImportMetadataResponse { header: self.header(), warnings }))
+    }
+
     async fn add_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,

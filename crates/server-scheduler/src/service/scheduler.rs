@@ -59,6 +59,7 @@ mod gc;
 mod global_config;
 mod leader_streams;
 mod meta_storage;
+mod metadata;
 mod query_region;
 mod regions;
 mod resource_groups;
@@ -162,7 +163,10 @@ impl SchedulerService {
         drop(reporter);
         Routes::new(pd)
             .add_service(KeyspaceServer::new(self.clone()))
-            .add_service(ClusterServer::new(self.clone()))
+            .add_service(
+                ClusterServer::new(self.clone())
+                    .max_decoding_message_size(kiva_server_rpc::limits::REQUEST_SIZE_MAX),
+            )
             .add_service(MetaStorageServer::new(self.clone()))
             .add_service(ResourceManagerServer::new(self.clone()))
             .add_service(super::tinykv::scheduler_server(self.clone()))

@@ -1,8 +1,11 @@
 //! Shared settings of databases such as TiDB, stored as pairs under a path of their own
-//! ([`meta_storage`](super::meta_storage)).
+//! ([`meta_storage`](super::meta_storage)). Those of `kiva ctl` are in the scheduler's records
+//! instead, out of reach of etcd's clients.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use kiva_base::Feature;
+use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::keys::prefix;
 use kiva_etcd::pb::{self as etcd, Caller};
 use kiva_proto::pdpb::*;
@@ -13,10 +16,14 @@ use tonic::codegen::BoxStream;
 
 use super::SchedulerService;
 use super::meta_storage::{or_refusal, revision};
+use super::stream::ends_stream;
 use crate::limits::RESTORE_STATE_WAIT;
 
 /// Default path.
 const PATH: &str = "/global/config/";
+
+/// Beginning of the paths of `kiva ctl`.
+const TOOL_PATH: &str = "/kiva/";
 
 /// Setting in which `kiva ctl restore` keeps its progress until it has finished.
 const RESTORE_STATE: &[u8] = b"/kiva/restore/state";
@@ -24,12 +31,28 @@ const RESTORE_STATE: &[u8] = b"/kiva/restore/state";
 impl SchedulerService {
     /// Returns true if a restore is unfinished; false also if etcd's group does not tell in time.
     pub(crate) async fn is_restoring(&self) -> bool {
-        let count = async {
-            let request = etcd::RangeRequest { key: RESTORE_STATE.into(), ..Default::default() };
-            let member = self.pairs().await.ok()?;
-            Some(member.range(&Caller::default(), request).await.ok()?.kvs.len())
-        };
-        timeout(RESTORE_STATE_WAIT, count).await.is_ok_and(|count| count > Some(0))
+        let state = timeout(RESTORE_STATE_WAIT, self.tool_record(RESTORE_STATE.into())).await;
+        matches!(state, Ok(Ok(Some(_))))
+    }
+
+    fn has_tool_records(&self) -> bool {
+        self.scheduler.cluster_version().allows(Feature::ToolRecords)
+    }
+
+    /// Reads a record of `kiva ctl`. The first read of the state of a restore takes over that of
+    /// an earlier cluster version, and an empty record marks this as done.
+    async fn tool_record(&self, key: Bytes) -> Result<Option<Bytes>, Status> {
+        let mut value = None;
+        if key == RESTORE_STATE && !self.scheduler.tool_records().contains_key(&key) {
+            let request = etcd::RangeRequest { key: key.clone(), ..Default::default() };
+            let mut found = self.pairs().await?.range(&INTERNAL, request).await.map_err(status)?;
+            value = Some(found.kvs.pop().unwrap_or_default().value);
+        }
+        if self.has_tool_records() {
+            let read = self.scheduler.update_tool_record(key, |own| own.or(value));
+            value = read.await.map_err(ends_stream)?;
+        }
+        Ok(value.filter(|value| !value.is_empty()))
     }
 }
 
@@ -52,6 +75,15 @@ fn item(name: String, value: Bytes) -> GlobalConfigItem {
     }
 }
 
+fn named_item(name: String, value: Option<Bytes>) -> GlobalConfigItem {
+    let Some(value) = value else {
+        let message = format!("there is no setting `{name}`");
+        let error = Error { r#type: ErrorType::GlobalConfigNotFound as i32, message };
+        return GlobalConfigItem { name, error: Some(error), ..Default::default() };
+    };
+    item(name, value)
+}
+
 fn text(key: &Bytes) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
@@ -65,6 +97,14 @@ pub(super) async fn store(
     let path = path_or_default(request.config_path);
     for change in request.changes {
         let key = key(&path, &change.name);
+        if path.starts_with(TOOL_PATH) && service.has_tool_records() {
+            let value = match change.kind() {
+                EventType::Put => Some(change.payload),
+                EventType::Delete => (key == RESTORE_STATE).then(Bytes::new),
+            };
+            service.scheduler.update_tool_record(key, |_| value).await.map_err(ends_stream)?;
+            continue;
+        }
         let done = match change.kind() {
             EventType::Put => {
                 let old = Bytes::from(change.value);
@@ -93,6 +133,14 @@ pub(super) async fn load(
 ) -> Result<LoadGlobalConfigResponse, Status> {
     let member = service.pairs().await?;
     let path = path_or_default(request.config_path);
+    if path.starts_with(TOOL_PATH) && service.has_tool_records() {
+        let mut items = Vec::new();
+        for name in request.names {
+            let value = service.tool_record(key(&path, &name)).await?;
+            items.push(named_item(name, value));
+        }
+        return Ok(LoadGlobalConfigResponse { items, revision: 0 });
+    }
     let found = member.range(&Caller::default(), prefix(path.clone())).await.map_err(status)?;
     let pairs = found.kvs;
     let revision = revision(found.header);
@@ -102,14 +150,8 @@ pub(super) async fn load(
     }
     let find = |name: String| {
         let key = key(&path, &name);
-        match pairs.binary_search_by(|pair| pair.key.cmp(&key)) {
-            Ok(found) => item(name, pairs[found].value.clone()),
-            Err(_) => {
-                let message = format!("there is no setting `{name}`");
-                let error = Error { r#type: ErrorType::GlobalConfigNotFound as i32, message };
-                GlobalConfigItem { name, error: Some(error), ..Default::default() }
-            }
-        }
+        let found = pairs.binary_search_by(|pair| pair.key.cmp(&key));
+        named_item(name, found.ok().map(|at| pairs[at].value.clone()))
     };
     Ok(LoadGlobalConfigResponse { items: request.names.into_iter().map(find).collect(), revision })
 }

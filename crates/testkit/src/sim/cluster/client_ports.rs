@@ -373,6 +373,23 @@ impl SchedulerPort for SimPorts {
         self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.range_changes(since)))
     }
 
+    fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {
+        let key = format!("{path}/{name}").into();
+        self.call_scheduler(|it| accepted(it.scheduler.leader.update_tool_record(key, |old| old)))
+    }
+
+    fn set_global_config(
+        &self,
+        path: String,
+        name: String,
+        value: Option<Bytes>,
+    ) -> SchedulerFuture<()> {
+        let key = format!("{path}/{name}").into();
+        self.call_scheduler(|it| {
+            _ = accepted(it.scheduler.leader.update_tool_record(key, |_| value))
+        })
+    }
+
     fn operators(&self, _: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
         self.call_scheduler(|_| Vec::new())
     }

@@ -1,0 +1,166 @@
+//! The scheduler's part in backups: its settings, rules and users, and the records of the tool.
+
+use std::collections::BTreeMap;
+use std::error::Error as StdError;
+
+use bytes::Bytes;
+use kiva_auth::{AuthChange, AuthPolicy};
+
+use super::Scheduler;
+use crate::config::{ScheduleConfig, Setting};
+use crate::error::{Error, RequestError};
+use crate::limits::CHANGE_SIZE_MAX;
+use crate::region_labels::LabelPatch;
+use crate::rules::GroupChange;
+use crate::state::StateCommand;
+use crate::storage::LeadershipLost;
+use crate::wire;
+
+/// Outcome of an import: the reason if the record was left out, or an [`Error`].
+type Imported = Result<(), Box<dyn StdError + Send + Sync>>;
+
+const OWN_KEPT: &str = "the cluster keeps its own";
+
+impl Scheduler {
+    /// Returns the records of `kiva ctl`. They may be outdated without a lease.
+    pub fn tool_records(&self) -> BTreeMap<Bytes, Bytes> {
+        self.shared.state().tool_records().clone()
+    }
+
+    /// Replaces a record of `kiva ctl` by the result of `update`, and returns that. Saves.
+    pub async fn update_tool_record(
+        &self,
+        key: Bytes,
+        update: impl FnOnce(Option<Bytes>) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        let mut writer = self.writer().await?;
+        let mut all = self.tool_records();
+        let old = all.remove(&key);
+        let new = update(old.clone());
+        all.extend(new.clone().map(|value| (key.clone(), value)));
+        let size = all.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if size > CHANGE_SIZE_MAX {
+            return Err(RequestError::ChangeTooLarge { size }.into());
+        }
+        if new != old {
+            self.save(&mut writer, StateCommand::PutToolRecord(key, new.clone())).await?;
+        }
+        Ok(new)
+    }
+
+    /// Returns what administrators have set, as `KIND/NAME` with a value. The users come last.
+    pub fn export_settings(&self) -> BTreeMap<String, Vec<u8>> {
+        let (mut all, config, rules) = (BTreeMap::new(), self.saved_config(), self.rules());
+        let mut add = |kind: &str, name: &str, value| all.insert(format!("{kind}/{name}"), value);
+        for setting in &Setting::ALL {
+            if setting.value(&config) != setting.value(&ScheduleConfig::default()) {
+                add("setting", setting.name, setting.value(&config).into_bytes());
+            }
+        }
+        for rule in rules.iter() {
+            add("rule", &rule.name, wire::encode_rule(rule));
+        }
+        for (name, group) in rules.groups().iter().filter(|(_, group)| !group.is_default()) {
+            add("rule-group", name, wire::encode_rule_group(group));
+        }
+        // Labels with a TTL belong to a running job.
+        for rule in self.region_labels().iter() {
+            if rule.labels.iter().any(|label| label.ttl.is_none()) {
+                add("label-rule", &rule.name, wire::encode_label_rule(rule));
+            }
+        }
+        let policy = AuthPolicy { version: 0, ..(*self.auth_policy()).clone() };
+        if policy != AuthPolicy::default() {
+            add("users", "all", serde_json::to_vec(&policy).expect("all keys of maps are strings"));
+        }
+        all
+    }
+
+    /// Adds an exported record, unless the cluster has one of that name. Saves. `sender` is the
+    /// name in the caller's certificate. Returns a warning if the record is not fully in effect.
+    pub async fn import_setting(
+        &self,
+        key: &str,
+        value: &[u8],
+        sender: Option<&str>,
+    ) -> Result<Option<String>, LeadershipLost> {
+        let Err(error) = self.import(key, value, sender).await else { return Ok(None) };
+        match error.downcast_ref::<Error>() {
+            None | Some(Error::Rejected(_)) => Ok(Some(format!("{}: {error}", key.escape_debug()))),
+            Some(_) => Err(LeadershipLost),
+        }
+    }
+
+    async fn import(&self, key: &str, value: &[u8], sender: Option<&str>) -> Imported {
+        let keep = |is_same: bool| if is_same { Ok(()) } else { Err(OWN_KEPT.into()) };
+        match key.split_once('/') {
+            Some(("setting", name)) => {
+                let (setting, value) = (Setting::named(name)?, str::from_utf8(value)?);
+                let own = setting.value(&self.saved_config());
+                if own != setting.value(&ScheduleConfig::default()) {
+                    return keep(own == value);
+                }
+                self.set_setting(name, value).await?;
+            }
+            Some(("rule", _)) => {
+                let rule = wire::decode_rule(value)?;
+                if let Some(own) = self.rules().iter().find(|own| own.name == rule.name) {
+                    return keep(*own == rule);
+                }
+                self.put_rule(rule).await?;
+            }
+            Some(("rule-group", name)) => {
+                let (group, own) =
+                    (wire::decode_rule_group(value)?, self.rules().groups().get(name));
+                if !own.is_default() {
+                    return keep(*own == group);
+                }
+                let order =
+                    GroupChange::Configure { index: group.index, overrides: group.overrides };
+                let mut changes = vec![(name.to_owned(), order)];
+                for rule in group.rules.values() {
+                    changes.push((name.to_owned(), GroupChange::PutRule((**rule).clone())));
+                }
+                self.change_rule_groups(changes).await?;
+            }
+            Some(("label-rule", _)) => {
+                let rule = wire::decode_label_rule(value)?;
+                if let Some(own) = self.region_labels().get(&rule.name) {
+                    return keep(own.labels == rule.labels && own.ranges == rule.ranges);
+                }
+                self.patch_region_labels(LabelPatch { put: vec![rule], ..Default::default() })
+                    .await?;
+            }
+            Some(("users", _)) => self.import_users(serde_json::from_slice(value)?, sender).await?,
+            _ => return Err("this version of Kiva does not know it".into()),
+        }
+        Ok(())
+    }
+
+    /// Enforces the users only if that does not lock the sender out.
+    async fn import_users(&self, saved: AuthPolicy, sender: Option<&str>) -> Imported {
+        let mut writer = self.writer().await.map_err(Error::from)?;
+        let own = self.auth_policy();
+        let is_same = own.users == saved.users && own.roles == saved.roles;
+        if !(is_same || own.users.is_empty() && own.roles.is_empty()) {
+            return Err(
+                format!("{OWN_KEPT}: `kiva ctl auth status` tells if they are enforced").into()
+            );
+        }
+        let is_admin =
+            sender.and_then(|name| saved.rights_of(name)).is_some_and(|it| it.is_admin());
+        let is_enabled = own.is_enabled || saved.is_enabled && is_admin;
+        let policy =
+            saved.changed(if is_enabled { AuthChange::Enable } else { AuthChange::Disable })?;
+        let policy = AuthPolicy { version: own.version + 1, ..policy };
+        self.save(&mut writer, StateCommand::PutAuthPolicy(policy)).await?;
+        if saved.is_enabled && !is_enabled {
+            return Err(
+                "restored, but NOT ENFORCED, because this connection has no certificate of \
+                        one of their administrators: set up TLS, and run `kiva ctl auth enable`"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+}
