@@ -16,6 +16,7 @@ use kiva_server::config::{EtcdConfig, SchedulerConfig};
 use kiva_server::etcd::ETCD_VERSION;
 use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
+use kiva_server::takeover::has_cluster;
 
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
@@ -121,7 +122,7 @@ fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<BoundUrl>, CliError> {
 fn settings(
     flags: &EtcdFlags,
     data_dir: PathBuf,
-    etcd: EtcdConfig,
+    mut etcd: EtcdConfig,
 ) -> Result<SchedulerConfig, CliError> {
     let name = flags.text("name").to_owned();
     let is_new = !data_dir.join("data").exists();
@@ -142,6 +143,11 @@ fn settings(
     }
     let advertised =
         advertised.or_else(|| members.iter().find(|it| it.0 == name).map(|it| it.1.to_owned()));
+    // Port 0 is another one at each start.
+    etcd.keeps_peer_url = advertised.is_none() && !peer_addr.ends_with(":0");
+    if flags.text("initial-cluster-state") == "new" {
+        etcd.cluster_token = flags.text("initial-cluster-token").to_owned();
+    }
     // As in etcd, a member on all interfaces is alone unless it says where the others find it.
     let advertised = advertised
         .or_else(|| peer_addr.strip_prefix("0.0.0.0").map(|port| format!("127.0.0.1{port}")));
@@ -155,7 +161,7 @@ fn settings(
         ..Default::default()
     };
     match flags.text("initial-cluster-state") {
-        "existing" if is_new => {
+        "existing" if !has_cluster(&config.data_dir) => {
             let others =
                 Vec::from_iter(members.iter().filter(|it| it.0 != config.name).map(|it| it.1));
             if others.is_empty() {
@@ -174,6 +180,10 @@ fn settings(
                 .map(|ms| (ms / 10).clamp(10, 2_000));
         }
         other => return Err(invalid("initial-cluster-state", other, "new or existing")),
+    }
+    // As in etcd, these flags may be outdated once the member has data.
+    if has_cluster(&config.data_dir) && config.bootstrap_mode().is_err() {
+        config.initial_cluster = None;
     }
     Ok(config)
 }
@@ -232,6 +242,8 @@ fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliEr
         restore_from: Some(flags.text("restore-from"))
             .filter(|it| !it.is_empty())
             .map(PathBuf::from),
+        learners_max: flags.number("max-learners")?,
+        ..default
     })
 }
 

@@ -75,6 +75,7 @@ errors! {
         PEER_URL_EXISTS "Peer URLs already exists"
         NOT_ENOUGH_MEMBERS "re-configuration failed due to not enough started members"
         NOT_LEARNER "can only promote a learner member"
+        TOO_MANY_LEARNERS "too many learner members in cluster"
         LEARNER_BEHIND "can only promote a learner member which is in sync with leader"
         NO_ROOT_USER "root user does not exist"
         NO_ROOT_ROLE "root user does not have root role"

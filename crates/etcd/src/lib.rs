@@ -36,7 +36,7 @@ pub mod watch;
 
 pub use error::{EtcdError, EtcdResult};
 pub use forward::{ForwardError, LeaderPort};
-pub use member::{EtcdMember, Options, REGION};
+pub use member::{EtcdMember, Options, REGION, local_replica};
 pub use range::EncodedList;
 pub use view::MvccView;
 

@@ -458,16 +458,7 @@ impl EtcdMember {
 
     /// Returns the local replica; unless `replica_read`, only that of the leader.
     pub(crate) fn replica(&self, replica_read: bool) -> EtcdResult<Replica> {
-        let peer = self.peer().ok_or(EtcdError::NOT_LEADER)?;
-        let context = RequestContext {
-            store: self.id().get(),
-            region: REGION.get(),
-            peer: peer.peer.id.get(),
-            term: 0,
-            epoch: Some(peer.region.epoch),
-            replica_read,
-        };
-        self.router.replica(&context).map_err(|_| EtcdError::NOT_LEADER)
+        local_replica(&self.router, replica_read).ok_or(EtcdError::NOT_LEADER)
     }
 
     /// Limits the time of a request. One that is ready at once starts no timer.
@@ -477,6 +468,20 @@ impl EtcdMember {
             Either::Right(_) => Err(EtcdError::TIMEOUT),
         }
     }
+}
+
+/// Returns the replica of a member's only region; unless `replica_read`, only that of the leader.
+pub fn local_replica(router: &Router, replica_read: bool) -> Option<Replica> {
+    let peer = router.read_delegate(REGION)?.info();
+    let context = RequestContext {
+        store: router.store().get(),
+        region: REGION.get(),
+        peer: peer.peer.id.get(),
+        term: 0,
+        epoch: Some(peer.region.epoch),
+        replica_read,
+    };
+    router.replica(&context).ok()
 }
 
 /// Returns the size of the message that the client has sent.

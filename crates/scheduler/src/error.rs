@@ -204,6 +204,12 @@ pub enum RequestError {
         /// Member with this name.
         other: StoreId,
     },
+    /// Member of `kiva etcd` that the list lacks.
+    #[error("{0:?} is no member of the running cluster: run `etcdctl member add` for its peer URL")]
+    MemberNotAdded(String),
+    /// Member of `kiva etcd` that is meant for another cluster.
+    #[error("the other members run a cluster with another --initial-cluster-token")]
+    OtherClusterToken,
     /// A further voter would raise the majority of a group that has already lost one.
     #[error("member {id} ({name}) is down: start it or remove it before adding another member")]
     VoterDown {

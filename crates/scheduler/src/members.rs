@@ -41,13 +41,40 @@ pub struct Member {
     pub client_address: String,
     /// True if the member was removed. Its id is never reused.
     pub is_removed: bool,
+    /// Role and URLs that an administrator has set.
+    pub attributes: MemberAttributes,
+    /// Token of a cluster of `kiva etcd`, on its founder; otherwise empty.
+    pub cluster_token: String,
+}
+
+/// Decisions of an administrator about a member.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct MemberAttributes {
+    /// True if it does not vote until it is promoted.
+    pub is_learner: bool,
+    /// URLs in the list of `kiva etcd`. If there are any, the member cannot change its address.
+    pub peer_urls: Vec<String>,
 }
 
 impl Member {
     /// Creates the first member of a new cluster.
     pub fn founder(name: String, peer_address: String, client_address: String) -> Self {
         let id = StoreId::new(1).expect("not zero");
-        Self { id, name, peer_address, client_address, is_removed: false }
+        let (attributes, cluster_token) = Default::default();
+        Self {
+            id,
+            name,
+            peer_address,
+            client_address,
+            is_removed: false,
+            attributes,
+            cluster_token,
+        }
+    }
+
+    fn has_url(&self, address: &str) -> bool {
+        let mut urls = self.attributes.peer_urls.iter().filter_map(|url| url.split_once("://"));
+        urls.any(|(_, rest)| rest == address)
     }
 
     /// Returns the peer of this member.
@@ -58,7 +85,7 @@ impl Member {
 }
 
 /// Request to join as a member, or to update the addresses of an existing one.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct JoinRequest {
     /// Id from the member's disk, if there is one.
     pub id: Option<StoreId>,
@@ -68,6 +95,10 @@ pub struct JoinRequest {
     pub peer_address: String,
     /// Address for clients; empty if the member is only announced.
     pub client_address: String,
+    /// Role and URLs from an administrator; `None` keeps them.
+    pub attributes: Option<MemberAttributes>,
+    /// Token of a member that may join only if it was added, as in etcd. Empty matches any.
+    pub cluster_token: Option<String>,
 }
 
 /// All members by id, including removed ones.
@@ -100,7 +131,7 @@ impl Members {
         self.0.contains_key(&id)
     }
 
-    /// Decides a join request. Returns the resulting member, and the records to save in this order.
+    /// Decides a join request. Returns the resulting member, and the records to save at once.
     /// `progress` is `None` in the first moments of a term.
     pub fn join(
         &self,
@@ -108,45 +139,72 @@ impl Members {
         progress: Option<&MemberProgress>,
     ) -> Result<(Member, Vec<Member>), RequestError> {
         let is_active = |id| progress.is_none_or(|progress| progress.active.contains(&id));
-        let JoinRequest { id, name, peer_address, client_address } = request;
+        let JoinRequest { id, name, peer_address, client_address, attributes, cluster_token } =
+            request;
         let same_name = self.present().find(|member| member.name == name);
         // etcd's clients announce a member without a name, for which its address stands in.
-        let is_announced = |it: &&Member| it.client_address.is_empty() && it.name == peer_address;
+        let is_announced = |it: &&Member| {
+            it.client_address.is_empty() && (it.name == peer_address || it.has_url(&peer_address))
+        };
         let same_name = same_name.or_else(|| self.present().find(is_announced));
-        let become_member =
-            |id| Member { id, name: name.clone(), peer_address, client_address, is_removed: false };
+        let become_member = |id, known: Option<&Member>| {
+            let mut member =
+                Member { id, ..Member::founder(name.clone(), peer_address, client_address) };
+            if let Some(known) = known {
+                member.attributes = known.attributes.clone();
+                member.cluster_token = known.cluster_token.clone();
+                // A member of `kiva etcd` has one port for both purposes.
+                if attributes.is_none() && !known.attributes.peer_urls.is_empty() {
+                    member.peer_address = known.peer_address.clone();
+                    member.client_address = known.peer_address.clone();
+                }
+            }
+            Member { attributes: attributes.unwrap_or(member.attributes), ..member }
+        };
         if let Some(id) = id {
             let known = self.get(id).ok_or(RequestError::MemberNotFound(id.get()))?;
             if let Some(other) = same_name.filter(|other| other.id != id) {
                 return Err(RequestError::MemberNameTaken { name, other: other.id });
             }
-            let member = become_member(id);
+            let member = become_member(id, Some(known));
             let changes = if member == *known { Vec::new() } else { vec![member.clone()] };
             return Ok((member, changes));
+        }
+        if let Some(token) = &cluster_token {
+            self.check_token(token)?;
+            same_name.ok_or_else(|| RequestError::MemberNotAdded(name.clone()))?;
         }
         let next = self.0.last_key_value().map_or(1, |(last, _)| last.get() + 1);
         let next = StoreId::new(next).expect("counted from one");
         match same_name {
             Some(known) if known.client_address.is_empty() => {
-                let member = become_member(known.id);
+                let member = become_member(known.id, Some(known));
                 Ok((member.clone(), vec![member]))
             }
             Some(known) if is_active(known.id) => {
                 Err(RequestError::MemberNameTaken { name, other: known.id })
             }
             Some(known) => {
-                let (gone, member) =
-                    (Member { is_removed: true, ..known.clone() }, become_member(next));
+                let (gone, member) = (
+                    Member { is_removed: true, ..known.clone() },
+                    become_member(next, Some(known)),
+                );
                 Ok((member.clone(), vec![gone, member]))
             }
             None => {
                 if let Some(down) = self.voters(progress).find(|voter| !is_active(voter.id)) {
                     return Err(RequestError::VoterDown { id: down.id, name: down.name.clone() });
                 }
-                let member = become_member(next);
+                let member = become_member(next, None);
                 Ok((member.clone(), vec![member]))
             }
         }
+    }
+
+    fn check_token(&self, token: &str) -> Result<(), RequestError> {
+        let own = self.all().next().map_or("", |founder| &founder.cluster_token);
+        let is_same = own.is_empty() || token.is_empty() || own == token;
+        if is_same { Ok(()) } else { Err(RequestError::OtherClusterToken) }
     }
 
     /// Returns the record that removes a member: a learner, or a voter if a majority of the other
@@ -200,7 +258,9 @@ impl Members {
             return change(PeerChange::Add(new.peer(PeerRole::Learner)));
         }
         let is_ready = |peer: &&Peer| {
-            peer.role == PeerRole::Learner && progress.caught_up.contains(&peer.store)
+            peer.role == PeerRole::Learner
+                && progress.caught_up.contains(&peer.store)
+                && self.get(peer.store).is_some_and(|member| !member.attributes.is_learner)
         };
         let ready = region.peers.iter().find(is_ready)?;
         change(PeerChange::Add(Peer { role: PeerRole::Voter, ..*ready }))
@@ -267,6 +327,7 @@ mod tests {
             name: name.to_owned(),
             peer_address: address(port + 1),
             client_address: address(port),
+            ..JoinRequest::default()
         }
     }
 
@@ -299,6 +360,26 @@ mod tests {
     }
 
     /// Covers 3C-addresses.
+    #[test]
+    fn a_member_of_etcd_needs_its_entry_and_the_token() {
+        let (mut members, empty) = (Members::default(), String::new);
+        members.put(Member {
+            cluster_token: "own".into(),
+            ..Member::founder("a".into(), empty(), "a:1".into())
+        });
+        let join = |members: &Members, token: &str| {
+            let request =
+                JoinRequest { cluster_token: Some(token.into()), ..request(None, "b", 20) };
+            members.join(request, None).map(|(member, _)| (member.id, member.attributes.is_learner))
+        };
+        assert_eq!(join(&members, "own"), Err(RequestError::MemberNotAdded("b".into())));
+        let attributes = Some(MemberAttributes { is_learner: true, peer_urls: Vec::new() });
+        let added = JoinRequest { client_address: empty(), attributes, ..request(None, "b", 20) };
+        members.put(members.join(added, None).unwrap().0);
+        assert_eq!(join(&members, "other"), Err(RequestError::OtherClusterToken));
+        assert_eq!(["own", ""].map(|token| join(&members, token).unwrap()), [(id(2), true); 2]);
+    }
+
     #[test]
     fn a_member_with_its_disk_keeps_its_id() {
         let mut members = three();

@@ -77,6 +77,8 @@ pub enum StateCommand {
     },
     /// Adds, updates or removes a member of the scheduler.
     PutMember(Member),
+    /// Does so for several members at once.
+    PutMembers(Vec<Member>),
     /// Adds or updates a store.
     PutStore(Store),
     /// Updates the log state of a store.
@@ -446,6 +448,7 @@ impl State {
             StateCommand::ExtendTimestampWindow { end_ms } => self.window_end_ms = end_ms,
             StateCommand::ReserveIds { end } => self.ids_end = end,
             StateCommand::PutMember(member) => self.members.put(member),
+            StateCommand::PutMembers(all) => all.into_iter().for_each(|it| self.members.put(it)),
             StateCommand::PutStore(store) => self.put_store(store),
             StateCommand::PutStoreLog(store, log) => {
                 self.logs.insert(store, log);
@@ -549,6 +552,9 @@ impl StateCommand {
             }
             Self::ExtendTimestampWindow { end_ms } => put(WINDOW, &end_ms.to_be_bytes()),
             Self::ReserveIds { end } => put(IDS, &end.to_be_bytes()),
+            Self::PutMembers(all) => {
+                all.iter().for_each(|it| batch.append(&Self::PutMember(it.clone()).records()));
+            }
             Self::PutMember(member) => {
                 put(&key_with_id(MEMBER, member.id.get()), &wire::encode_member(member));
             }

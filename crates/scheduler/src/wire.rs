@@ -23,7 +23,7 @@ use kiva_proto::{kivapb, metapb, pdpb};
 use prost::{DecodeError, Message};
 
 use crate::log_loss::StoreLog;
-use crate::members::Member;
+use crate::members::{Member, MemberAttributes};
 use crate::meta_storage::MetaEntry;
 use crate::regions::{DownPeer, RegionHeartbeat};
 use crate::settings::{ApiVersion, ClusterSettings};
@@ -326,14 +326,45 @@ pub fn member_to_wire(member: &Member) -> kivapb::Member {
         peer_address: member.peer_address.clone(),
         client_address: member.client_address.clone(),
         is_gone: member.is_removed,
+        attributes: Some(member.attributes.clone().into()).filter(|it| *it != Default::default()),
+        cluster_token: member.cluster_token.clone(),
+    }
+}
+
+impl From<MemberAttributes> for kivapb::MemberAttributes {
+    fn from(MemberAttributes { is_learner, peer_urls }: MemberAttributes) -> Self {
+        Self { is_learner, peer_urls }
+    }
+}
+
+impl From<kivapb::MemberAttributes> for MemberAttributes {
+    fn from(wire: kivapb::MemberAttributes) -> Self {
+        Self { is_learner: wire.is_learner, peer_urls: wire.peer_urls }
     }
 }
 
 /// Decodes a member.
 pub fn member_from_wire(member: kivapb::Member) -> Result<Member, WireError> {
-    let kivapb::Member { id, name, peer_address, client_address, is_gone } = member;
+    let kivapb::Member {
+        id,
+        name,
+        peer_address,
+        client_address,
+        is_gone,
+        attributes,
+        cluster_token,
+    } = member;
+    let attributes = attributes.unwrap_or_default().into();
     let id = StoreId::new(id).ok_or(invalid("member.id", ZERO))?;
-    Ok(Member { id, name, peer_address, client_address, is_removed: is_gone })
+    Ok(Member {
+        id,
+        name,
+        peer_address,
+        client_address,
+        is_removed: is_gone,
+        attributes,
+        cluster_token,
+    })
 }
 
 /// Encodes the record of a store.

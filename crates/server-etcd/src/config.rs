@@ -38,6 +38,15 @@ pub struct EtcdConfig {
     /// Advertised URLs of a member that serves etcd's API alone; empty on a scheduler.
     #[serde(skip)]
     pub standalone_urls: Vec<String>,
+    /// Token that the initial members of such a cluster share; empty to match any.
+    #[serde(skip)]
+    pub cluster_token: String,
+    /// True if no flag names the peer URL, so that a stored one stays.
+    #[serde(skip)]
+    pub keeps_peer_url: bool,
+    /// Most learners; `None` for no limit.
+    #[serde(skip)]
+    pub learners_max: Option<usize>,
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
@@ -68,6 +77,9 @@ impl Default for EtcdConfig {
             cache_bytes: (MemoryLimit::of_process().bytes() / 4).min(256 << 20),
             log_entries_max: 128_000,
             standalone_urls: Vec::new(),
+            cluster_token: String::new(),
+            keeps_peer_url: false,
+            learners_max: None,
             restore_from: None,
             skips_hash_check: false,
             has_jwt_tokens: false,

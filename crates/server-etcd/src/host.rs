@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use kiva_base::FeatureDisabled;
@@ -74,8 +74,8 @@ pub struct EtcdPlace {
     pub name: String,
     /// Data directory of the group.
     pub path: PathBuf,
-    /// Address of the scheduler's services on this member.
-    pub scheduler_address: String,
+    /// Services of the scheduler's leader. A member may be unable to dial its own address.
+    pub scheduler_services: Weak<PortService>,
     /// Replica of the scheduler's region.
     pub scheduler: Router,
     /// Addresses of other members.

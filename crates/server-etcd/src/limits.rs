@@ -25,3 +25,6 @@ pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
 
 /// Disk space that such a rewrite leaves to the log and to flushes.
 pub const ETCD_FULL_COMPACTION_RESERVE: u64 = 6 << 30;
+
+/// Most peer URLs of a member, which bounds its record.
+pub const PEER_URLS_MAX: usize = 16;

@@ -21,6 +21,7 @@ mod users;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -39,7 +40,7 @@ use kiva_server_etcd::{EtcdStartError, RunningEtcd};
 use kiva_server_rpc::config::ServerConfigError;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{
-    BackgroundRuntime, RunningServer, ServerFailure, Shutdown, ShutdownTrigger,
+    BackgroundRuntime, PortService, RunningServer, ServerFailure, Shutdown, ShutdownTrigger,
 };
 use kiva_server_rpc::start_error::{StartIoError, io_error};
 use kiva_server_transport::replicas::RunningReplicas;
@@ -141,6 +142,8 @@ pub struct RunningScheduler {
     serving: RunningServer,
     peers: RunningServer,
     port: MemberPort,
+    /// Services for etcd's API, which would form a cycle with them if it owned them.
+    _services: Arc<PortService>,
     background: BackgroundRuntime,
     /// Ends the background work of the member.
     background_end: ShutdownTrigger,
@@ -172,7 +175,8 @@ pub fn run(
     let bootstrapped = start.bootstrap(&background)?;
     start.monitor.set_starting("the member opens its data");
     let ident = bootstrapped.ident;
-    let (replicas, etcd) = start.start_replicas(bootstrapped)?;
+    let services = Arc::new(proxy.clone().into_port_service());
+    let (replicas, etcd) = start.start_replicas(bootstrapped, &services)?;
     let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let (background_end, ended) =
@@ -183,6 +187,7 @@ pub fn run(
         serving,
         peers,
         port,
+        _services: services,
         background,
         background_end,
         failures,

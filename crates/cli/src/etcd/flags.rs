@@ -31,6 +31,8 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ),
     ("initial-cluster", "MEMBERS", "", "All members as NAME=URL,… [default: this one alone]"),
     ("initial-cluster-state", "STATE", "new", "`existing` to join after `etcdctl member add`"),
+    ("initial-cluster-token", "TEXT", "etcd-cluster", "Keeps new members out of another cluster"),
+    ("max-learners", "N", "1", "Most learners"),
     ("force-new-cluster", SWITCH, "", "Keep the data, and remove all other members"),
     ("restore-from", "FILE", "", "Snapshot of etcd or Kiva with the data of a new cluster"),
     ("skip-hash-check", SWITCH, "", "Restore a file without a checksum, such as etcd's `db`"),
@@ -86,8 +88,8 @@ const IGNORED: &str = "\
     compaction-batch-limit compaction-sleep-interval corrupt-check-time cors discovery-fallback \
     downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
     feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
-    heartbeat-interval initial-cluster-token initial-election-tick-advance \
-    log-outputs log-rotation-config-json logger max-concurrent-streams max-learners \
+    heartbeat-interval initial-election-tick-advance \
+    log-outputs log-rotation-config-json logger max-concurrent-streams \
     max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
     raft-read-timeout raft-write-timeout self-signed-cert-validity \
@@ -201,6 +203,7 @@ impl EtcdFlags {
         let members = Vec::from_iter(members.iter().map(|(name, url)| format!("{name}={url}")));
         self.0.insert("initial-cluster".into(), members.join(","));
         self.0.remove("initial-cluster-state");
+        self.0.insert("initial-cluster-token".into(), String::new());
     }
 
     /// Returns the flags that were given and have no effect.

@@ -22,11 +22,11 @@ use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use kiva_scheduler::replica::create_cluster;
 use kiva_scheduler::settings::SettingsMismatch;
-use kiva_scheduler::state::{self, ClusterMeta};
+use kiva_scheduler::state::{self, ClusterMeta, StateCommand};
 use kiva_scheduler::{JoinRequest, Member, RequestedSettings, SchedulerOpenError};
 
 use super::founder::{InitialStep, next_step};
-use super::port::{Enrolled, MemberCalls};
+use super::port::{EnrolError, Enrolled, MemberCalls};
 
 /// Reasons why a member cannot start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -74,14 +74,16 @@ pub struct MemberConfig {
     pub bootstrap_mode: BootstrapMode,
     /// Revision of the data of etcd that it was given for a new cluster; 0 without any.
     pub initial_revision: i64,
+    /// Token in `kiva etcd`, where only initial and added members may join. Empty matches any.
+    pub cluster_token: Option<String>,
     /// Seeded bugs.
     pub flaws: SchedulerFlaws,
 }
 
 impl MemberConfig {
     pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
-        let Self { name, peer_address, client_address, .. } = self.clone();
-        JoinRequest { id, name, peer_address, client_address }
+        let Self { name, peer_address, client_address, cluster_token, .. } = self.clone();
+        JoinRequest { id, name, peer_address, client_address, attributes: None, cluster_token }
     }
 }
 
@@ -197,7 +199,18 @@ impl MemberBootstrap {
         mut batch: WriteBatch,
     ) -> Result<StoreIdent, MemberError> {
         let MemberConfig { name, peer_address, client_address, .. } = self.config.clone();
-        let first = Member::founder(name, peer_address, client_address);
+        let cluster_token = self.config.cluster_token.clone().unwrap_or_default();
+        let first = Member { cluster_token, ..Member::founder(name, peer_address, client_address) };
+        if let (Some(_), BootstrapMode::InitialCluster(others)) =
+            (&self.config.cluster_token, self.config.bootstrap_mode.clone())
+        {
+            let announce = |((name, address), id)| Member {
+                id,
+                ..Member::founder(name, address, String::new())
+            };
+            let others = others.into_iter().zip((2..).filter_map(StoreId::new));
+            batch.append(&StateCommand::PutMembers(others.map(announce).collect()).records());
+        }
         let api = cluster_meta.settings.api_version;
         let ident = StoreIdent { cluster: cluster_meta.cluster, store: first.id, api };
         save_ident(&ident, &mut batch);
@@ -261,6 +274,7 @@ impl MemberBootstrap {
     ) -> Result<Bootstrapped, MemberError> {
         let give_up = self.clock.now() + JOIN_TIMEOUT;
         let request = self.config.join_request(ident.map(|it| it.store));
+        let mut refusal = None;
         let answer = loop {
             let mut last = "no address was given".to_owned();
             let mut found = None;
@@ -270,7 +284,16 @@ impl MemberBootstrap {
                         found = Some(answer);
                         break;
                     }
-                    Err(error) => last = format!("{address}: {error}"),
+                    Err(error) => {
+                        let failure = format!("{address}: {error}");
+                        if matches!(error, EnrolError::Refused(_))
+                            && refusal.as_ref() != Some(&error.to_string())
+                        {
+                            tracing::warn!(failure, "not admitted to the cluster yet");
+                            refusal = Some(error.to_string());
+                        }
+                        last = failure;
+                    }
                 }
             }
             if let Some(answer) = found {

@@ -1,4 +1,5 @@
-//! The two Raft groups of a member: the scheduler's, which keeps the member list, and etcd's.
+//! The two Raft groups of a member, the scheduler's and etcd's. The peers of both follow one
+//! [member list](kiva_scheduler::members), which has the roles and URLs.
 //!
 //! etcd's group is founded once, also in a cluster from before it existed: the leader of the
 //! scheduler records itself as the founder and starts as the only voter. All others start empty,
@@ -20,12 +21,12 @@ use kiva_engine::{EngineError, WriteBatch};
 use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
 use kiva_etcd::pb::{self, Op};
-use kiva_etcd::{EtcdMember, EtcdResult, REGION};
+use kiva_etcd::{EtcdError, EtcdMember, EtcdResult, REGION, local_replica};
 use kiva_raftstore::meta::save_initial_region;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::leadership::LeaderLoop;
-use kiva_scheduler::members::MemberProgress;
+use kiva_scheduler::members::{MemberProgress, Members};
 use kiva_scheduler::replica::{self, LeaderReplica};
 use kiva_scheduler::state::{ETCD_FOUNDER, load_members, load_version};
 use kiva_scheduler::storage::RecordStorage;
@@ -74,6 +75,21 @@ impl MemberGroups {
             leader.admit_node(request.id.map(ClusterNode::Member), binary).await?;
         }
         leader.join_member(request).await
+    }
+
+    /// Returns the member list with every change that was acknowledged before the call.
+    pub async fn members(&self) -> EtcdResult<Members> {
+        let read = async {
+            loop {
+                if let Some(replica) = local_replica(&self.scheduler, true)
+                    && let Ok(view) = replica.read_view().await
+                {
+                    return load_members(&*view.snapshot).map_err(EtcdError::other);
+                }
+                self.clock.sleep(RETRY_INTERVAL).await;
+            }
+        };
+        with_timeout(&*self.clock, REQUEST_TIMEOUT, read).await.ok_or(EtcdError::TIMEOUT)?
     }
 
     /// Removes a member, as the scheduler's leader. Once that has succeeded, or has not found the
@@ -202,7 +218,7 @@ impl MemberGroups {
         }
     }
 
-    /// Keeps a member from voting, or promotes it once it has caught up.
+    /// Marks a learner in etcd's data, where binaries below cluster version 4 look for it.
     pub async fn set_learner(&self, id: u64, is_learner: bool) -> EtcdResult<()> {
         let member = pb::Member { id, is_learner, ..Default::default() };
         self.etcd().execute(&INTERNAL, Op::SetLearner(member)).await.map(drop)
@@ -210,8 +226,10 @@ impl MemberGroups {
 
     /// Returns true for a member that was added as a learner, until it is promoted.
     pub fn stays_learner(&self, id: u64) -> bool {
-        let members = self.etcd().local_view().and_then(|view| view.members());
-        members.is_ok_and(|all| all.iter().any(|it| it.id == id && it.is_learner))
+        let listed = load_members(&*self.scheduler.engine().snapshot()).unwrap_or_default();
+        let marked = self.etcd().local_view().and_then(|view| view.members());
+        listed.present().any(|it| it.id.get() == id && it.attributes.is_learner)
+            || marked.is_ok_and(|all| all.iter().any(|it| it.id == id && it.is_learner))
     }
 
     /// Hands the leadership over, if this member has it.

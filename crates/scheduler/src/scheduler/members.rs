@@ -33,7 +33,7 @@ impl Scheduler {
             let state = self.shared.state();
             state.members().join(request, state.member_progress())?
         };
-        for change in changes {
+        for change in &changes {
             let (member, name) = (change.id.get(), &change.name);
             info!(
                 member,
@@ -41,7 +41,9 @@ impl Scheduler {
                 is_removed = change.is_removed,
                 "updating a member of the scheduler"
             );
-            self.save(&mut writer, StateCommand::PutMember(change)).await?;
+        }
+        if !changes.is_empty() {
+            self.save(&mut writer, StateCommand::PutMembers(changes)).await?;
         }
         Ok(member)
     }

@@ -1,15 +1,28 @@
-//! `etcdserverpb.Cluster`. The scheduler keeps the list of members, and the group follows it.
+//! `etcdserverpb.Cluster`, on the [member list](kiva_scheduler::members).
 
+use std::convert::Infallible;
+
+use axum::http;
+use kiva_base::ClusterVersion;
 use kiva_etcd::EtcdError;
 use kiva_etcd::pb::*;
+use kiva_net::{Identity, IdentityKind};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
+use kiva_proto::kivapb::{EnrolRequest, MemberAttributes};
 use kiva_proto::{kivapb, pdpb};
+use kiva_scheduler::members::{Member as ListedMember, Members};
 use kiva_scheduler::state::load_members;
-use kiva_scheduler::wire::member_to_wire;
-use tonic::transport::{Channel, Uri};
+use tonic::body::Body;
+use tonic::transport::Uri;
 use tonic::{Request, Status};
+use tower::ServiceExt;
+use tower::util::BoxService;
 
 use super::{EtcdService, Served, respond, status};
+use crate::limits::PEER_URLS_MAX;
+
+/// Connection to the scheduler within the process.
+type SchedulerChannel = BoxService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for EtcdService {
@@ -19,28 +32,27 @@ impl cluster_server::Cluster for EtcdService {
             self.members().await?
         } else {
             let known = load_members(&*self.group.place.scheduler.engine().snapshot());
-            self.describe(
-                known
-                    .map_err(|error| Status::internal(error.to_string()))?
-                    .present()
-                    .map(member_to_wire)
-                    .collect(),
-            )?
+            self.describe(&known.map_err(|error| Status::internal(error.to_string()))?)?
         };
         respond(Ok(MemberListResponse { header: self.header(&view), members }))
     }
 
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Served<MemberAddResponse> {
         let view = self.as_root(request.metadata()).await?;
-        let peer_address = self.free_address(&request.get_ref().peer_ur_ls, 0).await?;
+        let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
+        let (peer_address, peer_urls) = self.free_urls(&peer_ur_ls, 0).await?;
+        let learners = self.members().await?.iter().filter(|it| it.is_learner).count();
+        if is_learner && self.host.config.learners_max.is_some_and(|max| learners >= max) {
+            return respond(Err(EtcdError::TOO_MANY_LEARNERS));
+        }
+        let (name, attributes) =
+            (peer_address.clone(), Some(MemberAttributes { is_learner, peer_urls }));
         let id = self
-            .enrol(kivapb::Member {
-                name: peer_address.clone(),
-                peer_address,
-                ..Default::default()
-            })
+            .enrol(EnrolRequest { name, peer_address, attributes, ..Default::default() })
             .await?;
-        self.set_learner(id, request.get_ref().is_learner).await?;
+        if is_learner && !self.group.place.allows_new_format() {
+            self.host.groups().set_learner(id, true).await.map_err(status)?;
+        }
         let members = self.members().await?;
         let member = members.iter().find(|member| member.id == id).cloned();
         respond(Ok(MemberAddResponse { header: self.header(&view), member, members }))
@@ -51,11 +63,11 @@ impl cluster_server::Cluster for EtcdService {
         request: Request<MemberRemoveRequest>,
     ) -> Served<MemberRemoveResponse> {
         let view = self.as_root(request.metadata()).await?;
-        let member_id = self.listed_member(request.get_ref().id).await?.id;
+        let member_id = self.listed_member(request.get_ref().id).await?.id.get();
         // Listed before, because this member may be the one that goes.
         let mut members = self.members().await?;
         members.retain(|member| member.id != member_id);
-        let (channel, header) = self.scheduler().await?;
+        let (channel, header) = self.scheduler()?;
         let removed = ClusterClient::new(channel)
             .remove_member(kivapb::RemoveMemberRequest { header, member_id })
             .await?;
@@ -68,15 +80,18 @@ impl cluster_server::Cluster for EtcdService {
         request: Request<MemberUpdateRequest>,
     ) -> Served<MemberUpdateResponse> {
         let view = self.as_root(request.metadata()).await?;
-        let member = self.listed_member(request.get_ref().id).await?;
-        let peer_address = self.free_address(&request.get_ref().peer_ur_ls, member.id).await?;
+        let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
+        let mut member = self.listed_member(id).await?;
+        let (address, urls) = self.free_urls(&peer_ur_ls, id).await?;
         // The address also stands in for the name of an announced member, and for the client
         // address of a scheduler that serves no clients.
-        let moved =
-            |text: String| if text == member.peer_address { peer_address.clone() } else { text };
-        let name = moved(member.name);
-        let client_address = moved(member.client_address);
-        self.enrol(kivapb::Member { name, client_address, peer_address, ..member }).await?;
+        for text in [&mut member.name, &mut member.client_address] {
+            if *text == member.peer_address {
+                text.clone_from(&address);
+            }
+        }
+        (member.peer_address, member.attributes.peer_urls) = (address, urls);
+        self.update(member).await?;
         respond(Ok(MemberUpdateResponse {
             header: self.header(&view),
             members: self.members().await?,
@@ -89,15 +104,16 @@ impl cluster_server::Cluster for EtcdService {
     ) -> Served<MemberPromoteResponse> {
         let view = self.as_root(request.metadata()).await?;
         let id = request.get_ref().id;
-        match self.members().await?.iter().find(|member| member.id == id) {
-            None => return respond(Err(EtcdError::MEMBER_NOT_FOUND)),
-            Some(member) if !member.is_learner => return respond(Err(EtcdError::NOT_LEARNER)),
-            Some(member) if member.name.is_empty() => {
-                return respond(Err(EtcdError::LEARNER_BEHIND));
-            }
-            // The leader gives it the vote once it has caught up.
-            Some(_) => self.set_learner(id, false).await?,
+        let shown = self.members().await?.into_iter().find(|it| it.id == id && it.is_learner);
+        let mut member = self.listed_member(id).await?;
+        let Some(shown) = shown else { return respond(Err(EtcdError::NOT_LEARNER)) };
+        if shown.name.is_empty() || !self.is_active(id).await? {
+            return respond(Err(EtcdError::LEARNER_BEHIND));
         }
+        // The leader gives it the vote once it has caught up.
+        member.attributes.is_learner = false;
+        self.host.groups().set_learner(id, false).await.map_err(status)?;
+        self.update(member).await?;
         respond(Ok(MemberPromoteResponse {
             header: self.header(&view),
             members: self.members().await?,
@@ -106,92 +122,104 @@ impl cluster_server::Cluster for EtcdService {
 }
 
 impl EtcdService {
-    /// Connects to the scheduler through this member. Returns the header for its requests, too.
-    pub(super) async fn scheduler(&self) -> Result<(Channel, Option<pdpb::RequestHeader>), Status> {
+    /// Connects to the scheduler as this member. Returns the header for its requests, too.
+    pub(super) fn scheduler(
+        &self,
+    ) -> Result<(SchedulerChannel, Option<pdpb::RequestHeader>), Status> {
         let place = &self.group.place;
-        let channel =
-            kiva_server_rpc::grpc::connect(&place.transport.dialer, &place.scheduler_address)
-                .await?;
-        Ok((
-            channel,
-            Some(pdpb::RequestHeader {
-                cluster_id: place.ident.cluster.get(),
-                ..Default::default()
-            }),
-        ))
+        let services =
+            place.scheduler_services.upgrade().ok_or_else(|| status(EtcdError::STOPPED))?;
+        let identity = Identity { name: place.name.as_str().into(), kind: IdentityKind::Node };
+        let channel = tower::service_fn(move |mut request: http::Request<Body>| {
+            request.extensions_mut().insert(identity.clone());
+            (*services).clone().oneshot(request)
+        });
+        let header =
+            pdpb::RequestHeader { cluster_id: place.ident.cluster.get(), ..Default::default() };
+        Ok((channel.map_response(|it| it.map(Body::new)).boxed(), Some(header)))
     }
 
-    async fn listed(&self) -> Result<Vec<kivapb::Member>, Status> {
-        let (channel, header) = self.scheduler().await?;
+    /// Returns true if a member answers the leader.
+    async fn is_active(&self, id: u64) -> Result<bool, Status> {
+        let (channel, header) = self.scheduler()?;
         let listed =
             ClusterClient::new(channel).list_members(kivapb::ListMembersRequest { header }).await?;
-        Ok(listed.into_inner().members.into_iter().filter_map(|it| it.member).collect())
+        let mut listed = listed.into_inner().members.into_iter();
+        Ok(listed.any(|it| it.is_heard && it.member.is_some_and(|member| member.id == id)))
     }
 
-    async fn listed_member(&self, id: u64) -> Result<kivapb::Member, Status> {
-        self.listed()
-            .await?
-            .into_iter()
-            .find(|it| it.id == id)
-            .ok_or_else(|| status(EtcdError::MEMBER_NOT_FOUND))
+    async fn listed(&self) -> Result<Members, Status> {
+        self.host.groups().members().await.map_err(status)
+    }
+
+    async fn listed_member(&self, id: u64) -> Result<ListedMember, Status> {
+        let found = self.listed().await?.present().find(|it| it.id.get() == id).cloned();
+        found.ok_or_else(|| status(EtcdError::MEMBER_NOT_FOUND))
     }
 
     async fn members(&self) -> Result<Vec<Member>, Status> {
         self.member.linearizable_view().await.map_err(status)?;
-        self.describe(self.listed().await?)
+        self.describe(&self.listed().await?)
     }
 
-    /// Adds the names and URLs that the members have published.
-    fn describe(&self, listed: Vec<kivapb::Member>) -> Result<Vec<Member>, Status> {
+    /// Adds the names and client URLs that the members have published.
+    fn describe(&self, listed: &Members) -> Result<Vec<Member>, Status> {
         let published = self.member.local_view().and_then(|view| view.members()).map_err(status)?;
-        let url = |address: &str| self.group.place.transport.dialer.url(address);
-        let describe = |listed: kivapb::Member| {
-            let mut member =
-                published.iter().find(|it| it.id == listed.id).cloned().unwrap_or_default();
+        let url = |address: &String| self.group.place.transport.dialer.url(address);
+        let describe = |listed: &ListedMember| {
+            let id = listed.id.get();
+            let mut member = published.iter().find(|it| it.id == id).cloned().unwrap_or_default();
             if !listed.client_address.is_empty() && !self.host.config.is_standalone() {
                 (member.name, member.client_ur_ls) =
-                    (listed.name, vec![url(&listed.client_address)]);
+                    (listed.name.clone(), vec![url(&listed.client_address)]);
             }
-            Member { id: listed.id, peer_ur_ls: vec![url(&listed.peer_address)], ..member }
+            member.is_learner |= listed.attributes.is_learner;
+            let urls = [&listed.peer_address]
+                .into_iter()
+                .chain(listed.attributes.peer_urls.iter().skip(1));
+            Member { id, peer_ur_ls: urls.map(url).collect(), ..member }
         };
-        Ok(listed.into_iter().map(describe).collect())
+        Ok(listed.present().map(describe).collect())
     }
 
-    /// Returns the address of the first URL, unless another member than `owner` has it.
-    async fn free_address(&self, urls: &[String], owner: u64) -> Result<String, Status> {
-        let has_tls = self.group.place.transport.dialer.tls_status().is_some();
-        let is_served = |scheme: &str| scheme == "http" || (has_tls && scheme == "https");
-        let uri = urls
-            .first()
-            .and_then(|url| url.parse::<Uri>().ok())
-            .filter(|it| it.scheme_str().is_some_and(is_served) && it.port().is_some());
-        let address = uri
-            .and_then(|it| Some(it.authority()?.to_string()))
-            .ok_or_else(|| status(EtcdError::INVALID_URLS))?;
-        if self.listed().await?.iter().any(|it| it.id != owner && it.peer_address == address) {
-            Err(status(EtcdError::PEER_URL_EXISTS))
-        } else {
-            Ok(address)
+    /// Returns the address of the first URL, and the URLs to store, unless another member than
+    /// `owner` has one of them.
+    async fn free_urls(
+        &self,
+        urls: &[String],
+        owner: u64,
+    ) -> Result<(String, Vec<String>), Status> {
+        let dialer = &self.group.place.transport.dialer;
+        let is_served = |it: &str| it == "http" || (it == "https" && dialer.tls_status().is_some());
+        let address = |url: &String| {
+            let uri = url.parse::<Uri>().ok().filter(|it| it.port().is_some())?;
+            is_served(uri.scheme_str()?).then_some(uri.authority()?.to_string())
+        };
+        let addresses: Vec<_> = urls.iter().map(address).collect::<Option<_>>().unwrap_or_default();
+        let first = addresses.first().filter(|_| urls.len() <= PEER_URLS_MAX);
+        let first = first.ok_or_else(|| status(EtcdError::INVALID_URLS))?.clone();
+        let mut urls = Vec::from_iter(addresses.iter().map(|address| dialer.url(address)));
+        let others = self.describe(&self.listed().await?)?.into_iter().filter(|it| it.id != owner);
+        if others.flat_map(|other| other.peer_ur_ls).any(|url| urls.contains(&url)) {
+            return Err(status(EtcdError::PEER_URL_EXISTS));
         }
+        // The flags of a scheduler decide its addresses.
+        urls.retain(|_| self.host.config.is_standalone());
+        Ok((first, urls))
     }
 
-    async fn enrol(&self, member: kivapb::Member) -> Result<u64, Status> {
-        let kivapb::Member { id: member_id, name, peer_address, client_address, .. } = member;
-        let (channel, header) = self.scheduler().await?;
-        let request = kivapb::EnrolRequest {
-            header,
-            member_id,
-            name,
-            peer_address,
-            client_address,
-            binary_version: kiva_base::ClusterVersion::CURRENT.0,
-        };
+    async fn update(&self, member: ListedMember) -> Result<u64, Status> {
+        let ListedMember { id, name, peer_address, client_address, attributes, .. } = member;
+        let request = EnrolRequest { name, peer_address, client_address, ..Default::default() };
+        self.enrol(EnrolRequest { member_id: id.get(), attributes: Some(attributes.into()), ..request })
+            .await
+    }
+
+    async fn enrol(&self, request: EnrolRequest) -> Result<u64, Status> {
+        let (channel, header) = self.scheduler()?;
+        let request = EnrolRequest { header, binary_version: ClusterVersion::CURRENT.0, ..request };
         let response = ClusterClient::new(channel).enrol(request).await?.into_inner();
         check(response.header).map(|()| response.member_id)
-    }
-
-    async fn set_learner(&self, id: u64, is_learner: bool) -> Result<(), Status> {
-        self.host.groups().set_learner(id, is_learner).await.map_err(status)
     }
 }
 

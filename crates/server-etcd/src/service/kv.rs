@@ -59,7 +59,7 @@ impl EtcdService {
     /// Raises the saved safe point to that of the scheduler, which collects garbage itself unless a
     /// database does. Done on demand, so that other users of the API never see the key.
     async fn raise_safe_point(&self) -> Result<(), Status> {
-        let (channel, header) = self.scheduler().await?;
+        let (channel, header) = self.scheduler()?;
         let state = PdClient::new(channel)
             .get_gc_state(GetGcStateRequest { header, ..Default::default() })
             .await?;

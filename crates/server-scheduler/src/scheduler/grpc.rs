@@ -68,6 +68,8 @@ impl MemberCalls for GrpcMemberCalls {
             name: request.name,
             peer_address: request.peer_address,
             client_address: request.client_address,
+            attributes: request.attributes.map(Into::into),
+            cluster_token: request.cluster_token,
             binary_version: ClusterVersion::CURRENT.0,
         };
         let mut client = ClusterClient::new(connect(&self.dialer, address).await.map_err(failed)?);

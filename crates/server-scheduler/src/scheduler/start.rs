@@ -19,13 +19,14 @@ use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_regions};
+use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::NoScheduler;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::replica::is_member_region;
+use kiva_scheduler::state::load_members;
 use kiva_server_etcd::{ClientFront, EtcdHandle, EtcdHost, EtcdPlace, PeerFront, RunningEtcd};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
@@ -94,7 +95,7 @@ impl<'a> MemberStart<'a> {
             &config.peer_addr,
             peer_address,
         );
-        let member_config = MemberConfig {
+        let mut member_config = MemberConfig {
             name: config.name.clone(),
             client_address: if config.etcd.is_standalone() {
                 // The scheduler only keeps the list of members then, out of reach of etcd's
@@ -105,6 +106,7 @@ impl<'a> MemberStart<'a> {
             },
             peer_address,
             initial_revision: config.etcd.initial_revision(&config.data_dir)?,
+            cluster_token: config.etcd.is_standalone().then(|| config.etcd.cluster_token.clone()),
             flaws: SchedulerFlaws::NONE,
             settings: config.settings()?,
             bootstrap_mode: config.bootstrap_mode()?,
@@ -115,6 +117,9 @@ impl<'a> MemberStart<'a> {
         let regions = load_regions(&*engine.snapshot())?;
         if regions.iter().any(|(record, _)| !is_member_region(&record.region)) {
             return Err(SchedulerStartError::StoreDirectory { path: config.data_dir.clone() });
+        }
+        if config.etcd.is_standalone() {
+            keep_stored_address(&*engine, config, &mut member_config)?;
         }
         let mut etcd = config.etcd.clone();
         let has_users = !etcd.is_standalone() && matches!(dialer, Dialer::Tls(_));
@@ -199,6 +204,7 @@ impl<'a> MemberStart<'a> {
     pub(super) fn start_replicas(
         &self,
         bootstrapped: Bootstrapped,
+        services: &Arc<PortService>,
     ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
@@ -235,7 +241,7 @@ impl<'a> MemberStart<'a> {
         let place = EtcdPlace {
             ident,
             name: self.config.name.clone(),
-            scheduler_address: self.member.config.client_address.clone(),
+            scheduler_services: Arc::downgrade(services),
             path: self.config.data_dir.join(ETCD_FOLDER),
             scheduler: replicas.router.clone(),
             addresses,
@@ -356,6 +362,25 @@ impl<'a> MemberStart<'a> {
         background.spawn(self.monitor.supervisor().task("the background work of the member", work));
         (background_end, ended)
     }
+}
+
+/// As in etcd, the stored peer URL stays: unless a flag changes one that no administrator has set.
+fn keep_stored_address(
+    engine: &dyn Engine,
+    config: &SchedulerConfig,
+    member: &mut MemberConfig,
+) -> Result<(), SchedulerStartError> {
+    let view = engine.snapshot();
+    let members = load_members(&*view)?;
+    let stored = load_ident(&*view)?.and_then(|ident| members.get(ident.store));
+    if let Some(stored) = stored.filter(|it| it.peer_address != member.peer_address)
+        && (config.etcd.keeps_peer_url || !stored.attributes.peer_urls.is_empty())
+    {
+        let address = &stored.peer_address;
+        tracing::warn!(address, "keeping the stored peer URL: `etcdctl member update` changes it");
+        (member.peer_address, member.client_address) = (address.clone(), address.clone());
+    }
+    Ok(())
 }
 
 fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerStartError> {

@@ -114,14 +114,23 @@ impl Cluster for SchedulerService {
     }
 
     async fn enrol(&self, request: Request<EnrolRequest>) -> Served<EnrolResponse> {
-        let EnrolRequest { header, member_id, name, peer_address, client_address, binary_version } =
-            request.into_inner();
+        let EnrolRequest {
+            header,
+            member_id,
+            name,
+            peer_address,
+            client_address,
+            binary_version,
+            attributes,
+            cluster_token,
+        } = request.into_inner();
         // A caller without a header does not know the cluster's id yet.
         if header.is_some() {
             self.check(&header)?;
         }
-        let id = StoreId::new(member_id);
-        let newcomer = JoinRequest { id, name, peer_address, client_address };
+        let (id, attributes) = (StoreId::new(member_id), attributes.map(Into::into));
+        let newcomer =
+            JoinRequest { id, name, peer_address, client_address, attributes, cluster_token };
         let binary = ClusterVersion::new(binary_version);
         let joining = self.etcd.groups().enrol(&self.scheduler, newcomer, binary);
         let (header, member) = self.respond(joining.await)?;

@@ -26,6 +26,8 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::MemberNotFound(_)
         | RequestError::MemberRequired { .. }
         | RequestError::VoterDown { .. }
+        | RequestError::MemberNotAdded(_)
+        | RequestError::OtherClusterToken
         | RequestError::TimestampCount { .. }
         | RequestError::IdCount { .. }
         | RequestError::GcWorkerIsPermanent

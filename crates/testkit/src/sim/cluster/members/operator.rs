@@ -8,6 +8,7 @@ use std::time::Duration;
 use kiva_base::{Clock, StoreId, Timestamp};
 use kiva_control::member::{BootstrapMode, MemberCalls};
 use kiva_etcd::pb::{Caller, PutRequest};
+use kiva_scheduler::members::MemberAttributes;
 use kiva_scheduler::{Error, JoinRequest, RequestError};
 
 use super::process::{MemberNetwork, name};
@@ -63,18 +64,26 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) 
 impl MemberOperator {
     /// Adds a voter or a learner, which may never start, or die before its promotion.
     async fn add(&mut self, host: Host) {
+        if self.rng.happens(Probability::percent(25)) {
+            self.begin("starts a member without adding it", host);
+            self.switch_on(host).await;
+            self.pause().await;
+            let groups = self.network.call(host, |it| ready(it.groups)).await;
+            assert!(groups.is_none(), "a member has joined that nobody has added");
+            self.switch_off(host).await;
+        }
         let is_learner = self.toss();
         self.begin(if is_learner { "adds a learner" } else { "adds a voter" }, host);
         let request = JoinRequest {
             id: None,
             name: host.to_string(),
             peer_address: host.to_string(),
-            client_address: String::new(),
+            attributes: Some(MemberAttributes { is_learner, peer_urls: Vec::new() }),
+            ..JoinRequest::default()
         };
         let address = self.voters[0].to_string();
         let announce = async || self.network.enrol(&address, None, request.clone()).await.ok();
         let announced = self.retry(announce).await.member;
-        self.set_learner(announced, is_learner).await;
         self.pause().await;
         if self.rng.happens(Probability::percent(25)) {
             self.begin("never starts a member", host);
@@ -82,19 +91,27 @@ impl MemberOperator {
             return self.remove(host, announced).await;
         }
         self.switch_on(host).await;
-        // A member whose first answer was lost has joined once more, as a voter.
-        if self.ready(host).await == announced && is_learner {
+        // A member whose first answer was lost has joined once more, under a new id.
+        let id = self.ready(host).await;
+        if is_learner {
             self.pause().await;
             if self.toss() {
                 self.begin("loses a learner", host);
                 self.switch_off(host).await;
                 self.check_service().await;
-                return self.remove(host, announced).await;
+                return self.remove(host, id).await;
             }
             self.begin("promotes a learner", host);
-            self.set_learner(announced, false).await;
+            let promotion = JoinRequest {
+                id: Some(id),
+                name: name(host),
+                client_address: host.to_string(),
+                attributes: Some(MemberAttributes::default()),
+                ..request
+            };
+            self.retry(async || self.network.enrol(&address, None, promotion.clone()).await.ok())
+                .await;
         }
-        let id = self.ready(host).await;
         let votes = async || {
             let votes =
                 self.network.call_leader(&address, move |it, _| ready(Ok(it.is_voting_member(id))));
@@ -189,16 +206,6 @@ impl MemberOperator {
             assert!(previous >= self.version, "{host} has lost a write");
             self.version = previous + 1;
         }
-    }
-
-    async fn set_learner(&self, id: StoreId, is_learner: bool) {
-        let set = async || {
-            let call = self.network.call(self.voters[0], move |it| async move {
-                it.etcd.and(it.groups)?.set_learner(id.get(), is_learner).await.ok()
-            });
-            call.await
-        };
-        self.retry(set).await;
     }
 
     /// Waits until a member is ready, and returns its id.

@@ -67,6 +67,7 @@ impl MemberCluster {
             settings: Default::default(),
             bootstrap_mode,
             initial_revision: 0,
+            cluster_token: Some("token".into()),
             flaws,
         };
         let new = ClusterId::new(group.rng.number(1..u64::MAX)).expect("not zero");
