@@ -1,6 +1,7 @@
 //! `kiva etcd`: a member that serves etcd's API alone, started like etcd.
 
 mod flags;
+mod listen;
 mod recovery;
 mod tls;
 
@@ -21,7 +22,7 @@ use kiva_server::takeover::has_cluster;
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
 use flags::{EtcdFlags, address, duration_ms, invalid, is_https};
-use tls::BoundUrl;
+use listen::bind;
 
 /// Command line of `kiva etcd`.
 #[derive(Debug, Args)]
@@ -39,7 +40,7 @@ struct EtcdServers {
 }
 
 /// Runs the member until a signal arrives.
-pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliError> {
+pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> {
     // Clap sees a request for help only before the first of etcd's flags.
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--help" | "-help" | "-h")) {
         let help = crate::command().try_get_matches_from(["kiva", "etcd", "--help"]);
@@ -54,37 +55,14 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut flags = EtcdFlags::parse(args.flags, variables)?;
-    log.log_format = match flags.text("log-format") {
-        "" => log.log_format,
-        "json" => Some(LogFormat::Json),
-        "text" | "console" => Some(LogFormat::Text),
-        other => return Err(invalid("log-format", other, "json or console")),
-    };
-    if !flags.text("log-file").is_empty() {
-        log.log_file = Some(flags.text("log-file").into());
-    }
-    crate::logs::start(
-        &log,
-        match flags.text("log-level") {
-            "panic" | "fatal" => "error",
-            level @ ("debug" | "info" | "warn" | "error") => level,
-            other => return Err(invalid("log-level", other, "debug, info, warn or error")),
-        },
-    )?;
-    if let ignored @ [_, ..] = &flags.ignored()[..] {
-        tracing::info!(flags = ignored.join(", "), "ignoring flags without a meaning in Kiva");
-    }
+    start_log(&flags, log)?;
     let mut clients = bind(&flags, "listen-client-urls")?;
-    let url = |(socket, is_https): &BoundUrl| {
-        socket.local_addr().map(|at| format!("{}://{at}", if *is_https { "https" } else { "http" }))
-    };
-    let bound = clients.iter().map(url).collect::<Result<Vec<_>, _>>()?;
+    let bound = Vec::from_iter(clients.iter().map(|(_, url)| url.clone()));
     clients.extend(bind(&flags, "listen-client-http-urls")?);
-    let client_count = clients.len();
-    clients.extend(bind(&flags, "listen-metrics-urls")?);
-    let peers = bind(&flags, "listen-peer-urls")?;
-    if peers.len() != 1 {
-        return Err(invalid("listen-peer-urls", flags.text("listen-peer-urls"), "one URL"));
+    let (health, peers) = (bind(&flags, "listen-metrics-urls")?, bind(&flags, "listen-peer-urls")?);
+    if peers.iter().any(|(_, url)| is_https(url) != is_https(&peers[0].1)) {
+        return Err(CliError::usage("--listen-peer-urls mixes http and https")
+            .with_hint("use https, which admits both with --peer-tls accept"));
     }
     let data_dir = PathBuf::from(match flags.text("data-dir") {
         "" => format!("{}.etcd", flags.text("name")),
@@ -97,7 +75,7 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
     let config = settings(&flags, data_dir, api)?;
     let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);
     let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
-    let health = clients.split_off(client_count);
+    let health = tls::CLIENT.secure(&flags, &config.data_dir, health)?;
     serve::until_signal(move |shutdown| {
         let member = scheduler::run(&config, clients.remove(0), peers, shutdown)?;
         let clients = clients.into_iter().map(|it| member.etcd().serve_clients(it));
@@ -106,17 +84,34 @@ pub(crate) fn run(args: EtcdArgs, mut log: LogArgs) -> Result<ExitStatus, CliErr
     })
 }
 
-fn bind(flags: &EtcdFlags, name: &str) -> Result<Vec<BoundUrl>, CliError> {
-    // Go prefers IPv4 for this name, and etcd's clients dial 127.0.0.1 by default.
-    let as_in_go = |address: &str| {
-        address
-            .strip_prefix("localhost:")
-            .map_or(address.to_owned(), |port| format!("127.0.0.1:{port}"))
+fn start_log(flags: &EtcdFlags, mut log: LogArgs) -> Result<(), CliError> {
+    log.log_format = match flags.text("log-format") {
+        "" => log.log_format,
+        "json" => Some(LogFormat::Json),
+        "text" | "console" => Some(LogFormat::Text),
+        other => return Err(invalid("log-format", other, "json or console")),
     };
-    let bind = |url| {
-        Ok((serve::bind(&as_in_go(address(name, url)?), &format!("--{name}"))?, is_https(url)))
-    };
-    flags.list(name).map(bind).collect()
+    let is_file = |it: &&str| !["", "default", "stderr", "stdout", "systemd/journal"].contains(it);
+    if let Some(file) =
+        [flags.text("log-file")].into_iter().chain(flags.list("log-outputs")).find(is_file)
+    {
+        log.log_file = Some(file.into());
+    }
+    crate::logs::start(
+        &log,
+        match flags.text("log-level") {
+            "panic" | "fatal" => "error",
+            level @ ("debug" | "info" | "warn" | "error") => level,
+            other => return Err(invalid("log-level", other, "debug, info, warn or error")),
+        },
+    )?;
+    if let ignored @ [_, ..] = &flags.ignored()[..] {
+        tracing::info!(flags = ignored.join(", "), "ignoring flags without a meaning in Kiva");
+    }
+    if !flags.text("wal-dir").is_empty() {
+        tracing::warn!("--wal-dir is only read for a takeover: Kiva's log is in --data-dir");
+    }
+    Ok(())
 }
 
 fn settings(
@@ -132,14 +127,24 @@ fn settings(
             return Err(CliError::usage(format!("--{name} has https, --listen-peer-urls has not")));
         }
     }
-    let peer_addr = flags.addresses("listen-peer-urls")?.concat();
+    let peer_addr = match flags.addresses("listen-peer-urls")?.first() {
+        Some(port) if port.starts_with(':') => format!("0.0.0.0{port}"),
+        Some(address) => address.to_string(),
+        None => return Err(CliError::usage("--listen-peer-urls needs a URL with a port")),
+    };
     let advertised =
         flags.addresses("initial-advertise-peer-urls")?.first().map(|it| it.to_string());
-    let mut members = Vec::new();
+    let mut members: Vec<(&str, &str)> = Vec::new();
     for member in flags.list("initial-cluster") {
         let (name, url) =
             member.split_once('=').ok_or_else(|| invalid("initial-cluster", member, "NAME=URL"))?;
-        members.push((name, address("initial-cluster", url)?));
+        let address = address("initial-cluster", url)?;
+        // Of several URLs of a member the first one counts, or the one that it advertises.
+        match members.iter_mut().find(|it| it.0 == name) {
+            Some(known) if advertised.as_deref() == Some(address) => known.1 = address,
+            Some(_) => {}
+            None => members.push((name, address)),
+        }
     }
     let advertised =
         advertised.or_else(|| members.iter().find(|it| it.0 == name).map(|it| it.1.to_owned()));
@@ -150,7 +155,8 @@ fn settings(
     }
     // As in etcd, a member on all interfaces is alone unless it says where the others find it.
     let advertised = advertised
-        .or_else(|| peer_addr.strip_prefix("0.0.0.0").map(|port| format!("127.0.0.1{port}")));
+        .or_else(|| peer_addr.strip_prefix("0.0.0.0").map(|port| format!("127.0.0.1{port}")))
+        .or_else(|| peer_addr.strip_prefix("[::]").map(|port| format!("[::1]{port}")));
     let mut config = SchedulerConfig {
         name,
         data_dir,
@@ -197,7 +203,12 @@ fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliEr
     let default = EtcdConfig::default();
     let (retention_ms, retention_revisions) =
         match (flags.text("auto-compaction-mode"), flags.number::<u64>(RETENTION)) {
-            ("revision", revisions) => (0, revisions?.unwrap_or(0)),
+            ("revision", Ok(revisions)) => (0, revisions.unwrap_or(0)),
+            ("revision", Err(_)) => {
+                duration_ms(RETENTION, flags.text(RETENTION))?;
+                tracing::warn!("as in etcd, a duration in the mode `revision` compacts nothing");
+                (0, 0)
+            }
             ("periodic", Ok(hours)) => (hours.unwrap_or(0).saturating_mul(3_600_000), 0),
             ("periodic", Err(_)) => (duration_ms(RETENTION, flags.text(RETENTION))?, 0),
             (other, _) => {
@@ -230,7 +241,7 @@ fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliEr
             .number("snapshot-catchup-entries")?
             .unwrap_or(default.log_entries_max),
         standalone_urls: match &flags.addresses("advertise-client-urls")?[..] {
-            [] => bound.to_vec(),
+            [] if flags.text("advertise-client-urls").is_empty() => bound.to_vec(),
             _ => {
                 let advertised = flags.list("advertise-client-urls");
                 advertised.map(|url| url.trim_end_matches('/').to_owned()).collect()

@@ -6,9 +6,9 @@
 //! is the same: HTTP/2, gRPC, its limits and its shutdown.
 //!
 //! ```text
-//!   Dialer::Tcp   ══ socket ══▶ Listener::Tcp    ─┐
-//!   Dialer::Tls   ══ socket ══▶ Listener::Tls    ─┼─▶ Acceptor ─▶ ByteStream
-//!   Dialer::Local ── memory ──▶ Listener::Local  ─┘
+//!   Dialer::Tcp   ══ socket ══▶ Listener::Sockets ─┐
+//!   Dialer::Tls   ══ socket ══▶ Listener::Sockets ─┼─▶ Acceptor ─▶ ByteStream
+//!   Dialer::Local ── memory ──▶ Listener::Local   ─┘
 //! ```
 //!
 //! Every outgoing connection has [`ConnectionDeadlines`].
@@ -29,7 +29,7 @@ pub use causes::{root_cause, with_causes};
 pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use deadlines::ConnectionDeadlines;
 pub use dialer::Dialer;
-pub use listener::{Acceptor, ByteStream, DetachedStream, Listener};
+pub use listener::{Acceptor, BoundSocket, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};
 pub use tls::{
     AllowedNames, CertificateAuthority, CertificateExpiry, CertificateUse, ClientCertificate,

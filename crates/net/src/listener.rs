@@ -1,33 +1,44 @@
 //! Accepting of connections.
 
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::future::select_all;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::dialer::Dialer;
 use crate::local::LocalListener;
 use crate::tls::ServerTls;
 
-/// Bound address of a server.
+/// Stand-in for the address of a Unix socket.
+const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// Bound addresses of a server.
 #[derive(Debug)]
 pub enum Listener {
-    /// Socket of the system.
-    Tcp(std::net::TcpListener),
+    /// Sockets of the system, with or without TLS. The handshake is left to the server, which
+    /// performs it on the thread that serves the connection.
+    Sockets(Vec<BoundSocket>, Option<Arc<ServerTls>>),
     /// Address within this process.
     Local(LocalListener),
-    /// Socket of the system with TLS. The handshake is left to the server, which performs it on
-    /// the thread that serves the connection.
-    Tls(std::net::TcpListener, Arc<ServerTls>),
+}
+
+/// Listening socket of the system.
+#[derive(Debug)]
+pub enum BoundSocket {
+    /// TCP port.
+    Tcp(std::net::TcpListener),
+    /// Unix domain socket.
+    Unix(std::os::unix::net::UnixListener),
 }
 
 impl From<std::net::TcpListener> for Listener {
     fn from(listener: std::net::TcpListener) -> Self {
-        Self::Tcp(listener)
+        Self::Sockets(vec![BoundSocket::Tcp(listener)], None)
     }
 }
 
@@ -42,7 +53,7 @@ impl Listener {
     #[must_use]
     pub fn with_tls(self, tls: ServerTls) -> Self {
         match self {
-            Self::Tcp(listener) | Self::Tls(listener, _) => Self::Tls(listener, Arc::new(tls)),
+            Self::Sockets(sockets, _) => Self::Sockets(sockets, Some(Arc::new(tls))),
             Self::Local(_) => self,
         }
     }
@@ -50,15 +61,18 @@ impl Listener {
     /// Returns the settings of TLS, if the listener has it.
     pub fn tls(&self) -> Option<&Arc<ServerTls>> {
         match self {
-            Self::Tls(_, tls) => Some(tls),
-            Self::Tcp(_) | Self::Local(_) => None,
+            Self::Sockets(_, tls) => tls.as_ref(),
+            Self::Local(_) => None,
         }
     }
 
-    /// Returns the address that clients dial.
+    /// Returns the address that clients dial: that of the first socket, if it has one.
     pub fn address(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Tcp(listener) | Self::Tls(listener, _) => listener.local_addr(),
+            Self::Sockets(sockets, _) => match sockets.first() {
+                Some(BoundSocket::Tcp(listener)) => listener.local_addr(),
+                _ => Ok(NO_ADDRESS),
+            },
             Self::Local(listener) => Ok(listener.address()),
         }
     }
@@ -66,8 +80,8 @@ impl Listener {
     /// Returns a dialer that reaches this listener and its neighbours.
     pub fn dialer(&self) -> Dialer {
         match self {
-            Self::Tcp(_) => Dialer::Tcp,
-            Self::Tls(_, tls) => Dialer::Tls(tls.outgoing.clone()),
+            Self::Sockets(_, None) => Dialer::Tcp,
+            Self::Sockets(_, Some(tls)) => Dialer::Tls(tls.outgoing.clone()),
             Self::Local(listener) => Dialer::Local(listener.network().clone()),
         }
     }
@@ -75,33 +89,52 @@ impl Listener {
     /// Begins to accept connections. Must be called within a tokio runtime, which then owns the
     /// socket.
     pub fn into_acceptor(self) -> io::Result<Acceptor> {
-        Ok(Acceptor(match self {
-            Self::Tcp(listener) | Self::Tls(listener, _) => {
+        let register = |socket| match socket {
+            BoundSocket::Tcp(listener) => {
                 listener.set_nonblocking(true)?;
-                AcceptorKind::Tcp(TcpListener::from_std(listener)?)
+                TcpListener::from_std(listener).map(AcceptorKind::Tcp)
             }
-            Self::Local(listener) => AcceptorKind::Local(listener),
+            BoundSocket::Unix(listener) => {
+                listener.set_nonblocking(true)?;
+                UnixListener::from_std(listener).map(AcceptorKind::Unix)
+            }
+        };
+        Ok(Acceptor(match self {
+            Self::Sockets(sockets, _) => {
+                sockets.into_iter().map(register).collect::<Result<_, _>>()?
+            }
+            Self::Local(listener) => vec![AcceptorKind::Local(listener)],
         }))
     }
 }
 
-/// Listener that accepts connections.
+/// Listener that accepts connections. It has at least one address.
 #[derive(Debug)]
-pub struct Acceptor(AcceptorKind);
+pub struct Acceptor(Vec<AcceptorKind>);
 
 #[derive(Debug)]
 enum AcceptorKind {
     Tcp(TcpListener),
+    Unix(UnixListener),
     Local(LocalListener),
 }
 
 impl Acceptor {
     /// Waits for the next connection.
     pub async fn accept(&mut self) -> io::Result<ByteStream> {
-        match &mut self.0 {
-            AcceptorKind::Tcp(listener) => Ok(ByteStream::Tcp(listener.accept().await?.0)),
-            AcceptorKind::Local(listener) => Ok(ByteStream::Local(listener.accept().await?)),
-        }
+        // A busy address must not starve the others.
+        self.0.rotate_left(1);
+        select_all(self.0.iter_mut().map(|it| Box::pin(it.accept()))).await.0
+    }
+}
+
+impl AcceptorKind {
+    async fn accept(&mut self) -> io::Result<ByteStream> {
+        Ok(match self {
+            Self::Tcp(listener) => ByteStream::Tcp(listener.accept().await?.0),
+            Self::Unix(listener) => ByteStream::Unix(listener.accept().await?.0),
+            Self::Local(listener) => ByteStream::Local(listener.accept().await?),
+        })
     }
 }
 
@@ -110,6 +143,8 @@ impl Acceptor {
 pub enum ByteStream {
     /// Socket of the system.
     Tcp(TcpStream),
+    /// Unix domain socket.
+    Unix(UnixStream),
     /// Memory of this process.
     Local(DuplexStream),
 }
@@ -120,6 +155,8 @@ pub enum ByteStream {
 pub enum DetachedStream {
     /// Socket of the system.
     Tcp(std::net::TcpStream),
+    /// Unix domain socket.
+    Unix(std::os::unix::net::UnixStream),
     /// Memory of this process.
     Local(DuplexStream),
 }
@@ -132,15 +169,16 @@ impl ByteStream {
                 stream.set_nodelay(true)?;
                 DetachedStream::Tcp(stream.into_std()?)
             }
+            Self::Unix(stream) => DetachedStream::Unix(stream.into_std()?),
             Self::Local(stream) => DetachedStream::Local(stream),
         })
     }
 
     /// Waits for the first byte, and returns true if it begins a TLS handshake. The byte is not
-    /// consumed.
+    /// consumed. On a Unix socket with TLS every client is taken to speak it.
     pub async fn begins_with_tls(&self) -> io::Result<bool> {
         const HANDSHAKE_RECORD: u8 = 0x16;
-        let Self::Tcp(stream) = self else { return Ok(false) };
+        let Self::Tcp(stream) = self else { return Ok(matches!(self, Self::Unix(_))) };
         let mut first = [0];
         match stream.peek(&mut first).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -153,6 +191,8 @@ impl ByteStream {
     pub fn addresses(&self) -> Option<(SocketAddr, SocketAddr)> {
         match self {
             Self::Tcp(stream) => stream.peer_addr().ok().zip(stream.local_addr().ok()),
+            // Logs name the clients of a Unix socket by this address.
+            Self::Unix(_) => Some((NO_ADDRESS, NO_ADDRESS)),
             Self::Local(_) => None,
         }
     }
@@ -163,6 +203,7 @@ impl DetachedStream {
     pub fn attach(self) -> io::Result<ByteStream> {
         Ok(match self {
             Self::Tcp(stream) => ByteStream::Tcp(TcpStream::from_std(stream)?),
+            Self::Unix(stream) => ByteStream::Unix(UnixStream::from_std(stream)?),
             Self::Local(stream) => ByteStream::Local(stream),
         })
     }
@@ -176,6 +217,7 @@ impl AsyncRead for ByteStream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Local(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
@@ -189,6 +231,7 @@ impl AsyncWrite for ByteStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Local(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -200,6 +243,7 @@ impl AsyncWrite for ByteStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::Unix(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Self::Local(stream) => Pin::new(stream).poll_write_vectored(context, slices),
         }
     }
@@ -207,6 +251,7 @@ impl AsyncWrite for ByteStream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Tcp(stream) => stream.is_write_vectored(),
+            Self::Unix(stream) => stream.is_write_vectored(),
             Self::Local(stream) => stream.is_write_vectored(),
         }
     }
@@ -214,6 +259,7 @@ impl AsyncWrite for ByteStream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(context),
+            Self::Unix(stream) => Pin::new(stream).poll_flush(context),
             Self::Local(stream) => Pin::new(stream).poll_flush(context),
         }
     }
@@ -221,6 +267,7 @@ impl AsyncWrite for ByteStream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Unix(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Local(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  TlsFiles ─▶ TlsCredentials ─┬─▶ ClientTls ─▶ Dialer::Tls
-//!              (reloaded)      └─▶ ServerTls ─▶ Listener::Tls ─▶ Identity of each client
+//!              (reloaded)      └─▶ ServerTls ─▶ Listener ─▶ Identity of each client
 //! ```
 //!
 //! Invariants:
@@ -17,6 +17,7 @@ mod credentials;
 mod error;
 mod identity;
 mod issue;
+mod lenient;
 mod material;
 mod server;
 mod stream;

@@ -4,6 +4,7 @@
 //! before any service sees it.
 
 pub mod access;
+mod authority_mask;
 pub mod call_memory;
 pub mod clock;
 pub mod config;

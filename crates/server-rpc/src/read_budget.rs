@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use futures_util::future::poll_fn;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::authority_mask::AuthorityMask;
 use crate::limits::READ_BUDGET;
 
 /// Socket of a connection that reads a limited number of bytes per poll.
@@ -23,6 +24,8 @@ pub(crate) struct BudgetedSocket<S> {
     read: Arc<AtomicUsize>,
     /// First bytes of the connection.
     first_bytes: FirstBytes,
+    /// Set on ports for the clients of etcd.
+    pub(crate) mask: Option<AuthorityMask>,
 }
 
 /// Summary of the first bytes of a connection. Clones share it.
@@ -75,7 +78,8 @@ pub(crate) async fn with_read_budget<S, T>(
     let mut serve = pin!(serve(BudgetedSocket {
         stream,
         read: read.clone(),
-        first_bytes: FirstBytes::default()
+        first_bytes: FirstBytes::default(),
+        mask: None
     }));
     poll_fn(|context| {
         read.store(0, Ordering::Relaxed);
@@ -99,6 +103,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for BudgetedSocket<S> {
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.read.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
         self.first_bytes.record(&buffer.filled()[before..]);
+        self.mask.iter_mut().for_each(|mask| mask.apply(&mut buffer.filled_mut()[before..]));
         polled
     }
 }

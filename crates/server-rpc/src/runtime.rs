@@ -475,7 +475,7 @@ async fn dispatch(stream: ByteStream, port: &AcceptingPort) -> io::Result<()> {
     let AcceptingPort { security, limits, workers } = port;
     let slot = match stream {
         ByteStream::Local(_) => None,
-        ByteStream::Tcp(_) => {
+        ByteStream::Tcp(_) | ByteStream::Unix(_) => {
             let Some(slot) = limits.connections.open() else {
                 connection::warn_of_limit(limits, "closing a new one");
                 return Ok(());

@@ -68,6 +68,8 @@ pub struct EtcdDatabase {
     pub has_checksum: bool,
     /// Started voters of its cluster; empty once Kiva has a cluster of its own.
     pub members: Vec<StoredMember>,
+    /// True if the directory may be that of a learner.
+    pub has_learners: bool,
 }
 
 /// Returns true if Kiva has a cluster in a directory.
@@ -113,7 +115,8 @@ pub fn prepare(
     // The time tells a second restore of the same snapshot, but changes in a copy as well.
     let identity = format!("{content}{}", metadata.mtime());
     let has_checksum = backup::has_checksum(metadata.len());
-    let mut database = EtcdDatabase { path, has_checksum, members: Vec::new() };
+    let mut database =
+        EtcdDatabase { path, has_checksum, members: Vec::new(), has_learners: false };
     let origin = origin.filter(|_| has_cluster(directory));
     if origin.as_ref() == Some(&identity) {
         return Ok(Some(database));
@@ -132,6 +135,7 @@ pub fn prepare(
         Some(_) => {
             let stored = members.iter().map(|json| serde_json::from_slice(json));
             database.members = stored.collect::<Result<_, _>>().map_err(io::Error::other)?;
+            database.has_learners = database.members.iter().any(|member| member.is_learner);
             database.members.retain(|member| !member.is_learner && !member.name.is_empty());
         }
         None => tracing::warn!(?wal, "found no log of etcd: writes just before a crash are lost"),

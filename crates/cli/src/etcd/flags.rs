@@ -13,7 +13,7 @@ const SWITCH: &str = "BOOL";
 const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("name", "NAME", "default", "Name of this member"),
     ("data-dir", "DIR", "", "Data directory [default: NAME.etcd]"),
-    ("listen-client-urls", "URLS", "http://localhost:2379", "Addresses for clients"),
+    ("listen-client-urls", "URLS", "http://localhost:2379", "Ports or unix://PATH for clients"),
     (
         "advertise-client-urls",
         "URLS",
@@ -22,12 +22,12 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ),
     ("listen-client-http-urls", "URLS", "", "Further addresses for clients"),
     ("listen-metrics-urls", "URLS", "", "Addresses for health checks and metrics only"),
-    ("listen-peer-urls", "URL", "http://localhost:2380", "Address for other members"),
+    ("listen-peer-urls", "URLS", "http://localhost:2380", "Addresses for other members"),
     (
         "initial-advertise-peer-urls",
-        "URL",
+        "URLS",
         "",
-        "URL that other members dial [default: the bound one]",
+        "Other members dial the first one [default: the bound one]",
     ),
     ("initial-cluster", "MEMBERS", "", "All members as NAME=URL,… [default: this one alone]"),
     ("initial-cluster-state", "STATE", "new", "`existing` to join after `etcdctl member add`"),
@@ -77,6 +77,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("tls-min-version", "VERSION", "TLS1.2", "Or TLS1.3"),
     ("log-level", "LEVEL", "info", "One of debug, info, warn, error"),
     ("log-format", "FORMAT", "", "One of console, json [default: console]"),
+    ("log-outputs", "TARGETS", "", "The first file among them counts as --log-file"),
     ("log-file", "FILE", "", "File for the log, opened again at SIGHUP [default: stderr]"),
 ];
 
@@ -89,7 +90,7 @@ const IGNORED: &str = "\
     downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
     feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
     heartbeat-interval initial-election-tick-advance \
-    log-outputs log-rotation-config-json logger max-concurrent-streams \
+    log-rotation-config-json logger max-concurrent-streams \
     max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
     raft-read-timeout raft-write-timeout self-signed-cert-validity \
@@ -119,7 +120,10 @@ impl EtcdFlags {
             let name =
                 variable.strip_prefix("ETCD_").unwrap_or_default().to_lowercase().replace('_', "-");
             // Images and orchestrators set variables of their own with this prefix.
-            if is_known(&name) {
+            if is_known(&name)
+                && !name.starts_with("discovery-service-")
+                && !name.starts_with("discovery-port")
+            {
                 flags.set(&name, value);
             }
         }
@@ -129,6 +133,10 @@ impl EtcdFlags {
             let (name, value) = flag
                 .split_once('=')
                 .map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
+            if matches!(&*word, "grpc-proxy" | "gateway") {
+                return Err(CliError::usage(format!("`{word}` is not supported"))
+                    .with_hint("that of etcd works in front of Kiva"));
+            }
             if flag == word || !is_known(name) {
                 return Err(CliError::usage(format!("unknown flag {name:?}"))
                     .with_hint("`kiva etcd --help` lists the flags"));
@@ -232,9 +240,12 @@ impl EtcdFlags {
         text.map(|text| text.parse().map_err(|_| invalid(name, text, "a whole number"))).transpose()
     }
 
-    /// Returns `host:port` of each URL in a list.
+    /// Returns `host:port` of each URL in a list, without Unix sockets.
     pub(super) fn addresses(&self, name: &str) -> Result<Vec<&str>, CliError> {
-        self.list(name).map(|url| address(name, url)).collect()
+        self.list(name)
+            .filter(|url| socket_path(url).is_none())
+            .map(|url| address(name, url))
+            .collect()
     }
 
     pub(super) fn list(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
@@ -263,6 +274,7 @@ fn is_known(name: &str) -> bool {
     has_effect(name)
         || is_in(IGNORED, name)
         || name.starts_with("experimental-")
+        || name.starts_with("distributed-tracing-")
         || check_supported(name, "true").is_err()
 }
 
@@ -295,7 +307,12 @@ pub(super) fn address<'a>(name: &str, url: &'a str) -> Result<&'a str, CliError>
 
 /// True if a URL asks for TLS.
 pub(super) fn is_https(url: &str) -> bool {
-    url.starts_with("https://")
+    url.starts_with("https://") || url.starts_with("unixs://")
+}
+
+/// Returns the path in the URL of a Unix socket.
+pub(super) fn socket_path(url: &str) -> Option<&str> {
+    url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://"))
 }
 
 /// Parses a duration as Go writes it, such as `1h30m`, into milliseconds.

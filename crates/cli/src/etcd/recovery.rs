@@ -35,7 +35,9 @@ pub(super) fn prepare(
             tracing::warn!("--force-new-cluster has found no data: the new cluster is empty");
         }
         flags.set_initial_members(&[]);
-    } else if members.len() == 1 {
+    } else if let [only] = members
+        && found.as_ref().is_some_and(|it| only.name == flags.text("name") || !it.has_learners)
+    {
         flags.set_initial_members(&[]);
     } else if !members.is_empty() {
         let urls = members.iter().filter_map(|it| Some((&*it.name, &**it.peer_urls.first()?)));

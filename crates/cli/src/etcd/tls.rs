@@ -1,8 +1,9 @@
 //! TLS by etcd's flags, separately for clients and for other members.
 
 use std::fs;
-use std::net::TcpListener;
+use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::sync::Arc;
 
 use kiva_console::exit::CliError;
 use kiva_net::{
@@ -10,7 +11,8 @@ use kiva_net::{
     TlsCredentials, TlsFiles, TlsMode,
 };
 
-use super::flags::{EtcdFlags, invalid};
+use super::flags::{EtcdFlags, invalid, is_https};
+use super::listen::BoundUrl;
 use crate::cert::{LONG_LIFETIME_S, NewPair, pair_paths, validity};
 
 /// Names of the flags for one kind of port.
@@ -29,32 +31,29 @@ pub(super) const CLIENT: PortFlags =
 pub(super) const PEER: PortFlags =
     PortFlags { prefix: "peer-", kind: "peer", crl: "peer-crl-file" };
 
-/// Socket, and whether its URL has the scheme `https`.
-pub(super) type BoundUrl = (TcpListener, bool);
-
 impl PortFlags {
-    /// Adds TLS to the sockets with the scheme `https`.
+    /// Returns a listener for the sockets with TLS, and one for the others, if there are any.
     pub(super) fn secure(
         &self,
         flags: &EtcdFlags,
         data_dir: &Path,
         bound: Vec<BoundUrl>,
     ) -> Result<Vec<Listener>, CliError> {
-        let has_https = bound.iter().any(|(_, is_https)| *is_https);
+        let has_https = bound.iter().any(|(_, url)| is_https(url));
         let tls = has_https.then(|| self.open(flags, data_dir)).transpose()?;
         let is_meant = !self.text(flags, "cert-file").is_empty()
             || self.is_set(flags, "client-cert-auth")?
             || self.is_set(flags, "auto-tls")?;
-        let mut listeners = Vec::new();
-        for (socket, is_https) in bound {
-            if is_meant && !is_https {
-                let address = socket.local_addr()?;
-                tracing::warn!(%address, "the flags for TLS do not apply to a URL with http");
+        let (mut listeners, tls) = (Vec::<Listener>::new(), tls.map(Arc::new));
+        for (socket, url) in bound {
+            if is_meant && !is_https(&url) {
+                tracing::warn!(url, "the flags for TLS do not apply to a URL with http");
             }
-            listeners.push(match tls.clone().filter(|_| is_https) {
-                Some(tls) => Listener::from(socket).with_tls(tls),
-                None => socket.into(),
-            });
+            match listeners.iter_mut().find(|it| it.tls().is_some() == is_https(&url)) {
+                Some(Listener::Sockets(sockets, _)) => sockets.push(socket),
+                _ => listeners
+                    .push(Listener::Sockets(vec![socket], tls.clone().filter(|_| is_https(&url)))),
+            }
         }
         Ok(listeners)
     }
@@ -147,6 +146,14 @@ fn self_signed(trust: &TlsFiles, folder: &Path, name: &str) -> Result<TlsCredent
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
         let (purpose, validity) = (CertificateUse::Node(&hosts), validity(LONG_LIFETIME_S));
         NewPair(IssuedCertificate::self_signed(name, purpose, validity)?).save(folder, name)?;
+    }
+    // Scripts look for the files under etcd's names.
+    fs::create_dir_all(folder.join(name))?;
+    for (target, link) in pair_paths(Path::new(".."), name).iter().zip(["cert.pem", "key.pem"]) {
+        let link = folder.join(name).join(link);
+        if !link.exists() {
+            symlink(target, link)?;
+        }
     }
     Ok(TlsCredentials::open(trust.clone().with_identity(cert, key))?)
 }

@@ -20,6 +20,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use super::credentials::{CertificateExpiry, TlsFiles};
 use super::error::{TlsFileError, date, describe};
 use super::identity::{AllowedNames, CertificateNames};
+use super::lenient::LenientVerifier;
 use super::provider;
 
 /// Largest file: a list of some hundred thousand revocations.
@@ -71,6 +72,7 @@ pub(super) struct Material {
 /// Verifiers of peers against the CA and the revocations.
 pub(super) struct Verifiers {
     pub(super) servers: Arc<WebPkiServerVerifier>,
+    /// Demands a certificate, as the ports of `kiva etcd` do.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     /// Also admits a client without a certificate.
     pub(super) optional_clients: Arc<dyn ClientCertVerifier>,
@@ -101,7 +103,8 @@ impl Material {
         }
         if let Some(path) = &files.ca {
             let (mut roots, mut not_after_s) = (RootCertStore::empty(), i64::MIN);
-            for certificate in certificates(path, &contents.ca)? {
+            let trusted = certificates(path, &contents.ca)?;
+            for certificate in trusted.clone() {
                 // While a CA is replaced the file has two, and the newer one counts.
                 let end = parse(path, &certificate)?.validity().not_after.timestamp();
                 not_after_s = not_after_s.max(end);
@@ -114,7 +117,7 @@ impl Material {
             if expiry.iter().all(|known| known.path != *path) {
                 expiry.push(CertificateExpiry { path: path.clone(), not_after_s });
             }
-            verifiers = Some(Verifiers::new(roots, files.crl.as_deref(), &contents.crl)?);
+            verifiers = Some(Verifiers::new(roots, trusted, files.crl.as_deref(), &contents.crl)?);
         }
         Ok(Self { contents, own, own_names, verifiers, expiry })
     }
@@ -133,7 +136,7 @@ impl Material {
             return Ok(());
         };
         let refused = |error: Error| TlsFileError::new(path, describe(&error));
-        verifiers.clients.verify_client_cert(own, issuers, now).map_err(refused)?;
+        verifiers.optional_clients.verify_client_cert(own, issuers, now).map_err(refused)?;
         for host in hosts {
             let name = ServerName::try_from(host.as_str())
                 .map_err(|_| TlsFileError::new(path, format!("cannot be valid for {host:?}")))?;
@@ -152,7 +155,12 @@ impl Material {
 }
 
 impl Verifiers {
-    fn new(roots: RootCertStore, crl: Option<&Path>, bytes: &[u8]) -> Result<Self, TlsFileError> {
+    fn new(
+        roots: RootCertStore,
+        trusted: Vec<CertificateDer<'static>>,
+        crl: Option<&Path>,
+        bytes: &[u8],
+    ) -> Result<Self, TlsFileError> {
         let unusable = |error: &dyn std::fmt::Display| {
             let reason = format!("is no revocation list of version 2, in PEM or DER: {error}");
             TlsFileError::new(crl.unwrap_or(Path::new("")), reason)
@@ -168,14 +176,18 @@ impl Verifiers {
             .with_crls(lists.clone())
             .allow_unknown_revocation_status();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
-            .with_crls(lists)
+            .with_crls(lists.clone())
             .allow_unknown_revocation_status()
             // Without hints a client sends a certificate of another CA too, and is told the fault.
             .clear_root_hint_subjects();
         let optional_clients = clients.clone().allow_unauthenticated();
         Ok(Self {
             servers: servers.build().map_err(|it| unusable(&it))?,
-            clients: clients.build().map_err(|it| unusable(&it))?,
+            clients: Arc::new(LenientVerifier {
+                strict: clients.build().map_err(|it| unusable(&it))?,
+                roots: trusted,
+                revocations: lists,
+            }),
             optional_clients: optional_clients.build().map_err(|it| unusable(&it))?,
         })
     }

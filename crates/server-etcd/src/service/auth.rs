@@ -258,6 +258,7 @@ impl EtcdService {
 fn summary(change: &Change) -> String {
     match change {
         Change::Enable(_) => "enable authentication".to_owned(),
+        Change::Replace(_) => "replace all users and roles".to_owned(),
         Change::Disable(_) => "disable authentication".to_owned(),
         Change::UserAdd(it) => format!("add user {:.100}", it.name),
         Change::UserChangePassword(it) => format!("change the password of {:.100}", it.name),

@@ -79,7 +79,8 @@ pub(super) async fn handle_connection(
     let (stream, flusher) = coalesce_writes(stream);
     let http = open.http_builder();
     let service = service_fn(|request| open.serve(request));
-    let served = with_read_budget(stream, async |socket| {
+    let served = with_read_budget(stream, async |mut socket| {
+        socket.mask = open.port_service.front.is_some().then(Default::default);
         let first_bytes = socket.first_bytes();
         let mut http_connection = pin!(http.serve_connection(TokioIo::new(socket), service));
         let ended = tokio::select! {
