@@ -54,7 +54,7 @@ pub enum EtcdBackupError {
     )]
     NoChecksum,
     /// Pair beyond the limits.
-    #[error("revision {0} has a key above 48 KiB or a value above 3 MiB")]
+    #[error("revision {0} has a key above 48 KiB or a value above 10 MiB: compact it away")]
     TooLarge(i64),
 }
 

@@ -25,6 +25,7 @@ const PERMISSION_DENIED: i32 = 7;
 const RESOURCE_EXHAUSTED: i32 = 8;
 const FAILED_PRECONDITION: i32 = 9;
 const OUT_OF_RANGE: i32 = 11;
+const UNIMPLEMENTED: i32 = 12;
 const UNAVAILABLE: i32 = 14;
 const DATA_LOSS: i32 = 15;
 const UNAUTHENTICATED: i32 = 16;
@@ -96,6 +97,10 @@ errors! {
         COMPACTED "mvcc: required revision has been compacted"
         FUTURE_REVISION "mvcc: required revision is a future revision"
         TTL_TOO_LARGE "too large lease TTL"
+    }
+    UNIMPLEMENTED {
+        STREAM_ORDER "RangeStream does not support custom sort orders"
+        STREAM_FILTER "RangeStream does not support revision filters"
     }
     UNAVAILABLE {
         NO_LEADER "no leader"

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use kiva_raftstore::limits::ENTRY_SIZE_MAX;
-
 /// Longest key in bytes. Its encoding in the history has to fit the engine's limit.
 pub const KEY_SIZE_MAX: usize = 48 * 1024;
-/// Longest value in bytes. A log entry has room for a value and the one that it replaces.
-pub const VALUE_SIZE_MAX: usize = 3 * 1024 * 1024;
+/// Longest value in bytes: the largest request that etcd's documentation recommends.
+pub const VALUE_SIZE_MAX: usize = 10 * 1024 * 1024;
+/// Longest value below cluster version 4, whose members have entries of 8 MiB.
+pub const EARLIER_VALUE_SIZE_MAX: usize = 3 * 1024 * 1024;
+/// Largest log entry. It has room for a value and the one that it replaces.
+pub const ENTRY_SIZE_MAX: usize = 22 * 1024 * 1024;
 /// Largest response that clients accept.
 pub const RESPONSE_SIZE_MAX: usize = i32::MAX as usize;
 /// Bytes of a transaction's response from which a further range is refused. Each of its operations
@@ -35,6 +37,8 @@ pub const GATHERED_MAX: usize = 24;
 pub const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 /// Size of the parts of an encoded list, which stay in the processor's cache until they are sent.
 pub const CHUNK_SIZE: usize = 64 * 1024;
+/// Size of the parts of `RangeStream`.
+pub const STREAM_PART_SIZE: usize = 512 * 1024;
 /// Bytes up to which a list is read on the thread of its connection: some dozen keys.
 pub const SHORT_LIST_SIZE: usize = 16 * 1024;
 /// Memory of the ring of recent events. Watches that are further behind read the engine.

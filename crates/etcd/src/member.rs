@@ -9,7 +9,6 @@ use futures_channel::oneshot;
 use futures_util::future::{Either, join_all, join3, select};
 use kiva_base::{Clock, ClusterId, RegionId, StoreId};
 use kiva_engine::without_disk_reads;
-use kiva_raftstore::limits::ENTRY_SIZE_MAX;
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{Replica, RequestContext, Router};
@@ -104,6 +103,9 @@ pub struct EtcdMember {
     pub(crate) acknowledged: AtomicU64,
     /// Free space of the disk, as last reported.
     free_bytes: AtomicU64,
+    allows_large_values: AtomicBool,
+    /// Number of commands that have timed out or lost their leader.
+    pub failed_commands: AtomicU64,
 }
 
 impl EtcdMember {
@@ -131,6 +133,8 @@ impl EtcdMember {
             has_caught_up: AtomicBool::new(false),
             acknowledged: AtomicU64::new(0),
             free_bytes: AtomicU64::new(u64::MAX),
+            allows_large_values: AtomicBool::new(false),
+            failed_commands: AtomicU64::new(0),
         }))
     }
 
@@ -163,6 +167,11 @@ impl EtcdMember {
         self.remote_renewals.close();
     }
 
+    /// Allows values up to [`limits::VALUE_SIZE_MAX`], once all members can replicate them.
+    pub fn allow_large_values(&self) {
+        self.allows_large_values.store(true, Ordering::Relaxed);
+    }
+
     /// Reports the free space of the disk.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.free_bytes.store(bytes, Ordering::Relaxed);
@@ -172,7 +181,7 @@ impl EtcdMember {
     /// to the history, and a disk that runs full stops the member.
     pub(crate) fn room_for_deletes(&self) -> usize {
         let room = usize::try_from(self.free_bytes.load(Ordering::Relaxed) / 4);
-        room.unwrap_or(usize::MAX).max(ENTRY_SIZE_MAX)
+        room.unwrap_or(usize::MAX).max(limits::VALUE_SIZE_MAX + limits::ENTRY_SIZE)
     }
 
     /// Returns the id of this member.
@@ -368,7 +377,11 @@ impl EtcdMember {
                 }
             }
         };
-        self.with_timeout(attempts).await?
+        let result = self.with_timeout(attempts).await.flatten();
+        if result.as_ref().is_err_and(EtcdError::is_unknown) {
+            self.failed_commands.fetch_add(1, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Runs a read of many keys, or from the disk, where it holds up no other request.
@@ -408,6 +421,11 @@ impl EtcdMember {
         // Checked before it is queued: an invalid one may take a hundred times its size in memory.
         validate(&operation, self.options.txn_ops_max)?;
         refuse_if(request_size(&operation) > self.options.request_size_max, EtcdError::TOO_LARGE)?;
+        if !self.allows_large_values.load(Ordering::Relaxed) {
+            let is_large = |put: &PutRequest| put.value.len() > limits::EARLIER_VALUE_SIZE_MAX;
+            let mut is_large = |it: &_| matches!(it, Operation::RequestPut(put) if is_large(put));
+            refuse_if(any(&operation, &mut is_large), EtcdError::TOO_LARGE)?;
+        }
         let reply = self.execute(caller, Op::Kv(RequestOp { request: Some(operation) })).await?;
         match reply.outcome {
             Some(Outcome::Kv(ResponseOp { response: Some(result) })) => {
@@ -418,7 +436,11 @@ impl EtcdMember {
     }
 
     /// Checks a read, and returns its view.
-    async fn view_for(&self, caller: &Caller, operation: &Operation) -> EtcdResult<MvccView> {
+    pub(crate) async fn view_for(
+        &self,
+        caller: &Caller,
+        operation: &Operation,
+    ) -> EtcdResult<MvccView> {
         validate(operation, self.options.txn_ops_max)?;
         let has_range = |serializable| {
             let is_so = |range: &RangeRequest| range.serializable == serializable;

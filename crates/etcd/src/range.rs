@@ -1,6 +1,7 @@
 //! Range requests: limit, count, filters and order.
 
 mod encoded;
+mod stream;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

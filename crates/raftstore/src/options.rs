@@ -25,6 +25,8 @@ pub struct Options {
     /// which does not expire while the clock of a paused machine stands still. May differ between
     /// stores. Default false.
     pub quorum_reads: bool,
+    /// Largest command in one log entry, in bytes.
+    pub entry_size_max: usize,
     /// Ticks between checks of the log length. Default 60: three seconds, so that the index of a
     /// busy log still fits into a cache.
     pub log_gc_ticks: u64,
@@ -101,6 +103,7 @@ impl Options {
             election_ticks: 10,
             lease_ticks: 8,
             quorum_reads: false,
+            entry_size_max: crate::limits::ENTRY_SIZE_MAX,
             log_gc_ticks: 60,
             log_entries_max: 128_000,
             log_bytes_max: 4 << 30,

@@ -59,7 +59,7 @@ use kiva_raftlog::{RegionLog, Tombstone};
 
 use crate::flaw::{StoreFlaw, StoreFlaws, has_no_tombstone};
 use crate::gc_watermark::GcWatermark;
-use crate::limits::{ENTRY_OVERHEAD, ENTRY_SIZE_MAX, PROPOSAL_TIMEOUT_TICKS};
+use crate::limits::{ENTRY_OVERHEAD, PROPOSAL_TIMEOUT_TICKS};
 use crate::message::{
     AfterSync, ApplyMsg, ApplyResult, BackgroundTask, MemberChange, Outbox, PeerStatus,
     RegionChange,
@@ -291,7 +291,7 @@ impl PeerFsm {
         let config = Config {
             heartbeat_ticks: options.heartbeat_ticks,
             election_ticks: options.election_ticks,
-            entry_bytes_max: ENTRY_SIZE_MAX + ENTRY_OVERHEAD,
+            entry_bytes_max: options.entry_size_max + ENTRY_OVERHEAD,
             reads: ReadMode::Lease { ticks: options.lease_ticks },
             is_first_start: !is_restart,
             applied: state.applied.index,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, join5};
+use futures_util::future::{OptionFuture, join, join5};
 use kiva_control::limits::ETCD_LEADERLESS_MAX;
 use kiva_engine::{Engine, EngineError};
 use kiva_etcd::limits::TICK;
@@ -23,7 +23,8 @@ pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
         host.phase.send_modify(|phase| phase.is_ready = true);
     };
     let compact = groups.compact(host.config.retention_ms, host.config.retention_revisions);
-    let leader = track_leader(host, group);
+    let sample = host.config.is_standalone().then(|| host.metrics.sample(group));
+    let leader = join(track_leader(host, group), OptionFuture::from(sample));
     let engine = join(upgrade_format(group), reclaim_space(group));
     join5(publish, groups.follow_member_list(), leader, compact, engine).await;
 }
@@ -43,6 +44,12 @@ impl EtcdGroup {
         .await
     }
 
+    /// Returns the quota, or else the size at which data of `size` bytes would fill the disk.
+    pub(crate) fn quota(&self, size: i64) -> i64 {
+        let quota = self.member.options().quota_bytes;
+        quota.unwrap_or_else(|| size.saturating_add_unsigned(self.free_bytes()))
+    }
+
     /// Returns the free space of the member's disk.
     pub(crate) fn free_bytes(&self) -> u64 {
         let disk = rustix::fs::statvfs(&self.place.path);
@@ -50,11 +57,12 @@ impl EtcdGroup {
     }
 }
 
-/// Switches the engine to its new format once the cluster version allows that.
+/// Switches the engine to its new format, and allows large values, at their cluster version.
 async fn upgrade_format(group: &EtcdGroup) {
     while !group.place.allows_new_format() {
         sleep(TICK).await;
     }
+    group.member.allow_large_values();
     let engine = group.engine.clone();
     if let Err(error) = blocking(move || engine.upgrade_format()).await {
         tracing::warn!(%error, "etcd's data keeps its old format until the next start");
@@ -62,9 +70,14 @@ async fn upgrade_format(group: &EtcdGroup) {
 }
 
 async fn track_leader(host: &EtcdHost, group: &EtcdGroup) {
-    let mut without = Duration::ZERO;
+    let (mut without, mut term) = (Duration::ZERO, Default::default());
     loop {
         sleep(TICK).await;
+        if let Some(peer) = group.member.peer().filter(|it| it.leader.is_some() && it.term != term)
+        {
+            term = peer.term;
+            host.metrics.sampled().leader_changes += 1;
+        }
         without = if group.member.leader().is_some() { Duration::ZERO } else { without + TICK };
         let is_leaderless = without >= ETCD_LEADERLESS_MAX;
         host.phase.send_if_modified(|it| {

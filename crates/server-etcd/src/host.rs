@@ -17,11 +17,12 @@ use kiva_scheduler::meta_storage::MetaStorage;
 use kiva_scheduler::state::load_meta_storage;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{PortService, Shutdown};
-use kiva_server_transport::network::{AddressResolver, TransportOptions};
+use kiva_server_transport::network::{AddressResolver, PeerTraffic, TransportOptions};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::config::EtcdConfig;
+use crate::counts::EtcdMetrics;
 
 /// Version of etcd that is announced. Kubernetes chooses its features by it.
 pub const ETCD_VERSION: &str = "3.6.17";
@@ -36,6 +37,7 @@ pub struct EtcdHost {
     pub(crate) stop: Shutdown,
     /// Probes and metrics.
     pub monitor: Monitor,
+    pub(crate) metrics: EtcdMetrics,
     pub(crate) phase: watch::Sender<GroupPhase>,
     pub(crate) groups: OnceLock<Arc<MemberGroups>>,
     /// Replica, once it is open.
@@ -61,6 +63,7 @@ pub struct EtcdGroup {
     pub place: EtcdPlace,
     pub(crate) engine: Arc<TreeEngine>,
     pub(crate) runner: InlineRunner,
+    pub(crate) traffic: Arc<PeerTraffic>,
     /// Services for the other members.
     pub(crate) peers: PortService,
 }

@@ -1,4 +1,4 @@
-//! Health checks, version and metrics of etcd's API. Each member answers for itself.
+//! Health checks and version of etcd's API. Each member answers for itself.
 
 use std::sync::Arc;
 
@@ -103,24 +103,4 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Adds the size, the revisions and the engine of the data to the metrics of the member.
-pub(super) fn register_metrics(host: &EtcdHandle) {
-    let weak = Arc::downgrade(host);
-    host.monitor.add_metrics(move |out| {
-        let Some(host) = weak.upgrade() else { return };
-        let view = host.group.get().and_then(|group| group.member.local_view().ok());
-        let state = view.map(|view| view.state).unwrap_or_default();
-        for (name, help, value) in [
-            ("etcd_mvcc_db_total_size_in_bytes", "Size of the data.", state.size),
-            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the data.", state.size),
-            ("etcd_debugging_mvcc_current_revision", "Current revision.", state.revision),
-            ("etcd_debugging_mvcc_compact_revision", "Compacted revision.", state.compacted),
-        ] {
-            out.gauge(name, help).sample(&[], value);
-        }
-        let stats = host.group.get().map(|group| group.member.router().engine().stats());
-        kiva_server_transport::engine_metrics::write(&stats.unwrap_or_default(), out);
-    });
 }

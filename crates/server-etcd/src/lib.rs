@@ -11,6 +11,7 @@ mod front;
 mod host;
 mod http;
 pub mod limits;
+mod metrics;
 #[cfg(feature = "etcd")]
 mod service;
 mod start;

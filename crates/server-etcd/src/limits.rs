@@ -28,3 +28,9 @@ pub const ETCD_FULL_COMPACTION_RESERVE: u64 = 6 << 30;
 
 /// Most peer URLs of a member, which bounds its record.
 pub const PEER_URLS_MAX: usize = 16;
+
+/// Interval at which a member of `kiva etcd` measures the round trip to the others.
+pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+const _: () =
+    assert!(kiva_etcd::limits::ENTRY_SIZE_MAX < kiva_server_transport::limits::FRAME_BYTES_MAX);

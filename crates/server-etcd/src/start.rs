@@ -48,7 +48,7 @@ use crate::host::{EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
 use crate::limits::{
     ETCD_BYTES_PER_SYNC, ETCD_GATE_POLL_INTERVAL, ETCD_MEMTABLE_BYTES, ETCD_SEGMENT_BYTES,
 };
-use crate::{background, http};
+use crate::{background, http, metrics};
 
 /// Reasons why a member cannot serve etcd's API.
 #[derive(Debug, thiserror::Error)]
@@ -96,11 +96,12 @@ impl EtcdHost {
             config,
             monitor: Monitor::new(stop.clone()),
             stop,
+            metrics: Default::default(),
             phase: watch::Sender::default(),
             groups: OnceLock::new(),
             group: OnceLock::new(),
         });
-        http::register_metrics(&host);
+        metrics::register(&host);
         http::register_checks(&host);
         host
     }
@@ -181,6 +182,9 @@ impl EtcdHost {
         };
         let engine = place.open_engine(self, is_founder)?;
         let (member, replicas) = place.open(&self.config, engine.clone())?;
+        if place.allows_new_format() {
+            member.allow_large_values();
+        }
         self.groups().attach(member.clone());
         replicas.watch_disk(&self.monitor);
         let (end_streams, streams) = shutdown();
@@ -197,6 +201,7 @@ impl EtcdHost {
                 place,
                 engine,
                 runner: runner.clone(),
+                traffic: replicas.network.traffic(),
                 peers,
             })
         });
@@ -264,6 +269,7 @@ impl EtcdPlace {
         let options = Options {
             quorum_reads: self.quorum_reads,
             log_entries_max: config.log_entries_max,
+            entry_size_max: kiva_etcd::limits::ENTRY_SIZE_MAX,
             // A digest would read all data. `HashKV` compares the members on request.
             consistency_check_ticks: NEVER_TICKS,
             ..Options::single_region(Duration::from_millis(settings.tick_ms.into()), random_seed())
@@ -304,6 +310,9 @@ impl EtcdPlace {
         let config = &host.config;
         let path = self.path.join(ENGINE_FOLDER);
         create_engine_folder(&self.path).map_err(io_error("create", path.display()))?;
+        if config.max_request_bytes as usize > kiva_etcd::limits::VALUE_SIZE_MAX {
+            tracing::warn!("despite max-request-bytes, one value has at most 10 MiB");
+        }
         MemoryLimit::of_process().warn_if_above("cache-bytes", config.cache_bytes);
         let options = tree::Options {
             cache_bytes: config.cache_bytes,

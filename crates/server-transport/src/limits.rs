@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
+use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 
 /// Send queue per store in bytes; messages beyond it are dropped. A quarter of a second of a
 /// gigabit link: Raft repeats messages that wait longer anyway.
@@ -12,8 +12,8 @@ pub const PEER_QUEUE_MAX: usize = 32 * 1024 * 1024;
 /// frame is encoded while this one is sent; larger frames save nothing.
 pub const FRAME_BYTES: usize = 1024 * 1024;
 
-/// Largest frame between stores in bytes. Fits an entry of 8 MiB with its headers.
-pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
+/// Largest frame between stores in bytes. Fits the largest entry, of etcd, with its headers.
+pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 
 /// Timeout for each step of a connection to another store: address lookup, connect, stream. With
 /// the longest backoff this bounds the delay until a returning store hears from this one, which
@@ -36,4 +36,4 @@ pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 100 * 1024 * 1024;
 
 const _: () = assert!(FRAME_BYTES <= FRAME_BYTES_MAX && FRAME_BYTES_MAX <= PEER_QUEUE_MAX);
 // Leaves room for the protobuf encoding.
-const _: () = assert!(FRAME_BYTES_MAX + 1024 <= REQUEST_SIZE_MAX);
+const _: () = assert!(FRAME_BYTES_MAX + 1024 <= NODE_REQUEST_SIZE_MAX);

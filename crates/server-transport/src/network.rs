@@ -35,6 +35,7 @@ mod snapshot;
 use std::collections::BTreeMap;
 use std::io;
 use std::num::NonZeroU64;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -123,6 +124,15 @@ pub struct Network {
     _tasks: TransportRuntime,
 }
 
+/// Bytes of frames since the start, without snapshots.
+#[derive(Default)]
+pub struct PeerTraffic {
+    /// Bytes to other stores.
+    pub sent: AtomicU64,
+    /// Bytes from them.
+    pub received: AtomicU64,
+}
+
 /// State shared by links, snapshot tasks and the service.
 struct Shared {
     local: LocalStore,
@@ -134,6 +144,7 @@ struct Shared {
     /// One link per store that was ever sent a message. Locked only for a lookup or an insertion.
     links: Mutex<BTreeMap<StoreId, Arc<StoreLink>>>,
     link_failures: Arc<LabelledCounters<StoreId>>,
+    traffic: Arc<PeerTraffic>,
     /// Slots of outgoing snapshots, granted in order.
     send_slots: Semaphore,
     /// Slots of incoming snapshots. After a short wait the sender is asked to retry.
@@ -160,6 +171,7 @@ impl Network {
             spawner: tasks.spawner(options.supervisor.clone()),
             links: Mutex::default(),
             link_failures: Arc::default(),
+            traffic: Arc::default(),
             send_slots: Semaphore::new(options.snapshots_sending_max),
             receive_slots: Semaphore::new(options.snapshots_receiving_max),
             throttle: Mutex::new(RateLimiter::new(options.snapshot_bytes_per_second)),
@@ -176,6 +188,11 @@ impl Network {
     /// Numbers of broken connections and failed attempts, by the other store.
     pub fn link_failures(&self) -> Arc<LabelledCounters<StoreId>> {
         Arc::clone(&self.shared.link_failures)
+    }
+
+    /// Bytes of Raft messages to and from all other stores.
+    pub fn traffic(&self) -> Arc<PeerTraffic> {
+        Arc::clone(&self.shared.traffic)
     }
 
     /// gRPC service for the port that other stores call. Its streams end with `shutdown`.

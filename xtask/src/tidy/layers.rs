@@ -44,7 +44,7 @@ const TABLE: &[Row] = &[
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
     row(
         "server-etcd",
-        "base proto net api engine raftlog raftstore scheduler etcd control server-rpc \
+        "base proto metrics net api engine raftlog raftstore scheduler etcd control server-rpc \
          server-transport",
     ),
     row(

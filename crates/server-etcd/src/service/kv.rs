@@ -1,12 +1,14 @@
 //! `etcdserverpb.KV`.
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use kiva_etcd::auth::{INTERNAL, SAFE_POINT_KEY};
 use kiva_etcd::keys::{branch, equals, span};
 use kiva_etcd::pb::compare::TargetUnion;
 use kiva_etcd::pb::*;
 use kiva_proto::pdpb::GetGcStateRequest;
 use kiva_proto::pdpb::pd_client::PdClient;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::{EtcdService, Served, respond, status};
@@ -29,6 +31,17 @@ impl kv_server::Kv for EtcdService {
         let mut response = Response::new(RangeResponse::default());
         response.extensions_mut().insert(list);
         Ok(response)
+    }
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Served<BoxStream<RangeStreamResponse>> {
+        let metadata = request.metadata().clone();
+        let (caller, request) = self.open(request).await?;
+        let parts = self.member.clone().range_stream(&caller, request).await.map_err(status)?;
+        let parts = parts.map_ok(|part| RangeStreamResponse { range_response: Some(part) });
+        self.stream(&metadata, parts.map_err(status))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Served<PutResponse> {

@@ -42,7 +42,6 @@ impl maintenance_server::Maintenance for EtcdService {
         };
         let no_leader = leader.is_none().then(|| EtcdError::NO_LEADER.to_string());
         let size = EMPTY_SIZE + view.state.size;
-        let free = self.group.free_bytes();
         respond(Ok(StatusResponse {
             header: self.header(&view),
             version: ETCD_VERSION.into(),
@@ -55,11 +54,7 @@ impl maintenance_server::Maintenance for EtcdService {
             db_size_in_use: size,
             is_learner: self.host.groups().stays_learner(self.member.id().get()),
             storage_version: STORAGE_VERSION.into(),
-            db_size_quota: self
-                .member
-                .options()
-                .quota_bytes
-                .unwrap_or(size.saturating_add_unsigned(free)),
+            db_size_quota: self.group.quota(size),
             downgrade_info: Some(DowngradeInfo::default()),
         }))
     }

@@ -30,11 +30,13 @@ use tower::Service;
 use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, status};
 use crate::host::EtcdHandle;
 use crate::limits::ETCD_REQUEST_SLACK;
+use crate::counts::calls::RuntimeCalls;
 
 /// etcd's API on one runtime.
 pub(crate) struct EtcdApi {
     host: EtcdHandle,
     wakeups: WakeBatch,
+    calls: RuntimeCalls,
     grpc: OnceLock<EtcdRoutes>,
 }
 
@@ -49,12 +51,13 @@ impl EtcdApi {
     pub(crate) fn start(host: EtcdHandle) -> Self {
         let wakeups = WakeBatch::default();
         spawn(host.stop.supervisor().task("the delivery of answers", wakeups.driver()));
-        Self { host, wakeups, grpc: OnceLock::new() }
+        Self { calls: host.metrics.calls.add_runtime(), host, wakeups, grpc: OnceLock::new() }
     }
 
     /// Serves a gRPC call on a connection's task.
     pub(crate) async fn serve_grpc(&self, request: Request<Body>) -> Response<Body> {
-        self.wakeups.wait_for(pin!(self.call(request))).await.map(Body::new)
+        let call = self.calls.start(request.uri().path());
+        call.respond(self.wakeups.wait_for(pin!(self.call(request))).await).map(Body::new)
     }
 
     /// Returns the size limit of a message.
@@ -89,6 +92,7 @@ impl EtcdApi {
             return status(EtcdError::NO_LEADER).into_http();
         };
         let is_kv = request.uri().path().starts_with("/etcdserverpb.KV/");
+        let request = request.map(|body| self.calls.receive(body));
         let Ok(mut response) = if is_kv {
             routes.kv.clone().call(request.map(tonic::body::Body::new)).await
         } else {

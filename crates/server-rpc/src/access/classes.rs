@@ -99,7 +99,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
          ScatterRegion GetOperator",
     ),
     ("schedulerpb.Scheduler", Operate, "UpdateGCSafePoint"),
-    ("etcdserverpb.KV", Client, "Range Put DeleteRange Txn Compact"),
+    ("etcdserverpb.KV", Client, "Range RangeStream Put DeleteRange Txn Compact"),
     ("etcdserverpb.Watch", Client, "Watch"),
     (
         "etcdserverpb.Lease",

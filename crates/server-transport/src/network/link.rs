@@ -1,8 +1,10 @@
 //! Link to one store: a connection with one stream of frames, reopened when it breaks.
 
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::StreamExt;
 use kiva_base::StoreId;
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::kivapb::peers_client::PeersClient;
@@ -158,7 +160,10 @@ async fn run_stream(
     let address = last_address.find(shared, link).await?;
     last_address.is_verified = false;
     let mut client = PeersClient::new(connect(&shared.options.dialer, &address).await?);
-    let frames = link.queue.open(shared.greeting(link.store));
+    let traffic = shared.traffic.clone();
+    let frames = link.queue.open(shared.greeting(link.store)).inspect(move |sent| {
+        traffic.sent.fetch_add(sent.frame.len() as u64, Ordering::Relaxed);
+    });
     let call = timeout(LINK_TIMEOUT, client.frames(shared.request(frames)));
     let mut answers = call.await.map_err(|_| LinkError::Timeout)??.into_inner();
     tracing::info!(store = link.store.get(), address, "connected to a store");

@@ -1,6 +1,7 @@
 //! gRPC service for other stores: incoming frames and snapshots.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -15,7 +16,7 @@ use kiva_raftstore::snapshot::{
 };
 use kiva_raftstore::transport::{Content, Envelope};
 use kiva_raftstore::wire::decode_frame;
-use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
+use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::{Shutdown, blocking};
 use tokio::time::timeout;
 use tonic::codegen::BoxStream;
@@ -42,7 +43,7 @@ impl PeersService {
 
     /// Service for the routes of a port.
     pub fn into_server(self) -> PeersServer<Self> {
-        PeersServer::new(self).max_decoding_message_size(REQUEST_SIZE_MAX)
+        PeersServer::new(self).max_decoding_message_size(NODE_REQUEST_SIZE_MAX)
     }
 
     /// Checks that a greeting is meant for this store. Returns the sender with its address.
@@ -73,6 +74,7 @@ impl PeersService {
                 message = frames.message() => message?,
             };
             let Some(FramesRequest { frame, .. }) = message else { return Ok(()) };
+            self.shared.traffic.received.fetch_add(frame.len() as u64, Ordering::Relaxed);
             let envelopes = decode_frame(frame)
                 .map_err(|error| Status::invalid_argument(format!("malformed frame: {error}")))?;
             self.shared.inbox.deliver(envelopes);

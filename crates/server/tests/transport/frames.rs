@@ -153,12 +153,12 @@ fn an_envelope_beyond_the_wire_limit_is_dropped_and_the_next_one_arrives() {
     let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
     let mut two = Node::start(2, &address_book, NodeSetup::new(&address_book));
     const MIB: usize = 1024 * 1024;
-    for size in [9 * MIB, 12 * MIB, 8 * MIB] {
+    for size in [4 * MIB, 25 * MIB, 22 * MIB] {
         one.transport.send(store(2), append(1, 2, size));
     }
     one.transport.flush();
-    assert_eq!(two.events.envelope(), append(1, 2, 9 * MIB));
-    assert_eq!(two.events.envelope(), append(1, 2, 8 * MIB));
+    assert_eq!(two.events.envelope(), append(1, 2, 4 * MIB));
+    assert_eq!(two.events.envelope(), append(1, 2, 22 * MIB));
     assert_eq!(one.events.feedback(), Feedback::Unreachable(store(2)));
     assert!(one.events.is_quiet(), "the link did not break");
 }

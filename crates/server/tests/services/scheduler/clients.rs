@@ -585,7 +585,7 @@ pub(crate) async fn endless(channel: Channel, path: &str) -> Code {
 #[tokio::test]
 async fn unknown_methods_are_refused_at_once() {
     let world = TestScheduler::new().await;
-    for path in ["/pdpb.PD/FromTheFuture", "/etcdserverpb.KV/RangeStream", "/tsopb.TSO/Tso"] {
+    for path in ["/pdpb.PD/FromTheFuture", "/etcdserverpb.KV/FromTheFuture", "/tsopb.TSO/Tso"] {
         assert_eq!(endless(world.channel.clone(), path).await, Code::Unimplemented, "{path}");
     }
 }
