@@ -261,6 +261,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = prost_build::Config::new();
     // A `bytes` field is a slice of the received frame, not a copy.
     config.bytes(["."]);
+    // Rare and large, among commands that wait in queues.
+    config.boxed(".kivaetcdpb.Command.op.follow");
     // Makes printing and encoding deterministic.
     config.btree_map(["."]);
     for field in BOXED_FIELDS {

@@ -1,6 +1,7 @@
 //! `kiva etcd`: a member that serves etcd's API alone, started like etcd.
 
 mod flags;
+mod follow;
 mod listen;
 mod recovery;
 mod tls;
@@ -72,7 +73,8 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     if let Some(database) = recovery::prepare(&mut flags, &data_dir)? {
         (api.restore_from, api.skips_hash_check) = (Some(database.path), !database.has_checksum);
     }
-    let config = settings(&flags, data_dir, api)?;
+    let mut config = settings(&flags, data_dir, api)?;
+    config.etcd.follow = follow::source(&flags, &config)?;
     let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);
     let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
     let health = tls::CLIENT.secure(&flags, &config.data_dir, health)?;

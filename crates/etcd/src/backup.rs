@@ -18,7 +18,7 @@ use crate::draft::Draft;
 use crate::error::EtcdError;
 use crate::flaw::EtcdFlaws;
 use crate::limits::{BATCH_SIZE, ENTRY_SIZE, KEY_SIZE_MAX, VALUE_SIZE_MAX};
-use crate::pb::{AuthState, KeyValue, LeaseRecord, LoggedChange, Role, User};
+use crate::pb::{AuthState, FollowStage, KeyValue, LeaseRecord, LoggedChange, Role, User};
 use crate::records::{self, META};
 use crate::view::MvccView;
 use bolt::{BoltReader, BoltWriter};
@@ -204,6 +204,20 @@ pub fn restore(
     records::set_state(&mut batch, &state);
     engine.write(&batch)?;
     Ok(state.revision)
+}
+
+/// Marks restored data as the copy of a cluster to [follow](crate::follow).
+pub fn begin_to_follow(engine: &dyn Engine, batch: &mut WriteBatch) -> BackupResult<()> {
+    let mut state = MvccView::open(engine.snapshot())?.state;
+    state.follow.get_or_insert_default().set_stage(FollowStage::Following);
+    records::set_state(batch, &state);
+    Ok(())
+}
+
+/// Reads only the users and roles of a backup.
+pub fn users(mut file: impl Read + Seek) -> BackupResult<AuthState> {
+    let size = file.seek(io::SeekFrom::End(0))?;
+    read_auth(&mut BoltReader::open(file, size)?)
 }
 
 fn restore_versions(

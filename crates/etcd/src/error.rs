@@ -92,6 +92,9 @@ errors! {
         BAD_TRANSFEREE "bad leader transferee"
         NO_DOWNGRADE "no inflight downgrade job"
         WRONG_CLUSTER "cluster ID mismatch"
+        FOLLOWING "this cluster follows etcd: `etcdctl put /kiva/takeover now` makes it take over"
+        FOLLOW_STAGE "the migration has gone on meanwhile"
+        FOLLOW_GAP "the followed etcd has compacted needed revisions: start again, without data"
     }
     OUT_OF_RANGE {
         COMPACTED "mvcc: required revision has been compacted"

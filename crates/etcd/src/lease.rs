@@ -14,6 +14,7 @@ use kiva_base::{Moment, RaftTerm};
 use crate::auth::Rights;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
+use crate::follow::check_serving;
 use crate::limits::{STALL_GRACE, STALL_MIN};
 use crate::member::EtcdMember;
 use crate::pb::permission::Type;
@@ -144,6 +145,7 @@ impl EtcdMember {
         let view = MvccView::open(read.snapshot)?;
         refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
         refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
+        check_serving(&view.state)?;
         if view.state.sequence != authorized_at {
             authorize(&view)?;
         }

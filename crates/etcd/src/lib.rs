@@ -19,6 +19,7 @@ pub mod backup;
 mod draft;
 mod error;
 pub mod flaw;
+pub mod follow;
 mod forward;
 mod history;
 pub mod keys;

@@ -59,6 +59,10 @@ pub const TICK: Duration = Duration::from_millis(100);
 pub const STALL_MIN: Duration = Duration::from_millis(500);
 /// Time after a stall for the renewals that it has held up. etcd's client tries twice a second.
 pub const STALL_GRACE: Duration = Duration::from_secs(1);
+/// Interval at which a migration copies leases and users, and tries again after a failure.
+pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// Most leases or watch responses of its source in one command.
+pub const FOLLOW_BATCH: usize = 256;
 /// Shortest TTL of a lease in seconds: longer than an election.
 pub const LEASE_TTL_MIN: i64 = 2;
 /// Longest TTL of a lease in seconds, as in etcd.

@@ -17,6 +17,7 @@ use crate::auth::{Rights, TokenExpiry, TokenUse};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
+use crate::follow::{TAKEOVER_KEY, check_serving};
 use crate::forward::LeaderPort;
 use crate::lease::LeaseTable;
 use crate::limits::{self, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
@@ -306,6 +307,10 @@ impl EtcdMember {
 
     /// Writes a key.
     pub async fn put(&self, caller: &Caller, request: PutRequest) -> EtcdResult<PutResponse> {
+        if request.key == TAKEOVER_KEY && self.linearizable_view().await?.state.follow.is_some() {
+            let revision = Box::pin(self.take_over(caller, &request.value)).await?;
+            return Ok(PutResponse { header: self.header(revision), prev_kv: None });
+        }
         match self.write(caller, Operation::RequestPut(request)).await? {
             (revision, OperationResult::ResponsePut(it)) => {
                 Ok(PutResponse { header: self.header(revision), ..it })
@@ -449,7 +454,15 @@ impl EtcdMember {
         let view = if has_range(true) && !has_range(false) {
             self.serializable_view().await?
         } else {
-            self.linearizable_view().await?
+            loop {
+                let view = self.linearizable_view().await?;
+                match check_serving(&view.state) {
+                    Err(error) if error == EtcdError::NOT_LEADER => {
+                        self.clock.sleep(RETRY_INTERVAL).await
+                    }
+                    checked => break checked.map(|()| view)?,
+                }
+            }
         };
         refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
         Rights::of(&*self.auth(&view)?, caller)?.check_operation(operation)?;

@@ -11,13 +11,14 @@
 //! - After a failed proposal the memory of the leader is loaded again, behind a barrier.
 
 mod commands;
+mod follow;
 
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use kiva_base::RaftTerm;
+use kiva_base::{Moment, RaftTerm};
 use kiva_engine::WriteBatch;
 use kiva_engine::flow_control::{RATE_MIN, WriteThrottle};
 use kiva_raftstore::proposal::ProposalError;
@@ -25,13 +26,14 @@ use kiva_raftstore::proposal::ProposalError;
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
+use crate::follow::check_serving;
 use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE};
 use crate::member::{EtcdMember, REGION};
-use crate::pb::{AuthState, Reply};
+use crate::pb::{AlarmType, AuthState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
 use crate::records::META;
 use crate::validate::refuse_if;
-use crate::view::MvccView;
+use crate::view::{MvccView, has_alarm};
 
 /// Memory of the leader during one term.
 struct Sequencer<'a> {
@@ -171,6 +173,10 @@ impl<'a> Sequencer<'a> {
     fn add_background_work(&self, draft: &mut Draft) -> EtcdResult<()> {
         let member = self.member;
         let at = member.leases().expiry_time(member.clock.now());
+        // Before a takeover, and after one by another cluster, revisions are created elsewhere.
+        let is_frozen =
+            check_serving(&draft.state).is_err() || has_alarm(&draft.state, AlarmType::Corrupt);
+        let at = if is_frozen { Moment::default() } else { at };
         let size_max = draft.size() + BATCH_SIZE / 8;
         let take_expired = || {
             // Under one lock, because a renewal may arrive at any time.

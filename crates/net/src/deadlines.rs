@@ -56,6 +56,10 @@ impl ConnectionDeadlines {
         pings_while_idle: true,
     };
 
+    /// Deadlines towards etcd, which closes a connection with pings every five seconds.
+    pub const ETCD: Self =
+        Self { ping_interval: Duration::from_secs(10), pings_while_idle: false, ..Self::CONTROL };
+
     /// Returns the endpoint of a URL with these deadlines, for a [`Dialer`](crate::Dialer).
     pub fn endpoint(self, url: String) -> Result<Endpoint, Error> {
         Ok(Endpoint::from_shared(url)?

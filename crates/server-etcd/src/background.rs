@@ -26,7 +26,17 @@ pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
     let sample = host.config.is_standalone().then(|| host.metrics.sample(group));
     let leader = join(track_leader(host, group), OptionFuture::from(sample));
     let engine = join(upgrade_format(group), reclaim_space(group));
+    let publish = join(publish, follow(host, group));
     join5(publish, groups.follow_member_list(), leader, compact, engine).await;
+}
+
+/// Follows another etcd until the takeover, if the cluster was created for that.
+async fn follow(host: &EtcdHost, group: &EtcdGroup) {
+    let source = host.config.follow.clone().unwrap_or_default();
+    group.member.follow(|| source.connect(&group.place.path)).await;
+    if host.config.follow.is_some() {
+        tracing::warn!("this cluster serves its own data, and follows no etcd: drop --follow");
+    }
 }
 
 impl EtcdGroup {

@@ -9,6 +9,8 @@ use kiva_server_rpc::limits::ETCD_REQUEST_SIZE_MAX;
 use kiva_server_rpc::resources::MemoryLimit;
 use serde::Deserialize;
 
+use crate::follow::FollowConfig;
+
 /// Section `[scheduler.etcd]`.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -47,6 +49,9 @@ pub struct EtcdConfig {
     /// Most learners; `None` for no limit.
     #[serde(skip)]
     pub learners_max: Option<usize>,
+    /// Running etcd that a new cluster copies until its takeover.
+    #[serde(skip)]
+    pub follow: Option<FollowConfig>,
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
@@ -80,6 +85,7 @@ impl Default for EtcdConfig {
             cluster_token: String::new(),
             keeps_peer_url: false,
             learners_max: None,
+            follow: None,
             restore_from: None,
             skips_hash_check: false,
             has_jwt_tokens: false,

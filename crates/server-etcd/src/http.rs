@@ -62,6 +62,7 @@ async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
     let view =
         if is_local { group.member.local_view() } else { group.member.linearizable_view().await };
     match view {
+        Ok(view) if view.is_following() && !is_local => Some("FOLLOWING".to_owned()),
         Ok(view) => view
             .state
             .alarms
@@ -97,6 +98,7 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     let view = group.member.local_view()?;
     match name {
         "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),
+        "linearizable_read" if view.is_following() => Err(EtcdError::FOLLOWING),
         "linearizable_read" => group.member.linearizable_view().await.map(drop),
         "non_learner" if host.groups().stays_learner(group.member.id().get()) => {
             Err(EtcdError::other("is a learner"))

@@ -5,7 +5,9 @@
 
 mod background;
 mod config;
+mod counts;
 mod error;
+mod follow;
 mod forward;
 mod front;
 mod host;
@@ -18,6 +20,7 @@ mod start;
 
 pub use config::EtcdConfig;
 pub use error::status;
+pub use follow::FollowConfig;
 pub use front::{ClientFront, PeerFront};
 pub use host::{ETCD_VERSION, EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
 pub use start::{EtcdStartError, RunningEtcd};

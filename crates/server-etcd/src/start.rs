@@ -172,15 +172,15 @@ impl EtcdHost {
 
     async fn run(&self, place: EtcdPlace) -> Result<(), EtcdStartError> {
         let mut stop = self.stop.clone();
-        let is_founder = async {
+        let engine = async {
             self.enabled(&place).await?;
-            Ok::<_, EtcdStartError>(self.groups().is_founder().await?)
+            let is_founder = self.groups().is_founder().await?;
+            Box::pin(place.open_engine(self, is_founder)).await
         };
-        let is_founder = tokio::select! {
-            is_founder = is_founder => is_founder?,
+        let engine = tokio::select! {
+            engine = engine => engine?,
             () = stop.requested() => return Ok(()),
         };
-        let engine = place.open_engine(self, is_founder)?;
         let (member, replicas) = place.open(&self.config, engine.clone())?;
         if place.allows_new_format() {
             member.allow_large_values();
@@ -227,7 +227,10 @@ impl EtcdConfig {
     /// Returns the revision of the backup to restore; 0 without one. A member that has a cluster
     /// still reports it, for those that have yet to join, but does not depend on the file.
     pub fn initial_revision(&self, data_dir: &Path) -> Result<i64, EtcdStartError> {
-        let Some(path) = &self.restore_from else { return Ok(0) };
+        let Some(path) = &self.restore_from else {
+            // A member that follows becomes the founder rather than one that has forgotten to.
+            return Ok(self.follow.is_some().into());
+        };
         let has_cluster = data_dir.join(ETCD_FOLDER).exists();
         let read = || {
             let mut file = File::open(path).map_err(io_error("open", path.display()))?;
@@ -302,7 +305,7 @@ impl EtcdPlace {
     }
 
     /// Opens the engine, and gives a new one its first records. Safe to repeat after a crash.
-    fn open_engine(
+    async fn open_engine(
         &self,
         host: &EtcdHost,
         is_founder: bool,
@@ -333,7 +336,7 @@ impl EtcdPlace {
             tracing::warn!("discarding the data of an interrupted restore");
             drop(engine);
             fs::remove_dir_all(&path).map_err(io_error("remove", path.display()))?;
-            return self.open_engine(host, is_founder);
+            return Box::pin(self.open_engine(host, is_founder)).await;
         }
         let mut batch = WriteBatch::new();
         save_ident(&self.ident, &mut batch);
@@ -346,6 +349,12 @@ impl EtcdPlace {
                 }
                 let revision = backup::restore(file, &engine, token_key()?)?;
                 tracing::info!(revision, "restored a snapshot");
+            }
+            if let Some(source) = &config.follow {
+                tracing::info!("copying a snapshot of the followed etcd");
+                let file = source.connect(&self.path).await?.snapshot().await?;
+                backup::restore(file, &engine, token_key()?)?;
+                backup::begin_to_follow(&engine, &mut batch)?;
             }
             host.groups().found(&mut batch);
         }

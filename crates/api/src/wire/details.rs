@@ -232,7 +232,8 @@ impl MemberDetail {
     /// Encodes a member of the scheduler.
     pub fn encode(self) -> kivapb::MemberDetail {
         let Self { id, name, peer_address, client_address, is_leader, is_heard, is_voter } = self;
-        let member = kivapb::Member { id, name, peer_address, client_address, is_gone: false };
+        let member =
+            kivapb::Member { id, name, peer_address, client_address, ..Default::default() };
         kivapb::MemberDetail { member: Some(member), is_leader, is_heard, is_voter }
     }
 

@@ -8,6 +8,7 @@ use super::Sequencer;
 use crate::auth::{self, Rights};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
+use crate::follow::check_serving;
 use crate::lease::lease_outcome;
 use crate::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use crate::pb::alarm_request::AlarmAction;
@@ -37,12 +38,15 @@ impl Sequencer<'_> {
     ) -> EtcdResult<Option<Outcome>> {
         let op = command.op.ok_or(EtcdError::NOT_CAPABLE)?;
         self.authorize(draft, &command.caller.unwrap_or_default(), &op)?;
-        let is_administration =
-            matches!(op, Op::Alarm(_) | Op::Auth(_) | Op::Publish(_) | Op::SetLearner(_));
-        refuse_if(
-            !is_administration && draft.view.has_alarm(AlarmType::Corrupt),
-            EtcdError::CORRUPT,
-        )?;
+        let is_membership = matches!(op, Op::Alarm(_) | Op::Publish(_) | Op::SetLearner(_));
+        let reads_leases = matches!(op, Op::LeaseTimeToLive(_) | Op::LeaseLeases(_));
+        if !is_membership && !reads_leases {
+            let is_corrupt = has_alarm(&draft.state, AlarmType::Corrupt);
+            refuse_if(is_corrupt && !matches!(op, Op::Auth(_)), EtcdError::CORRUPT)?;
+            if !matches!(op, Op::Follow(_) | Op::Compact(_)) {
+                check_serving(&draft.state)?;
+            }
+        }
         match op {
             Op::Kv(operation) => return self.execute(draft, operation).map(Some),
             Op::LeaseGrant(request) => return self.grant(draft, request).map(Some),
@@ -63,11 +67,8 @@ impl Sequencer<'_> {
                 draft.state.compacted = revision;
                 draft.state.sweep_cursor.clear();
             }
-            Op::Auth(change) => {
-                self.auth = auth::changed(&self.auth, change)?;
-                draft.records.put(META, AUTH_KEY, &self.auth.encode_to_vec());
-                draft.state.auth_sequence = draft.state.sequence + 1;
-            }
+            Op::Auth(change) => self.set_auth(draft, auth::changed(&self.auth, change)?),
+            Op::Follow(step) => self.follow(draft, *step)?,
             Op::Import(import) => draft.import(import)?,
             Op::Publish(new) => {
                 update_member(draft, new.id, |old| Member { is_learner: old.is_learner, ..new })?
@@ -77,6 +78,12 @@ impl Sequencer<'_> {
             }
         }
         Ok(None)
+    }
+
+    pub(super) fn set_auth(&mut self, draft: &mut Draft, auth: AuthState) {
+        draft.records.put(META, AUTH_KEY, &auth.encode_to_vec());
+        draft.state.auth_sequence = draft.state.sequence + 1;
+        self.auth = auth;
     }
 
     fn authorize(&self, draft: &Draft, caller: &Caller, op: &Op) -> EtcdResult<()> {

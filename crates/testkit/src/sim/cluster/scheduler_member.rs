@@ -69,10 +69,7 @@ pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
     let member = |id: &StoreId| {
         StateCommand::PutMember(Member {
             id: *id,
-            name: id.to_string(),
-            peer_address: String::new(),
-            client_address: "here".to_owned(),
-            is_removed: false,
+            ..Member::founder(id.to_string(), String::new(), "here".to_owned())
         })
     };
     for command in

@@ -1,0 +1,57 @@
+//! Steps of a [migration](crate::follow).
+
+use prost::Message;
+
+use super::Sequencer;
+use crate::draft::Draft;
+use crate::error::{EtcdError, EtcdResult};
+use crate::follow::{check_serving, revision_of, stage_of};
+use crate::limits::{AUTH_SIZE_MAX, LEASE_TTL_MAX};
+use crate::pb::*;
+use crate::records::{META, lease_key};
+use crate::validate::{check_version, refuse_if};
+
+impl Sequencer<'_> {
+    pub(super) fn follow(&mut self, draft: &mut Draft, step: FollowStep) -> EtcdResult<()> {
+        let moves = step.to() != FollowStage::NotFollowing;
+        let is_stale = moves && step.from() != stage_of(&draft.state);
+        refuse_if(is_stale || check_serving(&draft.state).is_ok(), EtcdError::FOLLOW_STAGE)?;
+        let (state, now) = (draft.state.follow.get_or_insert_default(), self.member.clock.now());
+        if step.source != 0 {
+            refuse_if(![0, step.source].contains(&state.source), EtcdError::WRONG_CLUSTER)?;
+            state.source = step.source;
+        }
+        if moves {
+            (state.stage, state.failure) = (step.to, step.failure.clone());
+            // The source has had the renewals.
+            let ids = self.member.leases().ids();
+            ids.into_iter().for_each(|id| _ = self.member.renew(id));
+        }
+        step.events.iter().flat_map(|event| &event.kv).try_for_each(check_version)?;
+        for events in step.events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
+            let revision = revision_of(&events[0]);
+            refuse_if(revision > draft.state.revision + 1, EtcdError::FOLLOW_GAP)?;
+            if revision > draft.state.revision {
+                for event in events {
+                    let is_delete = event.r#type() == EventType::Delete;
+                    draft.replay(event.kv.clone().unwrap_or_default(), is_delete)?;
+                }
+            }
+        }
+        for LeaseRecord { id, ttl } in step.leases {
+            if (1..=LEASE_TTL_MAX).contains(&ttl) {
+                draft.records.put(META, &lease_key(id), &LeaseRecord { id, ttl }.encode_to_vec());
+                self.member.leases().start(id, ttl, now);
+            } else if draft.lease_keys(id)?.is_empty() {
+                // Otherwise it stays until their deletion has arrived, or expires after a takeover.
+                draft.records.delete(META, &lease_key(id));
+                self.member.leases().remove(id);
+            }
+        }
+        if let Some(auth) = step.auth {
+            refuse_if(auth.encoded_len() > AUTH_SIZE_MAX, EtcdError::TOO_LARGE)?;
+            self.set_auth(draft, AuthState { token_key: self.auth.token_key.clone(), ..auth });
+        }
+        Ok(())
+    }
+}
