@@ -1,6 +1,7 @@
 //! Backup and restore with folders. `compat/s3` tests S3, and `cargo xtask backup` large data.
 
 mod bank;
+mod changes;
 mod contents;
 mod interrupted;
 mod locations;

@@ -5,13 +5,16 @@
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 mod auth;
+mod backup;
 mod client;
 mod failover;
+mod follow;
 mod http;
 mod kv;
 mod lease;
 mod maintenance;
 mod members;
+mod membership;
 mod recover;
 mod watch;
 

@@ -210,3 +210,41 @@ async fn history_survives_compactions_of_the_engine_and_a_restart() {
     assert_eq!(etcd.range(key("old")).await.kvs[0].mod_revision, 2);
     assert_eq!(etcd.put("new", "").await, last + 1);
 }
+
+#[tokio::test]
+async fn the_parts_of_a_range_stream_add_up_to_the_range() {
+    let (_members, etcd) = Members::one("").await;
+    for number in 0..7 {
+        etcd.put(format!("k{number}"), vec![number; 200_000]).await;
+    }
+    for (request, parts) in [
+        (prefix("k"), 3),
+        (RangeRequest { limit: 4, keys_only: true, ..prefix("k") }, 2),
+        (RangeRequest { limit: 3, revision: 4, ..prefix("k") }, 1),
+        (RangeRequest { count_only: true, ..prefix("k") }, 1),
+        (key("k1"), 1),
+        (key("none"), 1),
+    ] {
+        let mut stream = etcd.kv().range_stream(request.clone()).await.unwrap().into_inner();
+        let mut merged = RangeResponse::default();
+        for _ in 0..parts {
+            assert_eq!(merged.header, None);
+            let part = stream.message().await.unwrap().unwrap().range_response.unwrap();
+            merged = RangeResponse { kvs: [merged.kvs, part.kvs].concat(), ..part };
+        }
+        assert!(stream.message().await.unwrap().is_none() && merged == etcd.range(request).await);
+    }
+}
+
+#[tokio::test]
+async fn a_value_of_ten_mebibytes_is_replaced_on_all_members() {
+    let members = Members::start(3, "--max-request-bytes 11000000 --election-timeout 3000");
+    for at in 0..3 {
+        let etcd = members.client(at).await;
+        let request = pair("large", vec![at as u8; 10 << 20]);
+        eventually(async || etcd.try_put(request.clone()).await.ok()).await;
+        assert!(etcd.range(key("large")).await.kvs[0].value == request.value);
+    }
+    let refused = members.client(0).await.try_put(pair("large", vec![0; (10 << 20) + 1])).await;
+    assert!(error(refused).1.contains("too large"));
+}

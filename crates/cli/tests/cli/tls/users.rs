@@ -207,3 +207,17 @@ fn users_cannot_be_enabled_without_tls() {
     let result = cluster.ctl(&["auth", "enable"]);
     assert!(result.code == Some(1) && result.stderr.contains("set up TLS first"), "{result:?}");
 }
+
+#[test]
+fn a_restore_enforces_the_users_again_unless_that_locks_it_out() {
+    let mut it = WithUsers::start(&["--stores", "1"], "");
+    let folder = tempfile::tempdir().unwrap();
+    let location = folder.path().display();
+    it.ctl("root", &format!("backup create {location}")).done();
+    it.cluster = it.dir.playground(&["--stores", "1"], "");
+    assert!(it.ctl("bob", &format!("restore {location}")).stderr.contains("NOT ENFORCED"));
+    it.ctl("ann", "txn scan").done();
+    it.ctl("root", &format!("restore {location}")).done();
+    it.ctl("ann", "txn scan --prefix inv/").done();
+    it.refused("ann", "txn scan", "may not read all");
+}

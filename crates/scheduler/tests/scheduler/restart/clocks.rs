@@ -51,6 +51,8 @@ fn cluster(members: u64, stores: u64) -> TestScheduler {
             peer_address: format!("m{id}:2380"),
             client_address: format!("m{id}:2379"),
             is_removed: false,
+            attributes: Default::default(),
+            cluster_token: String::new(),
         };
         test.engine.write(&StateCommand::PutMember(member).records()).unwrap();
     }

@@ -1,0 +1,55 @@
+//! Changes besides commits: range deletions, rules and settings.
+
+use kiva_proto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kiva_proto::tikvpb::tikv_client::TikvClient;
+
+use super::{Site, commit, folder, timestamp_of, txn_pairs};
+use crate::etcd::eventually;
+
+#[tokio::test]
+async fn a_destroyed_range_is_in_the_next_backup_and_in_the_feed() {
+    let (site, (_folder, location)) = (Site::start("1", "1").await, folder());
+    for key in ["a/1", "a/2", "a/3", "a/4"] {
+        commit(&site.client, key, "old").await;
+    }
+    let before = timestamp_of(&site.json(&format!("backup create {location}")));
+    let store = site.client.scheduler().stores().await.unwrap().remove(0);
+    let mut store = TikvClient::connect(format!("http://{}", store.address)).await.unwrap();
+    let (start_key, end_key) = ("a/2".into(), "a/4".into());
+    let request = UnsafeDestroyRangeRequest { start_key, end_key, ..Default::default() };
+    assert_eq!(store.unsafe_destroy_range(request).await.unwrap().into_inner().error, "");
+    commit(&site.client, "a/3", "new").await;
+
+    let watch = format!("watch --after {before} --until now");
+    site.fails(&watch, 1, "--resets");
+    let events = site.ctl(&format!("{watch} --resets")).done();
+    let events = Vec::from_iter(events.lines().map(|line| line.split_once('\t').unwrap().1));
+    assert_eq!(events, ["reset\ta/2\ta/4", "put\ta/3\tnew"]);
+    assert_eq!(site.ctl(&format!("{watch} --prefix a/1")).done(), "");
+
+    site.json(&format!("backup create {location} --incremental"));
+    assert_eq!(site.json(&format!("restore {location} --prefix a/ --to-prefix b/"))["keys"], 3);
+    assert_eq!(txn_pairs(&site.client, "b/").await.1, txn_pairs(&site.client, "a/").await.1);
+}
+
+#[tokio::test]
+async fn the_log_has_rules_and_settings_and_the_target_keeps_its_own() {
+    let (source, (_folder, location)) = (Site::start("1", "1").await, folder());
+    source.ctl("config set merges-max 3").done();
+    source.json(&format!("backup create {location}"));
+    let _log = source.spawn(&format!("backup log {location} --interval 100ms"));
+    source.ctl("config set gc-life-ms 777000").done();
+    source.ctl("rule put near --count 1 --on zone=a").done();
+    let target = Site::start("1", "1").await;
+    target.ctl("config set merges-max 5").done();
+    let plan = format!("restore {location} --dry-run");
+    eventually(async || (target.json(&plan)["metadata_records"] == 3).then_some(())).await;
+
+    target.json(&format!("restore {location} --no-metadata"));
+    assert!(!target.ctl("rule list").done().contains("near"));
+    target.fails(&format!("restore {location}"), 0, "merges-max: the cluster keeps its own");
+    source.ctl("config set merges-max 5").done();
+    for command in ["rule list", "config show"] {
+        assert_eq!(target.ctl(command).done(), source.ctl(command).done());
+    }
+}

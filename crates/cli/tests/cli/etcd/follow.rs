@@ -1,0 +1,72 @@
+//! Migration from a running cluster. `compat/etcd` does it with etcd as the source.
+
+use std::cell::Cell;
+
+use tonic::Code;
+
+use super::client::*;
+use super::members::Members;
+
+async fn await_revision(member: &Etcd, revision: i64) {
+    let local = RangeRequest { serializable: true, ..key("any") };
+    let reached = async || member.try_range(local.clone()).await.ok()?.header;
+    eventually(async || reached().await.filter(|it| it.revision >= revision)).await;
+}
+
+#[tokio::test]
+async fn a_takeover_under_writes_keeps_every_revision_and_lease() {
+    let (source, old) = Members::one("").await;
+    old.put("before", "").await;
+    let mut members = Members::start(3, &format!("--follow http://{}", source.address(0)));
+    let [kept, revoked] = [old.grant(600).await, old.grant(600).await];
+    for (name, lease) in [("kept", kept), ("revoked", revoked)] {
+        old.try_put(PutRequest { lease, ..pair(name, "") }).await.unwrap();
+    }
+    let [leader, follower, _] = members.roles().await;
+    members.kill(leader);
+    let new = members.client(follower).await;
+    await_revision(&new, old.revoke(revoked).await.unwrap()).await;
+    assert!(error(new.try_put(pair("early", "")).await).1.contains("follows etcd"));
+    assert!(error(new.try_range(key("before")).await).1.contains("follows etcd"));
+
+    let (unused, last) = (old.grant(700).await, Cell::new(0));
+    let write = async {
+        while let Ok(revision) = old.try_put(pair("busy", "")).await {
+            last.set(revision);
+        }
+    };
+    let take_over = async {
+        await_revision(&new, 20).await;
+        eventually(async || new.try_put(pair("/kiva/takeover", "now")).await.ok()).await
+    };
+    assert_eq!(tokio::join!(write, take_over).1, last.get());
+    assert_eq!(error(old.try_range(key("busy")).await).0, Code::DataLoss);
+    let history = async |it: &Etcd| it.watch(watch(all(), 1)).await.events_until(last.get()).await;
+    assert_eq!(history(&new).await, history(&old).await);
+    for (lease, ttl) in [(kept, 600), (revoked, 0), (unused, 700)] {
+        assert_eq!(new.renew(lease).await.unwrap(), ttl);
+    }
+    members.restart();
+    assert!(members.client(leader).await.insist("later").await > last.get());
+    assert_eq!(keys(&new.range(all()).await.kvs), ["before", "busy", "kept", "later"]);
+}
+
+#[tokio::test]
+async fn a_cluster_that_lacks_revisions_takes_over_only_by_force() {
+    let (source, old) = Members::one("").await;
+    let copied = old.put("copied", "").await;
+    let mut members = Members::start(1, &format!("--follow http://{}", source.address(0)));
+    members.kill(0);
+    old.put("lost", "").await;
+    old.compact(old.put("lost", "").await).await;
+    members.restart();
+    let new = members.client(0).await;
+    assert!(error(new.try_put(pair("/kiva/takeover", "now")).await).1.contains("has compacted"));
+    old.put("unfenced", "").await;
+    assert_eq!(new.put("/kiva/takeover", "force").await, copied);
+    assert_eq!(keys(&new.range(all()).await.kvs), ["copied"]);
+}
+
+fn all() -> RangeRequest {
+    RangeRequest { range_end: vec![0].into(), ..key([0]) }
+}
