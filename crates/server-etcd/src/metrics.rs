@@ -1,8 +1,8 @@
 //! Metrics of a member, under the names that etcd's alerts and dashboard use.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use kiva_base::clock::with_timeout;

@@ -211,8 +211,12 @@ impl EtcdService {
     async fn update(&self, member: ListedMember) -> Result<u64, Status> {
         let ListedMember { id, name, peer_address, client_address, attributes, .. } = member;
         let request = EnrolRequest { name, peer_address, client_address, ..Default::default() };
-        self.enrol(EnrolRequest { member_id: id.get(), attributes: Some(attributes.into()), ..request })
-            .await
+        self.enrol(EnrolRequest {
+            member_id: id.get(),
+            attributes: Some(attributes.into()),
+            ..request
+        })
+        .await
     }
 
     async fn enrol(&self, request: EnrolRequest) -> Result<u64, Status> {

@@ -28,9 +28,9 @@ use tonic::service::Routes;
 use tower::Service;
 
 use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, status};
+use crate::counts::calls::RuntimeCalls;
 use crate::host::EtcdHandle;
 use crate::limits::ETCD_REQUEST_SLACK;
-use crate::counts::calls::RuntimeCalls;
 
 /// etcd's API on one runtime.
 pub(crate) struct EtcdApi {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame};
 use kiva_base::{Clock, Moment};
 use kiva_metrics::{AtomicHistogram, HistogramSnapshot, MetricsText};
-use kiva_server_rpc::grpc::MethodInfo;
 use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::grpc::MethodInfo;
 use tonic::Code;
 
 /// Counts of all runtimes.
