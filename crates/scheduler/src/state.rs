@@ -6,6 +6,7 @@
 //!
 //! The layout of keys and records is in `docs/formats.md`, section "Scheduler".
 
+mod command;
 mod version;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kiva_api::store::RangeChange;
 use kiva_auth::AuthPolicy;
-use kiva_base::{ClusterId, KeyRange, Moment, RegionId, StoreId, Timestamp};
+use kiva_base::{ClusterId, KeyRange, Moment, StoreId, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 use prost::Message;
 
@@ -23,21 +24,22 @@ use crate::config::{ConfigOverrides, ScheduleConfig};
 use crate::error::SchedulerOpenError;
 use crate::flaw::SchedulerFlaws;
 use crate::gc::{GcBarrier, SafePoints};
-use crate::keyspace::{Keyspace, Keyspaces};
+use crate::keyspace::Keyspaces;
 use crate::limits::{HOT_PERCENT, OPERATOR_HISTORY_MAX};
 use crate::log_loss::StoreLog;
-use crate::members::{Member, MemberProgress, Members};
+use crate::members::{MemberProgress, Members};
 use crate::meta_storage::MetaStorage;
-use crate::operator_history::{OperatorHistory, OperatorOutcome};
+use crate::operator_history::OperatorHistory;
 use crate::range_journal::{JournalPatch, RangeJournal};
 use crate::region_labels::{LabelPatch, RegionLabels};
-use crate::regions::{RegionHeartbeat, RegionMap};
-use crate::rules::{Rule, RuleGroup, Rules};
+use crate::regions::RegionMap;
+use crate::rules::{RuleGroup, Rules};
 use crate::settings::ClusterSettings;
 use crate::store::{Store, StoreSettings, StoreStats, StoreView};
 use crate::upgrade::{Upgrade, VersionRecord};
 use crate::wire;
 
+pub use command::StateCommand;
 pub use version::{ETCD_FOUNDER, load_version};
 
 /// Permanent metadata of a cluster.
@@ -49,80 +51,6 @@ pub struct ClusterMeta {
     pub settings: ClusterSettings,
     /// Creation time in Unix milliseconds.
     pub created_ms: u64,
-}
-
-/// Change of the persistent state.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum StateCommand {
-    /// Creates the cluster, at the version of this binary.
-    CreateCluster(ClusterMeta),
-    /// Raises the cluster version, or changes the hold of upgrades.
-    PutVersion(VersionRecord),
-    /// Registers the first store with the first region.
-    Bootstrap {
-        /// First store.
-        store: Store,
-        /// Region that covers all keys.
-        region: Box<RegionHeartbeat>,
-    },
-    /// Allows timestamps up to this time.
-    ExtendTimestampWindow {
-        /// End of the window in Unix milliseconds.
-        end_ms: u64,
-    },
-    /// Allows ids up to this one.
-    ReserveIds {
-        /// First id that is not reserved.
-        end: u64,
-    },
-    /// Adds, updates or removes a member of the scheduler.
-    PutMember(Member),
-    /// Does so for several members at once.
-    PutMembers(Vec<Member>),
-    /// Adds or updates a store.
-    PutStore(Store),
-    /// Updates the log state of a store.
-    PutStoreLog(StoreId, StoreLog),
-    /// Changes the settings of a store.
-    PutStoreSettings(StoreId, StoreSettings),
-    /// Changes the dynamic configuration.
-    PutConfig(ScheduleConfig),
-    /// Adds or replaces a placement rule.
-    PutRule(Rule),
-    /// Removes the placement rule with this name.
-    RemoveRule(String),
-    /// Replaces the rule groups with these names.
-    PutRuleGroups(BTreeMap<String, RuleGroup>),
-    /// Removes and adds label rules.
-    PatchRegionLabels(LabelPatch),
-    /// Adds or updates a keyspace.
-    PutKeyspace(Keyspace),
-    /// Replaces the users and roles.
-    PutAuthPolicy(AuthPolicy),
-    /// Adds finished operators to the history.
-    PutOperatorOutcomes(Vec<OperatorOutcome>),
-    /// Removes the records of [`MetaStorage`], which has these keys.
-    RemoveMetaStorage(Vec<Bytes>),
-    /// Advances the GC safe point.
-    AdvanceSafePoint(Timestamp),
-    /// Sets the timestamp for external readers.
-    SetExternalTimestamp(Timestamp),
-    /// Adds or moves a GC barrier.
-    PutGcBarrier(GcBarrier),
-    /// Removes the GC barrier of a service.
-    RemoveGcBarrier(Bytes),
-    /// Records an import or a range deletion.
-    PatchRangeJournal(JournalPatch),
-    /// Writes or removes a record of `kiva ctl`.
-    PutToolRecord(Bytes, Option<Bytes>),
-    /// Saves regions from heartbeats, as they were when the command was created. Deferred, so that
-    /// lookups work right after a restart without a write per heartbeat.
-    SaveRegions {
-        /// Current regions.
-        saved: Vec<RegionHeartbeat>,
-        /// Regions that no longer exist.
-        removed: Vec<RegionId>,
-    },
 }
 
 /// Persistent state, and the data that heartbeats add in memory.

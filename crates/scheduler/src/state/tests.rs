@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use kiva_base::{Epoch, fixtures};
+use kiva_base::{Epoch, RegionId, fixtures};
 use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
 
 use super::*;
 use crate::config::Task;
 use crate::log_loss::LogReport;
+use crate::members::Member;
 use crate::operator::OperatorStatus;
+use crate::operator_history::OperatorOutcome;
 use crate::region_labels::{LabelRule, RegionLabel};
-use crate::rules::{GroupRule, RuleRole};
+use crate::regions::RegionHeartbeat;
+use crate::rules::{GroupRule, Rule, RuleRole};
 use crate::store::StoreState;
 
 fn meta() -> ClusterMeta {
