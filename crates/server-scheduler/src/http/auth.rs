@@ -1,25 +1,18 @@
 //! Users and roles: administrators change them here, and stores fetch them.
 
-use std::collections::BTreeMap;
-
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use kiva_auth::{AuthChange, POLICY_PATH};
-use kiva_base::StoreId;
 use kiva_net::{Identity, IdentityKind};
-use kiva_scheduler::StoreState;
-use kiva_scheduler::cluster::StoreHealth;
 use kiva_server_rpc::access::{Caller, audit};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
 
 use super::HttpError;
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
-use crate::limits::{MEMBER_POLICY_INTERVAL, POLICY_WAIT_MAX};
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
@@ -65,27 +58,7 @@ async fn change(
     }
     let changed = service.scheduler().change_auth(change.clone()).await;
     audit::policy_change(sender.as_ref(), &change, &changed);
-    Ok(confirmed(&service, changed?).await.into_response())
-}
-
-async fn confirmed(service: &SchedulerService, version: u64) -> Json<serde_json::Value> {
-    let scheduler = service.scheduler();
-    let mut versions = service.policy_versions.subscribe();
-    let stores = scheduler.stores().into_iter();
-    let stores = stores.filter(|it| matches!(it.store.state, StoreState::Up | StoreState::Offline));
-    let stores = Vec::from_iter(stores);
-    let is_behind = |all: &BTreeMap<StoreId, u64>, id| all.get(&id).is_none_or(|it| *it < version);
-    // A policy that is not enforced can take its time.
-    if !scheduler.auth_policy().is_enabled && versions.borrow().is_empty() {
-        return Json(json!({ "version": version, "stores_behind": [] }));
-    }
-    // The members find the record by themselves.
-    sleep(2 * MEMBER_POLICY_INTERVAL).await;
-    let connected = stores.iter().filter(|it| scheduler.store_health(it) == StoreHealth::Up);
-    let connected = Vec::from_iter(connected.map(|it| it.store.id));
-    let all_have_it = versions.wait_for(|all| !connected.iter().any(|id| is_behind(all, *id)));
-    let _ = timeout(POLICY_WAIT_MAX, async { all_have_it.await.map(drop) }).await;
-    let behind =
-        stores.iter().map(|it| it.store.id).filter(|id| is_behind(&versions.borrow(), *id));
-    Json(json!({ "version": version, "stores_behind": Vec::from_iter(behind.map(StoreId::get)) }))
+    let version = changed?;
+    let behind = service.await_policy(version).await;
+    Ok(Json(json!({ "version": version, "stores_behind": behind })).into_response())
 }

@@ -60,6 +60,7 @@ mod global_config;
 mod leader_streams;
 mod meta_storage;
 mod metadata;
+mod policy;
 mod query_region;
 mod regions;
 mod resource_groups;

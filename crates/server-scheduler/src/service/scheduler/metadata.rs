@@ -124,6 +124,7 @@ impl SchedulerService {
     ) -> Result<Vec<String>, Status> {
         let malformed = |_| Status::invalid_argument("malformed record of etcd");
         let (mut warnings, mut import, mut users) = (Vec::new(), Import::default(), None);
+        let policy_before = self.scheduler.auth_policy().version;
         for MetadataRecord { key, value } in records {
             if key.starts_with(ETCD_KEY) {
                 let version = KeyValue::decode(value).map_err(malformed)?;
@@ -135,6 +136,12 @@ impl SchedulerService {
                 let (key, name) = (String::from_utf8_lossy(&key), sender.map(|it| &*it.name));
                 let imported = self.scheduler.import_setting(&key, &value, name).await;
                 warnings.extend(imported.map_err(|lost| ends_stream(lost.into()))?);
+            }
+        }
+        let policy = self.scheduler.auth_policy();
+        if policy.is_enabled && policy.version > policy_before {
+            for store in self.await_policy(policy.version).await {
+                warnings.push(format!("store {store} does not enforce the users yet"));
             }
         }
         if import.kvs.is_empty() && users.is_none() {
