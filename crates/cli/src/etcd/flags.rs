@@ -42,7 +42,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("follow-cert", "FILE", "", "Client certificate for it"),
     ("follow-key", "FILE", "", "Key of that certificate"),
     ("config-file", "FILE", "", "These settings as YAML; replaces flags and variables"),
-    ("election-timeout", "MS", "500", "Election timeout of a new cluster"),
+    ("election-timeout", "MS", "1000", "Election timeout of a new cluster"),
     ("quorum-reads", SWITCH, "", "Confirm reads without a lease, on a VM that may be paused"),
     ("auto-compaction-mode", "MODE", "periodic", "Or `revision`"),
     (
