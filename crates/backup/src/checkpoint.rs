@@ -16,10 +16,9 @@ use crate::limits::{
 };
 use crate::manifest::{
     BackupKind, BackupManifest, BackupSummary, ChangedRanges, DataFile, DataSetFiles,
-    FORMAT_RANGE_CHANGES,
 };
 use crate::runtime;
-use crate::scope::{DataKind, DataSet};
+use crate::scope::DataSet;
 use crate::time::name_ms;
 
 /// Files of a running copy, which its workers share.
@@ -99,18 +98,11 @@ impl CopiedFiles {
     /// Returns the manifest of the files so far.
     pub(crate) fn manifest(&self) -> BackupManifest {
         let mut manifest = self.manifest.borrow().clone();
-        let BackupManifest { summary, data, .. } = &mut manifest;
-        data.retain(|data| !data.files.is_empty() || data.changed.is_some());
-        if data.iter().any(|data| data.changed.is_some()) {
-            summary.format = FORMAT_RANGE_CHANGES;
-        }
-        for data in data.iter_mut() {
+        manifest.data.retain(|data| !data.files.is_empty() || data.changed.is_some());
+        for data in &mut manifest.data {
             data.files.sort_by(|one, other| one.range.start().cmp(other.range.start()));
         }
-        let files = || data.iter().flat_map(DataSetFiles::all_files);
-        summary.records = files().map(|file| file.records).sum();
-        summary.size = files().map(|file| file.size).sum();
-        summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
+        manifest.update_summary();
         manifest
     }
 }
@@ -174,6 +166,7 @@ impl BackupJob<'_> {
 mod tests {
     use super::*;
     use crate::manifest::tests::summary;
+    use crate::scope::DataKind;
 
     #[test]
     fn every_key_is_either_copied_or_missing() {

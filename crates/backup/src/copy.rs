@@ -213,7 +213,7 @@ impl BackupJob<'_> {
 }
 
 /// Renews a snapshot while `work` runs, and then releases it.
-async fn with_snapshot<T>(
+pub(crate) async fn with_snapshot<T>(
     clock: &dyn Clock,
     snapshot: Option<&RawSnapshot>,
     work: impl Future<Output = Result<T, BackupError>>,

@@ -72,6 +72,9 @@ impl BackupJob<'_> {
             BackupBase::None(scope) => (BackupKind::Full, scope.clone(), Timestamp::ZERO),
             BackupBase::Latest => {
                 let BackupManifest { summary, scope, .. } = self.latest_base(&catalog).await?;
+                if !self.has_versions(&scope) {
+                    return Err(BackupError::NoVersions);
+                }
                 (BackupKind::Incremental, scope, Timestamp(summary.timestamp))
             }
         };
@@ -201,10 +204,10 @@ impl BackupJob<'_> {
         if manifest.summary.series != self.series(&manifest.scope) {
             return Err(BackupError::OtherCluster(latest.name()));
         }
-        if self.has_versions(&manifest.scope) { Ok(manifest) } else { Err(BackupError::NoVersions) }
+        Ok(manifest)
     }
 
-    fn has_versions(&self, scope: &BackupScope) -> bool {
+    pub(crate) fn has_versions(&self, scope: &BackupScope) -> bool {
         scope.kinds != ScopeKinds::Raw && self.api_version != ApiVersion::V1Ttl
     }
 

@@ -94,7 +94,10 @@ pub enum BackupError {
     #[error("the latest backup, {0}, is of another cluster: create a full backup first")]
     OtherCluster(String),
     /// Increment or log for raw keys.
-    #[error("the backup has only raw keys, which have no versions: create full backups")]
+    #[error(
+        "the backup has only raw keys, which have no versions: create full backups, or run the log \
+         with --raw-interval"
+    )]
     NoVersions,
     /// Moment that the cluster has not reached.
     #[error("{} is in the future", format_time(*.0))]

@@ -8,7 +8,8 @@
 //! A *full backup* has the pairs as of one timestamp. An *incremental backup* has the last change
 //! of each key since the backup before it, and a *log segment* has every change of its interval.
 //! All three are data files and a manifest. The manifest is written last, so an interrupted backup
-//! does not exist. Raw keys have no versions: each backup has all of them, and the log none.
+//! does not exist. Raw keys have no versions: each backup has all of them, and the log
+//! compares snapshots on request (`raw_log`).
 //!
 //! A restore writes the full backup and then the changes, with ordinary transactions. It records
 //! its progress in the cluster, and ends with a comparison of checksums.
@@ -38,6 +39,7 @@ mod log;
 mod manifest;
 mod metadata;
 mod range_changes;
+mod raw_log;
 mod read;
 mod record;
 mod registry;

@@ -82,3 +82,7 @@ const _: () = assert!(RETRY_FOR.as_secs() < kiva_client::limits::GC_BARRIER_TTL.
 
 /// Most records of metadata in a request. The scheduler may need a write for each.
 pub const METADATA_RECORDS_AT_ONCE: usize = 100;
+
+/// Mean number of raw keys that the log compares and copies together. Each such chunk takes about
+/// 60 bytes of memory.
+pub const RAW_CHUNK_KEYS: u64 = 128;

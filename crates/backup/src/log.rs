@@ -14,8 +14,9 @@ use crate::error::BackupError;
 use crate::job::BackupJob;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, segment_name};
 use crate::metadata::ExportedSettings;
+use crate::raw_log::RawCopy;
 use crate::record::CommitWindow;
-use crate::scope::BackupScope;
+use crate::scope::{BackupScope, ScopeKinds};
 
 /// Running log backup.
 pub struct LogBackup<'a> {
@@ -30,24 +31,32 @@ pub struct LogBackup<'a> {
     empty: Option<CommitWindow>,
     /// Settings that this process has copied last.
     settings: Option<ExportedSettings>,
+    raw_interval: Option<Duration>,
+    raw: RawCopy,
 }
 
 impl BackupJob<'_> {
     /// Continues the log of the latest backup's keys, or begins it at that backup. `hold` is the
     /// time for which versions are kept after the last segment, while the log does not run.
-    /// The status page expects a segment every `interval`.
+    /// The status page expects a segment every `interval`. Raw keys need a `raw_interval`.
     pub async fn start_log(
         &self,
         hold: Duration,
         interval: Duration,
+        raw_interval: Option<Duration>,
     ) -> Result<LogBackup<'_>, BackupError> {
         let catalog = self.location.catalog().await?;
         let latest = self.latest_base(&catalog).await?;
         let BackupManifest { summary, scope, .. } = latest;
         let checkpoint = catalog.log_end(&summary.series).unwrap_or(Timestamp(summary.timestamp));
-        if summary.has_unversioned_keys {
-            self.progress
-                .note("the log leaves out raw keys: they are restored from the last backup");
+        if raw_interval.is_some() && scope.kinds == ScopeKinds::Txn {
+            return Err(BackupError::Refused("the backup was created without raw keys".into()));
+        }
+        if raw_interval.is_none() && !self.has_versions(&scope) {
+            return Err(BackupError::NoVersions);
+        }
+        if raw_interval.is_none() && summary.has_unversioned_keys {
+            self.progress.note("the log leaves out raw keys: --raw-interval includes them");
         }
         self.register(&summary.series, checkpoint, Some(interval.as_secs())).await;
         Ok(LogBackup {
@@ -59,6 +68,8 @@ impl BackupJob<'_> {
             checkpoint,
             empty: None,
             settings: None,
+            raw_interval,
+            raw: RawCopy::default(),
         })
     }
 }
@@ -67,6 +78,11 @@ impl LogBackup<'_> {
     /// Returns the timestamp up to which all changes are in the location.
     pub fn checkpoint(&self) -> Timestamp {
         self.checkpoint
+    }
+
+    /// Makes all further segments copy the raw keys, if the log has them.
+    pub fn prepare_to_end(&mut self) {
+        self.raw_interval = self.raw_interval.and(Some(Duration::ZERO));
     }
 
     /// Leaves a gap up to the latest backup, for changes that the cluster no longer has. Returns
@@ -103,6 +119,9 @@ impl LogBackup<'_> {
             // Renews the barrier also while the location is unavailable.
             job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
             self.check_location().await?;
+            let is_due = self.raw_interval.is_some_and(|it| self.raw.is_due(it, job.clock().now()));
+            let snapshot =
+                if is_due { Some(job.retry(|| job.client().raw_snapshot()).await?) } else { None };
             let until = job.timestamp().await?;
             let settings = job.read_settings(&self.scope).await?;
             let changed = settings.as_ref().filter(|_| settings != self.settings);
@@ -122,7 +141,15 @@ impl LogBackup<'_> {
                 raw: None,
                 checkpoint: None,
             };
+            let (folder, mut raw) = (segment_name(&self.series, window), None);
+            if let Some(snapshot) = &snapshot {
+                raw = Some(job.copy_raw(snapshot, &self.raw, scope, &folder).await?);
+            }
+            let (raw, raw_data) = raw.unzip();
             let mut manifest = job.with_versions(self.checkpoint, job.copy(&order)).await?;
+            manifest.data.extend(raw_data.unwrap_or_default());
+            manifest.summary.raw_timestamp = snapshot.map(|it| it.timestamp().0);
+            manifest.update_summary();
             if let Some(settings) = changed {
                 job.copy_metadata(settings, &mut manifest).await?;
             }
@@ -131,6 +158,9 @@ impl LogBackup<'_> {
             // The barrier must not pass changes that went into the folder below a mount point.
             self.check_location().await?;
             (self.checkpoint, self.settings) = (until, settings);
+            if let Some(raw) = raw {
+                self.raw = raw;
+            }
             let replaced = std::mem::replace(&mut self.empty, is_empty.then_some(window));
             job.set_barrier(&barrier, self.checkpoint, self.hold).await?;
             if let Some(replaced) = replaced {

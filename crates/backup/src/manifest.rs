@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use crate::crypto::{EncryptionKey, sha256};
 use crate::error::BackupError;
 use crate::record::CommitWindow;
-use crate::scope::{BackupScope, DataSet, hex_range};
+use crate::scope::{BackupScope, DataKind, DataSet, hex_range};
 use crate::time::backup_name;
 
 /// Format of manifests and data files.
 pub(crate) const FORMAT: u64 = 1;
 /// Format of a manifest that versions without range changes would restore wrongly.
-pub(crate) const FORMAT_RANGE_CHANGES: u64 = 2;
+const FORMAT_RANGE_CHANGES: u64 = 2;
 
 /// Kind of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +203,17 @@ pub(crate) fn manifest_path(name: &str) -> String {
 }
 
 impl BackupManifest {
+    /// Derives the counts and the format from the contents.
+    pub(crate) fn update_summary(&mut self) {
+        self.summary.size = self.files().map(|file| file.size).sum();
+        let Self { summary, data, .. } = self;
+        summary.records = data.iter().flat_map(DataSetFiles::all_files).map(|it| it.records).sum();
+        summary.has_unversioned_keys = data.iter().any(|data| data.set.kind != DataKind::Txn);
+        if data.iter().any(|data| data.changed.is_some()) {
+            summary.format = FORMAT_RANGE_CHANGES;
+        }
+    }
+
     /// Returns all its data files.
     pub(crate) fn files(&self) -> impl Iterator<Item = &DataFile> {
         let metadata = self.metadata.settings.iter().chain(&self.metadata.etcd_keys).flatten();

@@ -55,7 +55,7 @@ impl BackupJob<'_> {
             self.export(MetadataPart::EtcdKeys, async |page| writer.add(&page).await).await?;
             manifest.metadata.etcd_keys = Some(writer.finish().await?);
         }
-        manifest.summary.size = manifest.files().map(|file| file.size).sum();
+        manifest.update_summary();
         Ok(())
     }
 

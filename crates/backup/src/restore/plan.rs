@@ -10,9 +10,10 @@ use crate::catalog::RestorePoint;
 use crate::crypto::short_hash;
 use crate::error::BackupError;
 use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
-use crate::manifest::{BackupManifest, DataFile, DataSetFiles, to_json};
+use crate::manifest::{BackupKind, BackupManifest, DataFile, DataSetFiles, to_json};
 use crate::metadata::metadata_files;
 use crate::range_changes::{inexact_ranges, ranges_in};
+use crate::raw_log::select_raw_copies;
 use crate::record::CommitWindow;
 use crate::scope::{BackupScope, DataKind, DataSet};
 
@@ -21,7 +22,7 @@ use crate::scope::{BackupScope, DataKind, DataSet};
 pub struct RestoreRequest {
     /// Name of the backup to start from.
     pub backup: Option<String>,
-    /// Moment of the transactional keys. Raw keys are those of the last backup before it.
+    /// Moment of the transactional keys. Raw keys are those of their last copy before it.
     pub at: Option<Timestamp>,
     /// Keys of the backup to restore.
     pub scope: BackupScope,
@@ -96,7 +97,7 @@ impl RestorePlan {
     pub(super) fn new(
         request: &RestoreRequest,
         point: RestorePoint,
-        manifests: Vec<BackupManifest>,
+        mut manifests: Vec<BackupManifest>,
     ) -> Result<Self, BackupError> {
         let rewrite = request.rewrite.clone().unwrap_or_default();
         let range = request.scope.range.intersect(&KeyRange::prefix(rewrite.from.clone()));
@@ -104,6 +105,7 @@ impl RestorePlan {
         let mut keyspaces = manifests.last().map(|last| last.keyspaces.clone()).unwrap_or_default();
         let last = manifests.iter().map(|it| &it.summary).find(|it| it.name() == point.backup);
         let raw_timestamp = last.map(|it| Timestamp(it.raw_timestamp.unwrap_or(it.timestamp)));
+        let raw_timestamp = select_raw_copies(&mut manifests, point.timestamp).or(raw_timestamp);
         let is_partial = manifests.iter().any(|it| it.scope != BackupScope::default());
         let mut to_keyspace = None;
         if let Some(only) = &scope.keyspace {
@@ -216,6 +218,7 @@ fn select_files<'a>(
             let layer = match set.kind {
                 DataKind::Txn => step,
                 DataKind::Raw(_) if *folder == point.backup => 0,
+                DataKind::Raw(_) if manifest.summary.kind == BackupKind::Log => 0,
                 DataKind::Raw(_) => continue,
             };
             let mut select = |files: &[DataFile], layer, window, keys: &RangeSet| {

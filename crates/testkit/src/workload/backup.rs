@@ -199,7 +199,7 @@ impl BackupWorkload {
         };
         create(BackupBase::None(scope.clone())).await?;
         while !self.is_stopped() {
-            let mut log = job.start_log(HOLD, HOLD).await?;
+            let mut log = job.start_log(HOLD, HOLD, None).await?;
             let (clock, lifetime) = (client.clock.clone(), up_to_ms(&mut client, 6_000));
             let run = async {
                 while !self.is_stopped() {
@@ -323,7 +323,7 @@ impl BackupWorkload {
     /// Checks that the feed and the log have everything, once the last change has ended.
     async fn check_end(&self, mut client: WorkloadClient) -> Result<(), Box<dyn Error>> {
         let job = self.job(&client).await?;
-        let mut log = job.start_log(HOLD, HOLD).await?;
+        let mut log = job.start_log(HOLD, HOLD, None).await?;
         let (found, expected) = loop {
             let (ts, expected) = read(&client, "").await;
             // The feed ends only after all running changes.

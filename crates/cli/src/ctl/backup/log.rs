@@ -28,6 +28,9 @@ pub(super) struct BackupLogArgs {
     /// Pause between two copies; the changes of this time are lost with the cluster
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     interval: Duration,
+    /// Copy changed raw keys with this pause; each time all are read, and writes wait a moment
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    raw_interval: Option<Duration>,
     /// Keep old versions this long while the log does not run, so that it can continue
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     hold: Duration,
@@ -50,7 +53,7 @@ pub(super) async fn run(
     let (location, bar) = (args.location.open()?, StageBar::hidden());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let mut log = job.start_log(args.hold, args.interval).await?;
+    let mut log = job.start_log(args.hold, args.interval, args.raw_interval).await?;
     let mut signals = Signals::listen()?;
     let follow = async {
         // An error of the first segment ends the command, so that a wrong setup is noticed.
@@ -61,7 +64,11 @@ pub(super) async fn run(
             match advance(&mut log).await {
                 Ok(0) if !out.is_json() => {}
                 Ok(records) => report(&log, records, out)?,
-                Err(error @ (BackupError::Unavailable(_) | BackupError::Storage { .. })) => {
+                Err(
+                    error @ (BackupError::Unavailable(_)
+                    | BackupError::Storage { .. }
+                    | BackupError::SnapshotLost(_)),
+                ) => {
                     note(&format!("the log stays at {}: {error}", format_time(log.checkpoint())));
                 }
                 Err(error) => return Err::<(), _>(stopped(error)),
@@ -72,6 +79,7 @@ pub(super) async fn run(
         failed = follow => return failed,
         () = signals.received() => {}
     }
+    log.prepare_to_end();
     tokio::select! {
         records = advance(&mut log) => report(&log, records.map_err(stopped)?, out),
         () = signals.received() => Err(CliError::refused("interrupted before the last copy")),

@@ -1,9 +1,10 @@
 //! Changes besides commits: range deletions, rules and settings.
 
+use kiva_client::{KeyRange, KvPair};
 use kiva_proto::kvrpcpb::UnsafeDestroyRangeRequest;
 use kiva_proto::tikvpb::tikv_client::TikvClient;
 
-use super::{Site, commit, folder, timestamp_of, txn_pairs};
+use super::{Site, commit, folder, raw_pairs, timestamp_of, txn_pairs};
 use crate::etcd::eventually;
 
 #[tokio::test]
@@ -51,5 +52,40 @@ async fn the_log_has_rules_and_settings_and_the_target_keeps_its_own() {
     source.ctl("config set merges-max 5").done();
     for command in ["rule list", "config show"] {
         assert_eq!(target.ctl(command).done(), source.ctl(command).done());
+    }
+}
+
+#[tokio::test]
+async fn the_log_has_raw_keys_on_request_and_stores_only_what_differs() {
+    let (site, (_folder, location)) = (Site::start("1", "1").await, folder());
+    let (raw, create) = (site.client.raw(), format!("backup create {location} --raw --prefix k"));
+    let pair = |number| KvPair { key: format!("k{number:04}").into(), value: "old".into() };
+    raw.batch_put((0..3_000).map(pair).collect(), Default::default()).await.unwrap();
+    site.json(&create);
+    let mut log =
+        site.spawn(&format!("backup log {location} --interval 100ms --raw-interval 100ms"));
+    let plan = format!("restore {location} --dry-run --to-prefix x");
+    let copied = async || {
+        let (pairs, now) =
+            (raw_pairs(&site.client, "").await, site.client.timestamp().await.unwrap());
+        let is_later = |plan: &serde_json::Value| plan["raw_timestamp"].as_u64() > Some(now.0);
+        (eventually(async || Some(site.json(&plan)).filter(is_later)).await, pairs)
+    };
+    let mut moments = vec![copied().await];
+    raw.put("k0500", "new").await.unwrap();
+    moments.push(copied().await);
+    let [complete, changed] = [0, 1].map(|at| moments[at].0["size"].as_u64().unwrap());
+    assert!(complete < changed && changed < complete * 5 / 4, "{complete}, {changed}");
+    raw.delete_range(KeyRange::prefix("k2")).await.unwrap();
+    moments.push(copied().await);
+    site.json(&create);
+    raw.put("k0500", "old").await.unwrap();
+    moments.push(copied().await);
+    log.kill().await.unwrap();
+
+    for (plan, pairs) in moments {
+        raw.delete_range(KeyRange::ALL).await.unwrap();
+        site.json(&format!("restore {location} --at {}", timestamp_of(&plan)));
+        assert!(raw_pairs(&site.client, "").await == pairs, "{plan}");
     }
 }
