@@ -122,7 +122,6 @@ fn settings(
     mut etcd: EtcdConfig,
 ) -> Result<SchedulerConfig, CliError> {
     let name = flags.text("name").to_owned();
-    let is_new = !data_dir.join("data").exists();
     // Members dial as they listen, so this URL would be dialled without TLS.
     for name in ["initial-advertise-peer-urls", "initial-cluster"] {
         if flags.text(name).contains("https://") && !flags.list("listen-peer-urls").all(is_https) {
@@ -182,10 +181,8 @@ fn settings(
                 Vec::from_iter(members.iter().map(|(name, at)| format!("{name}={at}"))).join(","),
             );
             // Leases of leaders rely on equal ticks, so a cluster keeps its first ones.
-            config.tick_ms = flags
-                .number::<u32>("election-timeout")?
-                .filter(|_| is_new)
-                .map(|ms| (ms / 10).clamp(10, 2_000));
+            config.tick_ms =
+                flags.number::<u32>("election-timeout")?.map(|ms| (ms / 10).clamp(10, 2_000));
         }
         other => return Err(invalid("initial-cluster-state", other, "new or existing")),
     }

@@ -23,7 +23,7 @@ use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
 use kiva_scheduler::replica::create_cluster;
 use kiva_scheduler::settings::SettingsMismatch;
 use kiva_scheduler::state::{self, ClusterMeta, StateCommand};
-use kiva_scheduler::{JoinRequest, Member, RequestedSettings, SchedulerOpenError};
+use kiva_scheduler::{ClusterSettings, JoinRequest, Member, RequestedSettings, SchedulerOpenError};
 
 use super::founder::{InitialStep, next_step};
 use super::port::{EnrolError, Enrolled, MemberCalls};
@@ -81,6 +81,12 @@ pub struct MemberConfig {
 }
 
 impl MemberConfig {
+    /// The election timeout of `kiva etcd` always has a value, which counts only for a founder.
+    fn check_settings(&self, cluster: ClusterSettings) -> Result<(), SettingsMismatch> {
+        let tick_ms = self.settings.tick_ms.filter(|_| self.cluster_token.is_none());
+        RequestedSettings { tick_ms, ..self.settings }.check(cluster)
+    }
+
     pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
         let Self { name, peer_address, client_address, cluster_token, .. } = self.clone();
         JoinRequest { id, name, peer_address, client_address, attributes: None, cluster_token }
@@ -144,7 +150,7 @@ impl MemberBootstrap {
         if let Some(ident) = ident
             && let Some(cluster_meta) = state::load_cluster_meta(&*self.engine.snapshot())?
         {
-            self.config.settings.check(cluster_meta.settings)?;
+            self.config.check_settings(cluster_meta.settings)?;
             return Ok(Bootstrapped { ident, members: Vec::new() });
         }
         let addresses = match self.config.bootstrap_mode.clone() {
@@ -310,7 +316,7 @@ impl MemberBootstrap {
             self.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
         };
         let Enrolled { cluster, member, settings, members } = answer;
-        self.config.settings.check(settings)?;
+        self.config.check_settings(settings)?;
         let ident = StoreIdent { cluster, store: member, api: settings.api_version };
         let mut batch = WriteBatch::new();
         save_ident(&ident, &mut batch);
