@@ -14,6 +14,10 @@ pub enum SchedulerFlaw {
     UncheckedLease,
     /// The safe point advances in memory only.
     UnsavedSafePoint,
+    /// The range journal lacks imports.
+    UnjournaledImport,
+    /// The range journal lacks deletions.
+    UnjournaledDeletion,
     /// Outdated region heartbeats are accepted.
     AcceptedStaleReport,
     /// A silent store is banned for good when another one starts at its address.
@@ -36,11 +40,13 @@ pub type SchedulerFlaws = kiva_base::flaw::SeededFlaws<SchedulerFlaw>;
 #[cfg(feature = "seeded-bugs")]
 impl SchedulerFlaw {
     /// All bugs.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::UnsavedTimestampWindow,
         Self::UnsavedIdRange,
         Self::UncheckedLease,
         Self::UnsavedSafePoint,
+        Self::UnjournaledImport,
+        Self::UnjournaledDeletion,
         Self::AcceptedStaleReport,
         Self::AddressBansStore,
         Self::DiscoveryBeforeIdentity,

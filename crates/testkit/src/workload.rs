@@ -13,6 +13,7 @@
 //! | `backup` | commit, import and delete ranges; back up, watch | restores and feeds match |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
 //! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
+//! | `follow` | write to a model of etcd, and ask for a takeover | no revision or lease is lost |
 //! | [`append`] | write lists and read them back | each list is complete and in order |
 //!
 //! # A run
@@ -33,6 +34,8 @@ pub mod bank;
 mod commit;
 #[cfg(feature = "cluster")]
 pub mod etcd;
+#[cfg(feature = "cluster")]
+pub mod follow;
 #[cfg(feature = "cluster")]
 pub mod lists;
 #[cfg(feature = "cluster")]

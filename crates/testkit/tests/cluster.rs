@@ -166,6 +166,12 @@ fn restores_and_feeds_include_imports_and_range_deletions() {
 }
 
 #[test]
+fn a_takeover_from_etcd_loses_no_revision_and_no_lease() {
+    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Follow);
+    assert!(runs.len() < 10 || sum_of_verdicts(&runs, "revisions") > 100);
+}
+
+#[test]
 fn a_raw_snapshot_is_of_one_moment() {
     let runs = pass(0..seeds().div_ceil(4), WorkloadKind::RawSnapshots);
     if runs.len() >= 10 {

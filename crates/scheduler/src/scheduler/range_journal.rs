@@ -5,6 +5,7 @@ use kiva_base::{Feature, Timestamp};
 
 use super::Scheduler;
 use crate::error::Error;
+use crate::flaw::SchedulerFlaw::{UnjournaledDeletion, UnjournaledImport};
 use crate::state::StateCommand;
 
 impl Scheduler {
@@ -22,6 +23,10 @@ impl Scheduler {
             Timestamp::new(now.physical_ms() + RangeChange::LEASE.as_millis() as u64, 0);
         let begin_ts = if change.begin_ts.is_zero() { now } else { change.begin_ts };
         let end_ts = if is_finished { now } else { lease_end };
+        let flaw = if change.commit_ts.is_zero() { UnjournaledDeletion } else { UnjournaledImport };
+        if self.shared.flaws.has(flaw) {
+            return Ok(begin_ts);
+        }
         let mut writer = self.writer().await?;
         let patch = {
             let (state, change) = (self.shared.state(), RangeChange { begin_ts, end_ts, ..change });

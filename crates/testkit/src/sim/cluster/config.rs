@@ -11,6 +11,7 @@ use kiva_raftstore::split::check::SizeBounds;
 
 use super::REGION;
 use crate::sim::{Probability, SimRng, StopMode};
+use crate::workload::follow::FollowWorkload;
 
 /// Configuration of a simulated cluster.
 #[derive(Clone, Debug)]
@@ -37,6 +38,8 @@ pub struct SimConfig {
     pub hosts_scheduler: bool,
     /// The stores host the members of etcd's group, with these settings.
     pub etcd: Option<kiva_etcd::Options>,
+    /// Source that this group follows at first.
+    pub followed: Option<FollowWorkload>,
     /// Seeded bugs of the scheduler.
     pub scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws,
     /// The scheduler places the regions, instead of random draws.
@@ -113,6 +116,7 @@ impl SimConfig {
             uses_transactions: false,
             hosts_scheduler: false,
             etcd: None,
+            followed: None,
             scheduler_flaws: kiva_scheduler::flaw::SchedulerFlaws::NONE,
             scheduler_places: false,
             store_down: Duration::from_secs(3),

@@ -134,6 +134,10 @@ impl Machine {
             let members: Vec<_> = regions[0].peers.iter().map(|peer| peer.store).collect();
             scheduler_member::bootstrap_records(&members, &mut batch);
         }
+        if config.followed.is_some() {
+            kiva_etcd::backup::begin_to_follow(&self.dir.engine, &mut batch)
+                .expect("the memory engine does not fail");
+        }
         regions.iter().for_each(|region| meta::save_initial_region(region.clone(), &mut batch));
         self.dir.engine.write(&batch).expect("the memory engine does not fail");
         self.dir.engine.flush().expect("the memory engine does not fail");

@@ -15,6 +15,7 @@ use crate::sim::{
     SimContext, StopMode, SystemUnderTest,
 };
 use crate::workload::bank::account;
+use crate::workload::follow::FollowWorkload;
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
@@ -67,6 +68,8 @@ pub enum WorkloadKind {
     Scheduler,
     /// Keys, leases and watches of etcd's API; its members run on the stores.
     Etcd,
+    /// Migration of these members from a model of etcd.
+    Follow,
     /// Scheduler members that bootstrap themselves, and an operator who adds and removes them.
     Members,
 }
@@ -121,6 +124,7 @@ impl WorkloadKind {
             })),
             Self::Lists => Box::new(Lists::default()),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
+            Self::Follow => Box::new(FollowWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
             Self::LeaderTransfers => {
                 let mix = workload::register::OperationMix {
@@ -195,7 +199,7 @@ impl WorkloadKind {
                 profile.down_max = usize::MAX;
                 profile.drift_max = 50_000;
             }
-            Self::Etcd => {
+            Self::Etcd | Self::Follow => {
                 profile.placement_changes = Some(FaultTiming::ms(100..2_000, 0..1));
                 // A damaged log costs a member its disk, and the server replaces members.
                 profile.disk_fault_kinds.retain(|fault| *fault != DiskFault::BitFlip);
@@ -221,7 +225,8 @@ pub fn simulate(
     trace: &EventTrace,
     adjust: impl FnOnce(&mut SimConfig),
 ) -> Result<RunSummary, RunFailure> {
-    let workload = kind.workload();
+    let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
+    let workload = followed.clone().map_or_else(|| kind.workload(), |it| Box::new(it));
     let profile = kind.fault_profile(seed, fault_duration);
     catch_panics(|| {
         let mut sim = SimContext::new(seed, trace.clone());
@@ -270,8 +275,8 @@ pub fn simulate(
         if kind == WorkloadKind::Scheduler {
             config.host_scheduler();
         }
-        if kind == WorkloadKind::Etcd {
-            config.spares_majority = true;
+        if matches!(kind, WorkloadKind::Etcd | WorkloadKind::Follow) {
+            (config.spares_majority, config.followed) = (true, followed);
             config.host_etcd(&sim.rng);
         }
         if kind == WorkloadKind::Placement {

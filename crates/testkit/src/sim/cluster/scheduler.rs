@@ -77,7 +77,7 @@ impl SimScheduler {
         let options = Options {
             cluster_id_if_new: ClusterId::new(cluster).expect("not zero"),
             settings: RequestedSettings { replicas: Some(REPLICAS as u32), ..Default::default() },
-            flaws: if config.scheduler_places {
+            flaws: if config.scheduler_places || config.version_lifetime.is_some() {
                 config.scheduler_flaws
             } else {
                 Default::default()

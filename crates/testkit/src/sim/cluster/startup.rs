@@ -28,6 +28,7 @@ use super::etcd_member::EtcdConnection;
 use super::process::{ProcessOptions, StoreProcess};
 use super::{SimCluster, scheduler_member};
 use crate::sim::{Host, SimContext, SimRng};
+use crate::workload::follow::SourceConnection;
 
 pub(super) type StartError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -155,6 +156,11 @@ impl SimCluster {
         }
         if let Some(etcd) = &process.etcd {
             etcd.start(&spawner, EtcdConnection { host, calls, clock: clock.clone() });
+            if let Some(source) = config.followed.clone() {
+                let member = etcd.member.clone();
+                let connect = move || ready(Ok(SourceConnection(source.clone(), clock.clone())));
+                spawner.start("follow", async move { member.follow(connect).await });
+            }
         }
         Ok(process)
     }
