@@ -7,27 +7,29 @@ mod unary;
 use std::time::Duration;
 
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_net::Dialer;
-use tonic::transport::{Channel, Endpoint};
+use kiva_net::{ConnectionDeadlines, Dialer};
 use tonic::{Code, Status as GrpcStatus};
 
-/// Opens `count` connections, distributed over the endpoints.
+use unary::UnaryConnection;
+
+/// Opens a connection to each endpoint.
 async fn connect(
     dialer: &Dialer,
     endpoints: &[String],
-    count: usize,
     timeout: Duration,
-) -> Result<Vec<Channel>, CliError> {
-    let mut channels = Vec::with_capacity(count);
-    for address in endpoints.iter().cycle().take(count) {
-        let endpoint = Endpoint::from_shared(format!("http://{}", host_and_port(dialer, address)?))
-            .map_err(|error| CliError::usage(format!("{address} is not an address: {error}")))?;
-        let endpoint = endpoint.connect_timeout(timeout).timeout(timeout);
-        let channel = dialer.connect(&endpoint).await.map_err(|error| {
-            let message = format!("cannot reach {address}: {}", kiva_net::root_cause(&error));
-            CliError::new(ExitStatus::Unreachable, message).with_hint("is the server running?")
-        })?;
-        channels.push(channel);
+) -> Result<Vec<UnaryConnection>, CliError> {
+    let mut channels = Vec::new();
+    for address in endpoints {
+        let mut deadlines = ConnectionDeadlines::ETCD;
+        deadlines.connect = timeout;
+        let channel = dialer.channel(host_and_port(dialer, address)?, deadlines);
+        let connection = UnaryConnection { channel, timeout };
+        if let Err(status) = connection.probe().await {
+            let message = format!("cannot reach {address}: {}", status.message());
+            let error = CliError::new(ExitStatus::Unreachable, message);
+            return Err(error.with_hint("is the server running?"));
+        }
+        channels.push(connection);
     }
     Ok(channels)
 }

@@ -58,11 +58,6 @@ where
     running.join_all().await
 }
 
-/// Starts a task that ends with the runtime of this thread.
-pub(crate) fn spawn(task: impl Future<Output: Send> + Send + 'static) {
-    tokio::spawn(task);
-}
-
 /// Returns the current time.
 pub(crate) fn now() -> Instant {
     Instant::now()

@@ -34,6 +34,10 @@ pub(crate) enum BenchTarget {
 /// For Kiva it is a single client, which manages several connections itself.
 pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<BenchTarget>, CliError> {
     let (count, timeout) = (plan.connections_of(thread), plan.connection.timeout);
+    // Each thread goes on where the one before has stopped, so that all endpoints are used.
+    let earlier = (0..thread).map(|other| plan.connections_of(other)).sum();
+    let endpoints =
+        Vec::from_iter(plan.endpoints.iter().cycle().skip(earlier).take(count).cloned());
     match plan.target {
         TargetName::Kiva => {
             let options = Options {
@@ -48,12 +52,12 @@ pub(crate) async fn connect(plan: &BenchPlan, thread: usize) -> Result<Vec<Bench
         }
         TargetName::Etcd => {
             let connections =
-                etcd::connect(&plan.connection.dialer()?, &plan.endpoints, count, timeout).await?;
+                etcd::connect(&plan.connection.dialer()?, &endpoints, timeout).await?;
             Ok(connections.into_iter().map(BenchTarget::Etcd).collect())
         }
         TargetName::Echo => {
             let connections =
-                echo::connect(&plan.connection.dialer()?, &plan.endpoints, count, timeout).await?;
+                echo::connect(&plan.connection.dialer()?, &endpoints, timeout).await?;
             Ok(connections.into_iter().map(BenchTarget::Echo).collect())
         }
     }

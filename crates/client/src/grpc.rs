@@ -10,44 +10,31 @@ pub(crate) mod probe;
 pub(crate) mod scheduler;
 pub(crate) mod stores;
 
-use std::error::Error;
-use std::io;
-
 use kiva_base::RegionError;
-use kiva_net::{ConnectionDeadlines, Dialer};
-use tonic::transport::{Channel, Endpoint};
+use kiva_net::{ConnectionDeadlines, Dialer, Http2Channel};
+use tonic::codegen::http::uri::Authority;
 use tonic::{Code, Status};
 
 use crate::error::ConnectError;
 use crate::rpc::CallError;
 
-/// HTTP/2 windows of a stream and a connection, in bytes. Large enough for a scan page.
-const HTTP2_WINDOWS: (u32, u32) = (4 * 1024 * 1024, 16 * 1024 * 1024);
-
-/// Maximum size of a received HTTP/2 frame, in bytes. A scan page arrives in one frame.
-const HTTP2_FRAME_SIZE: u32 = 256 * 1024;
-
-/// Returns the endpoint for `host:port` or a URL.
-pub(crate) fn endpoint(dialer: &Dialer, address: &str) -> Result<Endpoint, ConnectError> {
+/// Returns the `host:port` of an address or a URL.
+pub(crate) fn endpoint<'a>(dialer: &Dialer, address: &'a str) -> Result<&'a str, ConnectError> {
     let wrong = |reason| ConnectError::Address { address: address.to_owned(), reason };
     let bare = kiva_base::address::parse(dialer.strip_https(address));
     let bare = bare.map_err(|error| wrong(error.to_string()))?;
-    let endpoint = ConnectionDeadlines::CLIENT.endpoint(format!("http://{bare}"));
-    let endpoint = endpoint.map_err(|error| wrong(format!("is not an address: {error}")))?;
-    Ok(endpoint
-        .initial_stream_window_size(HTTP2_WINDOWS.0)
-        .initial_connection_window_size(HTTP2_WINDOWS.1)
-        .max_frame_size(HTTP2_FRAME_SIZE))
+    Authority::try_from(bare).map_err(|error| wrong(format!("is not an address: {error}")))?;
+    Ok(bare)
 }
 
 /// Returns a connection that opens with the first call and reopens after an error.
-pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel, ConnectError> {
-    Ok(dialer.connect_lazy(&endpoint(dialer, address)?))
+pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Http2Channel, ConnectError> {
+    Ok(dialer.channel(endpoint(dialer, address)?, ConnectionDeadlines::CLIENT))
 }
 
 /// Classifies a failed call by whether the command may have been executed.
 pub(crate) fn call_error(status: &Status, name: &'static str) -> CallError {
-    if was_not_sent(status) {
+    if Http2Channel::is_unsent(status) {
         return CallError::Unsent(describe(status));
     }
     match status.code() {
@@ -66,40 +53,12 @@ pub(crate) fn call_error(status: &Status, name: &'static str) -> CallError {
     }
 }
 
-/// True if the connection failed, so that nothing was sent.
-fn was_not_sent(status: &Status) -> bool {
-    let mut cause: Option<&(dyn Error + 'static)> = status.source();
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        if let Some(error) = error.downcast_ref::<io::Error>()
-            && error.kind() == io::ErrorKind::ConnectionRefused
-        {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
-}
-
-/// Joins the error and its causes into one line, because the outermost one only says "transport
-/// error".
+/// Returns the message of a status, or else its code.
 pub(crate) fn describe(status: &Status) -> String {
-    let mut text = match status.message() {
+    match status.message() {
         "" => status.code().to_string(),
         message => message.to_owned(),
-    };
-    let mut cause: Option<&(dyn Error + 'static)> = status.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text.push_str(": ");
-            text.push_str(&more);
-        }
-        cause = error.source();
     }
-    text
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use kiva_http2::Keepalive;
 use tonic::transport::{Endpoint, Error};
 
 /// Limits on how long a connection waits for a silent server.
@@ -25,9 +26,6 @@ pub struct ConnectionDeadlines {
 impl ConnectionDeadlines {
     /// Deadlines of clients. A lost machine is noticed by the time that its groups have new
     /// leaders. Clients are many, so idle ones are quiet.
-    ///
-    /// NB: a connection also counts as idle when its channel has been dropped and one call is left.
-    /// Keep the channel for as long as its calls.
     pub const CLIENT: Self = Self {
         connect: Duration::from_millis(700),
         ping_interval: Duration::from_millis(400),
@@ -60,7 +58,14 @@ impl ConnectionDeadlines {
     pub const ETCD: Self =
         Self { ping_interval: Duration::from_secs(10), pings_while_idle: false, ..Self::CONTROL };
 
+    pub(crate) fn keepalive(self) -> Keepalive {
+        let Self { ping_interval, ping_timeout, pings_while_idle, .. } = self;
+        Keepalive { interval: ping_interval, timeout: ping_timeout, while_idle: pings_while_idle }
+    }
+
     /// Returns the endpoint of a URL with these deadlines, for a [`Dialer`](crate::Dialer).
+    ///
+    /// NB: its connection counts as idle when the channel has been dropped and one call is left.
     pub fn endpoint(self, url: String) -> Result<Endpoint, Error> {
         Ok(Endpoint::from_shared(url)?
             .connect_timeout(self.connect)
@@ -77,7 +82,6 @@ mod tests {
     use tokio::time::timeout;
     use tonic::body::Body;
     use tonic::codegen::http::Request;
-    use tonic::transport::Channel;
     use tower::ServiceExt;
 
     use super::*;
@@ -87,18 +91,15 @@ mod tests {
     #[tokio::test]
     async fn a_call_to_a_silent_server_fails() {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", silent.local_addr().unwrap());
-        let connect = |deadlines: ConnectionDeadlines| {
-            Dialer::Tcp.connect_lazy(&deadlines.endpoint(url.clone()).unwrap())
-        };
-        let call = |channel: Channel| channel.oneshot(Request::new(Body::empty()));
-        let kept = connect(ConnectionDeadlines::CLIENT);
-        let calls =
-            async { tokio::join!(call(kept.clone()), call(connect(ConnectionDeadlines::PROXY))) };
-        let results = timeout(Duration::from_secs(60), calls).await.expect("both calls end");
-        for result in <[_; 2]>::from(results) {
-            let error = result.unwrap_err();
-            assert!(with_causes(&error).contains("keep-alive timed out"), "{error:?}");
+        let address = silent.local_addr().unwrap().to_string();
+        let request = || Request::new(Body::empty());
+        let own = Dialer::Tcp.channel(&address, ConnectionDeadlines::CLIENT).send(request());
+        let endpoint = ConnectionDeadlines::PROXY.endpoint(format!("http://{address}")).unwrap();
+        let proxied = Dialer::Tcp.connect_lazy(&endpoint).oneshot(request());
+        let calls = async { tokio::join!(own, proxied) };
+        let (own, proxied) = timeout(Duration::from_secs(60), calls).await.expect("both calls end");
+        for error in [with_causes(&own.unwrap_err()), with_causes(&proxied.unwrap_err())] {
+            assert!(error.contains("keep-alive timed out"), "{error}");
         }
     }
 }

@@ -4,10 +4,13 @@ use std::io;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use kiva_http2::{ClientSocket, Http2Channel, Http2Settings};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::{Service, service_fn};
 
+use crate::deadlines::ConnectionDeadlines;
 use crate::listener::ByteStream;
 use crate::local::LocalNetwork;
 use crate::tls::{ClientTls, HttpVersion, MaybeTlsStream, TlsCredentials, TlsMode, TlsStatus};
@@ -28,6 +31,26 @@ impl Dialer {
     /// Returns a dialer that uses TLS for every connection.
     pub fn tls(credentials: TlsCredentials) -> Self {
         Self::Tls(ClientTls::new(credentials, TlsMode::Required))
+    }
+
+    /// Returns a channel to `HOST:PORT` on the current runtime. Its calls cost a fraction of those
+    /// to an [`Endpoint`], and have no timeout of their own.
+    pub fn channel(&self, address: &str, deadlines: ConnectionDeadlines) -> Http2Channel {
+        let keepalive = Some(deadlines.keepalive());
+        let target = (self.clone(), address.to_owned());
+        Http2Channel::new(
+            address,
+            Http2Settings { keepalive, ..Http2Settings::CLIENT },
+            move || {
+                let (dialer, address) = target.clone();
+                Box::pin(async move {
+                    let opened =
+                        timeout(deadlines.connect, dialer.open(&address, HttpVersion::Http2));
+                    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connect timed out");
+                    Ok(Box::new(opened.await.map_err(late)??) as Box<dyn ClientSocket>)
+                })
+            },
+        )
     }
 
     /// Connects to the address of `endpoint`.

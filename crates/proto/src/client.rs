@@ -153,7 +153,8 @@ impl<T: HttpTransport> Calls<T> {
     }
 }
 
-fn to_http(path: &'static str, request: Request<Bytes>) -> http::Request<Body> {
+/// Returns the request of a unary call with this [frame](MethodMessage::into_frame).
+pub fn to_http(path: &'static str, request: Request<Bytes>) -> http::Request<Body> {
     let (metadata, extensions, message) = request.into_parts();
     let mut request = http::Request::new(frame::body(message, None));
     *request.method_mut() = Method::POST;
@@ -172,7 +173,28 @@ async fn read_message(
     limit: Option<usize>,
 ) -> Result<Response<Bytes>, Status> {
     frame::refuse_compressed(response.headers())?;
-    let (mut parts, body) = response.into_parts();
+    let (mut parts, mut body) = response.into_parts();
+    let has_message = parts.status.is_success() && !parts.headers.contains_key(Status::GRPC_STATUS);
+    if has_message && let Some(message) = frame::take_whole(&mut body, limit).await? {
+        let trailers = frame::trailers(&mut body).await?.unwrap_or_default();
+        if trailers.get(Status::GRPC_STATUS).is_none_or(|code| code != "0") {
+            let missing = || Status::unknown("the response has no status");
+            return Err(Status::from_header_map(&trailers).unwrap_or_else(missing));
+        }
+        if trailers.len() > 1 {
+            parts.headers.extend(trailers);
+        }
+        let metadata = MetadataMap::from_headers(parts.headers);
+        return Ok(Response::from_parts(metadata, message, parts.extensions));
+    }
+    Box::pin(read_in_chunks(parts, body, limit)).await
+}
+
+async fn read_in_chunks(
+    mut parts: http::response::Parts,
+    body: Body,
+    limit: Option<usize>,
+) -> Result<Response<Bytes>, Status> {
     let mut messages = match Status::from_header_map(&parts.headers) {
         Some(status) if status.code() != Code::Ok => return Err(status),
         Some(_) => Streaming::new_empty(SliceDecoder, body),

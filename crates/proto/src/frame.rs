@@ -8,14 +8,19 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::{Body, Frame};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use prost::Message;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
+use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::metadata::MetadataValue;
 use tonic::{Status, body};
 
 /// Size of the header: a compression flag and the size of the message.
 pub const HEADER_SIZE: usize = 5;
+
+/// Largest received message by the default of gRPC.
+const DEFAULT_SIZE_MAX: usize = 4 * 1024 * 1024;
 
 /// Message of a method.
 pub trait MethodMessage: Sized + Send + Sync + 'static {
@@ -97,6 +102,39 @@ impl Decoder for SliceDecoder {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
+}
+
+/// Takes the first message of a body without a copy, if it is the whole first chunk, as small ones
+/// are. Otherwise the body stays as it was.
+pub(crate) async fn take_whole(
+    body: &mut body::Body,
+    limit: Option<usize>,
+) -> Result<Option<Bytes>, Status> {
+    let Some(mut first) = body.frame().await.transpose()? else {
+        *body = body::Body::empty();
+        return Ok(None);
+    };
+    if let Some(chunk) = first.data_mut()
+        && let Some(([0, size @ ..], message)) = chunk.split_first_chunk::<HEADER_SIZE>()
+        && message.len() == u32::from_be_bytes(*size) as usize
+        && message.len() <= limit.unwrap_or(DEFAULT_SIZE_MAX)
+    {
+        chunk.advance(HEADER_SIZE);
+        return Ok(Some(std::mem::take(chunk)));
+    }
+    let frames = tokio_stream::once(Ok(first)).chain(BodyStream::new(std::mem::take(body)));
+    *body = body::Body::new(StreamBody::new(frames));
+    Ok(None)
+}
+
+/// Waits for the end of a body, and returns its trailers.
+pub(crate) async fn trailers(body: &mut body::Body) -> Result<Option<HeaderMap>, Status> {
+    while let Some(frame) = body.frame().await {
+        if let Ok(trailers) = frame?.into_trailers() {
+            return Ok(Some(trailers));
+        }
+    }
+    Ok(None)
 }
 
 /// Body with a single message. Its size is not announced, as usual in gRPC.

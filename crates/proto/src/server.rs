@@ -125,9 +125,15 @@ where
     R: ResponseContent,
 {
     let service = Arc::clone(service);
+    if let Err(status) = frame::refuse_compressed(request.headers()) {
+        return refusal(status);
+    }
+    let (http::request::Parts { headers, extensions, .. }, body) = request.into_parts();
     Box::pin(async move {
-        let result = match Q::read(request, limits.request).await {
-            Ok(request) => method(&service, request).await,
+        let request = |it| Request::from_parts(MetadataMap::from_headers(headers), extensions, it);
+        let called = Q::read(body, limits.request).await.map(|it| method(&service, request(it)));
+        let result = match called {
+            Ok(response) => response.await,
             Err(status) => Err(status),
         };
         let response = result.and_then(|response| {
@@ -140,7 +146,11 @@ where
 
 /// Response to an unknown method.
 pub(crate) fn unknown_method() -> CallFuture {
-    Box::pin(async { Ok(Status::unimplemented("").into_http()) })
+    refusal(Status::unimplemented(""))
+}
+
+fn refusal(status: Status) -> CallFuture {
+    Box::pin(async { Ok(status.into_http()) })
 }
 
 /// Future of a method without an implementation.
@@ -151,52 +161,33 @@ pub(crate) fn unimplemented<'a, R: Send + 'a>() -> ResponseFuture<'a, R> {
 /// Content of requests: a message, or a stream of messages.
 pub(crate) trait RequestContent: Sized + Send + 'static {
     /// Reads the request, or its start.
-    fn read(
-        request: http::Request<Body>,
-        limit: Option<usize>,
-    ) -> impl Future<Output = Result<Request<Self>, Status>> + Send;
+    fn read(body: Body, limit: Option<usize>) -> impl Future<Output = Result<Self, Status>> + Send;
 }
 
 impl<M: MethodMessage> RequestContent for M {
-    async fn read(
-        request: http::Request<Body>,
-        limit: Option<usize>,
-    ) -> Result<Request<Self>, Status> {
-        let (metadata, extensions, message) = read_message(request, limit).await?.into_parts();
-        Ok(Request::from_parts(metadata, extensions, M::decode_slice(message)?))
+    async fn read(body: Body, limit: Option<usize>) -> Result<Self, Status> {
+        M::decode_slice(read_message(body, limit).await?)
     }
 }
 
 impl<M: MethodMessage> RequestContent for Streaming<M> {
-    async fn read(
-        request: http::Request<Body>,
-        limit: Option<usize>,
-    ) -> Result<Request<Self>, Status> {
-        frame::refuse_compressed(request.headers())?;
-        let (parts, body) = request.into_parts();
-        let messages = Streaming::new_request(MessageDecoder::default(), body, None, limit);
-        Ok(Request::from_parts(
-            MetadataMap::from_headers(parts.headers),
-            parts.extensions,
-            messages,
-        ))
+    async fn read(body: Body, limit: Option<usize>) -> Result<Self, Status> {
+        Ok(Streaming::new_request(MessageDecoder::default(), body, None, limit))
     }
 }
 
 /// Reads the only message of a request.
-async fn read_message(
-    request: http::Request<Body>,
-    limit: Option<usize>,
-) -> Result<Request<Bytes>, Status> {
-    frame::refuse_compressed(request.headers())?;
-    let (parts, body) = request.into_parts();
-    let mut messages = Streaming::new_request(SliceDecoder, body, None, limit);
+///
+/// NB: Trailers are dropped. As metadata they would replace headers that the server has set, such
+/// as the name of the caller.
+async fn read_message(mut body: Body, limit: Option<usize>) -> Result<Bytes, Status> {
+    if let Some(message) = frame::take_whole(&mut body, limit).await? {
+        return frame::trailers(&mut body).await.map(|_| message);
+    }
+    let mut messages = Box::new(Streaming::new_request(SliceDecoder, body, None, limit));
     let message = messages.message().await?;
     let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
-    // NB: Trailers are dropped. As metadata they would replace headers that the server has set,
-    // such as the name of the caller.
-    messages.trailers().await?;
-    Ok(Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, message))
+    messages.trailers().await.map(|_| message)
 }
 
 /// Content of responses: a message, or a stream of messages.
@@ -208,7 +199,7 @@ pub(crate) trait ResponseContent: Send + 'static {
 impl<M: MethodMessage> ResponseContent for M {
     fn into_body(self, limit: Option<usize>) -> Result<Body, Status> {
         let mut trailers = HeaderMap::with_capacity(1);
-        Status::ok("").add_header(&mut trailers)?;
+        trailers.insert(Status::GRPC_STATUS, const { http::HeaderValue::from_static("0") });
         Ok(frame::body(self.into_frame(limit)?, Some(trailers)))
     }
 }

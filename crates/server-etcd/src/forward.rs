@@ -1,6 +1,5 @@
 //! Commands between members, both ends.
 
-use std::error::Error;
 use std::sync::Arc;
 
 use kiva_base::StoreId;
@@ -9,13 +8,13 @@ use kiva_etcd::pb::forwarding_client::ForwardingClient;
 use kiva_etcd::pb::forwarding_server::{Forwarding, ForwardingServer};
 use kiva_etcd::pb::{Command, ForwardRequest, ForwardResponse, Reply};
 use kiva_etcd::{EtcdError, EtcdMember, ForwardError, LeaderPort};
+use kiva_net::Http2Channel;
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::PortService;
 use kiva_server_transport::network::{PeersService, connect};
 use tokio::sync::Mutex;
+use tonic::Request;
 use tonic::service::Routes;
-use tonic::transport::Channel;
-use tonic::{ConnectError, Request};
 
 use crate::error::{Served, respond};
 use crate::host::EtcdPlace;
@@ -43,7 +42,7 @@ impl Forwarding for ForwardingService {
 /// Connection to the leader, kept until it fails or the leader changes.
 pub(crate) struct GrpcLeaderPort {
     place: EtcdPlace,
-    connection: Mutex<Option<(StoreId, Channel)>>,
+    connection: Mutex<Option<(StoreId, Http2Channel)>>,
 }
 
 impl GrpcLeaderPort {
@@ -51,12 +50,11 @@ impl GrpcLeaderPort {
         Self { place, connection: Mutex::default() }
     }
 
-    async fn channel(&self, leader: StoreId) -> Option<Channel> {
+    async fn channel(&self, leader: StoreId) -> Option<Http2Channel> {
         let mut connection = self.connection.lock().await;
         if connection.as_ref().is_none_or(|(known, _)| *known != leader) {
             let address = self.place.addresses.find(leader).await.ok()?;
-            *connection =
-                Some((leader, connect(&self.place.transport.dialer, &address).await.ok()?));
+            *connection = Some((leader, connect(&self.place.transport.dialer, &address)));
         }
         connection.as_ref().map(|(_, channel)| channel.clone())
     }
@@ -80,8 +78,7 @@ impl LeaderPort for GrpcLeaderPort {
                 Err(failure) => failure,
             };
             *self.connection.lock().await = None;
-            let mut causes = std::iter::successors(failure.source(), |cause| (*cause).source());
-            Err(if causes.any(|it| it.is::<ConnectError>()) {
+            Err(if Http2Channel::is_unsent(&failure) {
                 ForwardError::Unsent
             } else {
                 ForwardError::Lost

@@ -4,7 +4,6 @@
 //! before any service sees it.
 
 pub mod access;
-mod authority_mask;
 pub mod call_memory;
 pub mod clock;
 pub mod config;
@@ -17,7 +16,6 @@ pub mod http;
 pub mod limits;
 pub mod monitor;
 pub mod reachability;
-mod read_budget;
 pub mod request_memory;
 pub mod resources;
 pub mod response_memory;

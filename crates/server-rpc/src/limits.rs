@@ -97,27 +97,12 @@ pub const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// memory per connection that no budget counts.
 pub const HTTP_FRAME_SIZE: u32 = 32 * 1024;
 
-/// Bytes that a connection reads before its requests run: one frame. A thread has many connections,
-/// and all bytes they have read are in memory.
-pub const READ_BUDGET: usize = HTTP_FRAME_SIZE as usize;
-
 /// Concurrent requests per connection. Load generators put some thousands on one connection; each
 /// open stream costs about a kilobyte.
 pub const STREAMS_MAX: u32 = 16 * 1024;
 
-/// Requests of one connection that may be cancelled before the server has accepted them. Beyond
-/// that the connection is closed with all its calls, so short deadlines against a busy store must
-/// not reach the limit. Each costs no more than an open request, and the requests read in one poll
-/// are accepted before the next.
-pub const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
-
 /// Largest size of a request's headers in bytes. gRPC clients send some hundred.
 pub const HEADERS_SIZE_MAX: u32 = 16 * 1024;
-
-/// Streams of one connection that the server may reset for errors of the client, such as frames
-/// that arrive long after an early response. The count never falls, and at the limit the connection
-/// is closed with all its calls. Without a limit, resets that a client does not read would pile up.
-pub const ERROR_RESETS_MAX: usize = STREAMS_MAX as usize;
 
 /// Connections of clients per process, if the limit of open files allows as many.
 pub const CONNECTIONS_MAX: usize = 8 * 1024;

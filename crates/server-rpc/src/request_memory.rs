@@ -199,8 +199,8 @@ impl<B: ArrivingBody> HttpBody for CountedRequest<B> {
     }
 }
 
-/// Discards the rest of a request that was answered early. Otherwise its late frames count as
-/// errors of the client, and enough of them close the connection with all its calls.
+/// Discards the rest of a request that was answered early. Otherwise it is reset, and a client
+/// that is still sending may report that instead of the answer.
 impl<B: ArrivingBody> Drop for CountedRequest<B> {
     fn drop(&mut self) {
         let Some(mut body) = self.body.take() else { return };

@@ -48,9 +48,8 @@ use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Request, Response};
-use axum::routing::future::RouteFuture;
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 use kiva_net::{Acceptor, ByteStream, DetachedStream, Listener};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -134,6 +133,7 @@ pub struct PortService {
     front: Option<Arc<dyn FrontService>>,
     /// Runtimes that take over the connections of `front`.
     front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
+    uses_hyper: bool,
 }
 
 /// Service that takes its requests before the routes of a port see them.
@@ -165,6 +165,11 @@ impl PortService {
         Self { users, ..self }
     }
 
+    /// Serves HTTP/2 by hyper, as tonic does, to give benchmarks their baseline.
+    pub fn with_hyper(self) -> Self {
+        Self { uses_hyper: true, ..self }
+    }
+
     /// Puts a service in front of the routes.
     pub fn with_front(self, front: Arc<dyn FrontService>) -> Self {
         Self { front: Some(front), ..self }
@@ -193,6 +198,7 @@ impl PortService {
             users: None,
             front: None,
             front_runtimes: None,
+            uses_hyper: false,
         }
     }
 
@@ -208,8 +214,7 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future =
-        Either<RouteFuture<Infallible>, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         // Both routers are always ready.
@@ -231,15 +236,15 @@ impl PortService {
             && self.is_claimed(&request)
             && !is_gzip(request.headers())
         {
-            return Either::Right(front.clone().serve(request.map(Body::new)));
+            return front.clone().serve(request.map(Body::new));
         }
         if !request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return Either::Left(self.http.clone().call(request));
+            return Box::pin(self.http.clone().call(request));
         }
         if is_gzip(request.headers()) && request.uri().path() != BATCH_COMMANDS {
             return self.serve(decompression::inflated(request.map(Body::new)));
         }
-        Either::Left(self.grpc.clone().call(request))
+        Box::pin(self.grpc.clone().call(request))
     }
 }
 

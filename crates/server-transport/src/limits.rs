@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 
+/// Most stores to which a loop writes itself in one flush: the followers of one region.
+pub const INLINE_STORES_MAX: usize = 4;
+
+/// Most bytes of such a flush. More are worth encoding on another core.
+pub const INLINE_BYTES_MAX: usize = 64 * 1024;
+
 /// Send queue per store in bytes; messages beyond it are dropped. A quarter of a second of a
 /// gigabit link: Raft repeats messages that wait longer anyway.
 pub const PEER_QUEUE_MAX: usize = 32 * 1024 * 1024;

@@ -9,7 +9,8 @@
 //! A store loop never waits here: a flush moves its envelopes to the queue of each store, and a
 //! separate thread sends them. One [link] per store keeps one stream to it open. Envelopes that
 //! arrive while a frame is being sent travel in the next one, so frames grow with the load and no
-//! timer delays them. A slow store fills only its own queue.
+//! timer delays them. A slow store fills only its own queue. A small flush is written to the
+//! sockets by the loop itself, which costs it less than waking that thread.
 //!
 //! Delivery is not guaranteed. A full queue drops new envelopes, a broken link drops the ones it
 //! has, and both are reported, so that leaders probe instead of replicating further. A store that
@@ -51,7 +52,9 @@ use kiva_raftstore::wire::size_estimate;
 use kiva_server_rpc::runtime::{Shutdown, Supervisor};
 use tokio::sync::Semaphore;
 
-use crate::limits::{PEER_QUEUE_MAX, SNAPSHOT_BYTES_PER_SECOND};
+use crate::limits::{
+    INLINE_BYTES_MAX, INLINE_STORES_MAX, PEER_QUEUE_MAX, SNAPSHOT_BYTES_PER_SECOND,
+};
 use link::StoreLink;
 use runtime::{TaskSpawner, TransportRuntime};
 
@@ -267,12 +270,20 @@ impl Transport for GrpcTransport {
     }
 
     fn flush(&mut self) {
+        let due = self.outgoing.values().filter(|it| !it.envelopes.is_empty());
+        let size: usize = due.clone().flat_map(|it| &it.envelopes).map(|(size, _)| size).sum();
+        let is_small = due.count() <= INLINE_STORES_MAX && size <= INLINE_BYTES_MAX;
         for (store, outgoing) in &mut self.outgoing {
             if outgoing.envelopes.is_empty() {
                 continue;
             }
             let bytes_max = self.shared.options.queue_bytes_max;
-            let dropped = outgoing.link.queue.push(outgoing.envelopes.drain(..), bytes_max);
+            let channel = is_small.then(|| outgoing.link.channel().clone()).flatten();
+            let mut push = || outgoing.link.queue.push(outgoing.envelopes.drain(..), bytes_max);
+            let dropped = match channel {
+                Some(channel) => channel.write_inline(push),
+                None => push(),
+            };
             if dropped > 0 {
                 tracing::debug!(store = store.get(), dropped, "send queue full: dropped messages");
                 self.shared.inbox.report(&Feedback::Unreachable(*store));

@@ -21,7 +21,8 @@ const TABLE: &[Row] = &[
     row("base", ""),
     row("proto", ""),
     row("metrics", ""),
-    row("net", ""),
+    row("http2", ""),
+    row("net", "http2"),
     row("raft", ""),
     row("launcher", ""),
     row("auth", "base"),
@@ -40,7 +41,7 @@ const TABLE: &[Row] = &[
         "control",
         "base proto api status engine txn raft raftlog raftstore kv scheduler etcd client",
     ),
-    row("server-rpc", "base proto metrics net auth api raftlog scheduler client"),
+    row("server-rpc", "base proto metrics http2 net auth api raftlog scheduler client"),
     row("server-transport", "base proto metrics net raft engine raftlog raftstore server-rpc"),
     row(
         "server-etcd",

@@ -15,7 +15,6 @@ use kiva_proto::etcdserverpb::watch_client::WatchClient;
 use kiva_proto::etcdserverpb::watch_request::RequestUnion;
 use kiva_proto::etcdserverpb::*;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::unary::UnaryConnection;
 use super::{read_failed, write_failed};
@@ -37,28 +36,19 @@ const VALUE: usize = 5;
 #[derive(Clone)]
 pub(crate) struct Etcd {
     kv: UnaryConnection,
-    watch: WatchClient<Channel>,
 }
 
 /// Watch with a stream of its own.
 pub(crate) struct EtcdWatch(Streaming<WatchResponse>);
 
-/// Opens `count` connections, distributed over the endpoints.
+/// Opens a connection to each endpoint.
 pub(crate) async fn connect(
     dialer: &Dialer,
     endpoints: &[String],
-    count: usize,
     timeout: Duration,
 ) -> Result<Vec<Etcd>, CliError> {
-    let channels = super::connect(dialer, endpoints, count, timeout).await?;
-    let mut clients = Vec::new();
-    for (address, channel) in endpoints.iter().cycle().zip(channels) {
-        let kv = UnaryConnection::open(dialer, super::host_and_port(dialer, address)?, timeout);
-        let kv = kv.await.map_err(|it| read_failed(&it))?;
-        let watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-        clients.push(Etcd { kv, watch });
-    }
-    Ok(clients)
+    let channels = super::connect(dialer, endpoints, timeout).await?;
+    Ok(channels.into_iter().map(|kv| Etcd { kv }).collect())
 }
 
 impl Etcd {
@@ -136,7 +126,9 @@ impl Etcd {
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([request]).chain(stream::pending());
-        let responses = self.watch.clone().watch(requests).await.map_err(|it| read_failed(&it))?;
+        let mut client =
+            WatchClient::new(self.kv.channel.clone()).max_decoding_message_size(usize::MAX);
+        let responses = client.watch(requests).await.map_err(|it| read_failed(&it))?;
         Ok(EtcdWatch(responses.into_inner()))
     }
 }

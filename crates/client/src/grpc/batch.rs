@@ -25,6 +25,7 @@ use futures_util::stream::Stream;
 use futures_util::{FutureExt, select_biased};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment};
+use kiva_net::Http2Channel;
 use kiva_proto::tikvpb::batch_commands_request::Request as Frame;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
@@ -32,7 +33,6 @@ use kiva_proto::tikvpb::tikv_client::TikvClient;
 use kiva_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tokio::sync::Notify;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 use super::{call_error, describe};
 use crate::limits::{BATCH_COMMANDS_MAX, BATCH_IN_FLIGHT_MAX, BATCH_MESSAGE_SIZE};
@@ -102,7 +102,7 @@ impl Drop for BatchStream {
 impl BatchStream {
     /// Creates a stream over a connection. It opens with the first command.
     pub(crate) fn open(
-        client: TikvClient<Channel>,
+        client: TikvClient<Http2Channel>,
         clock: Arc<dyn Clock>,
         spawn: &dyn Spawn,
     ) -> Self {
@@ -228,7 +228,7 @@ impl PendingCommand {
 }
 
 /// Opens a stream whenever commands are queued, until the handle is dropped.
-async fn run(shared: Arc<Shared>, mut client: TikvClient<Channel>, clock: Arc<dyn Clock>) {
+async fn run(shared: Arc<Shared>, mut client: TikvClient<Http2Channel>, clock: Arc<dyn Clock>) {
     let mut driver = StreamDriver { timer: clock.sleep(EXPIRY_INTERVAL), clock, shared };
     let shared = driver.shared.clone();
     while !shared.is_closed() {

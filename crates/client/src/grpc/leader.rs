@@ -10,12 +10,11 @@ use std::time::Duration;
 use futures_util::future::WeakShared;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use kiva_net::Dialer;
+use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, GetMembersResponse};
 use tonic::Code;
-use tonic::transport::Channel;
 
 use super::{channel, describe};
 use crate::limits::MESSAGE_SIZE_MAX;
@@ -35,14 +34,14 @@ pub(crate) type PinnedCluster = Arc<OnceLock<u64>>;
 /// Connection to the leader of the scheduler, or to a member that forwards to it.
 #[derive(Clone)]
 pub(super) struct LeaderConnection {
-    pub(super) client: PdClient<Channel>,
-    pub(super) channel: Channel,
+    pub(super) client: PdClient<Http2Channel>,
+    pub(super) channel: Http2Channel,
     pub(super) cluster: u64,
 }
 
 impl LeaderConnection {
     /// Returns a client of the service that only Kiva's schedulers have.
-    pub(super) fn cluster_client(&self) -> ClusterClient<Channel> {
+    pub(super) fn cluster_client(&self) -> ClusterClient<Http2Channel> {
         ClusterClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
     }
 }

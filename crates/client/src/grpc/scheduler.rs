@@ -64,7 +64,6 @@ struct Shared {
 struct TsoStream {
     requests: mpsc::Sender<TsoRequest>,
     responses: Streaming<TsoResponse>,
-    /// Kept as a whole, because a connection without its channel sends no pings.
     leader: LeaderConnection,
 }
 

@@ -11,7 +11,7 @@ use kiva_api::store::{
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, RegionId, StoreId, Timestamp};
-use kiva_net::Dialer;
+use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::kivapb::DigestRequest;
 use kiva_proto::kivapb::changes_client::ChangesClient;
 use kiva_proto::kivapb::raw_snapshots_client::RawSnapshotsClient;
@@ -21,7 +21,6 @@ use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use kiva_proto::tikvpb::tikv_client::TikvClient;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::batch::BatchStream;
 use super::leader::PinnedCluster;
@@ -49,9 +48,9 @@ pub(crate) struct GrpcStores {
 /// Connections to one store, used in turn.
 struct StoreConnections {
     address: String,
-    clients: Vec<TikvClient<Channel>>,
+    clients: Vec<TikvClient<Http2Channel>>,
     /// The same connections, for other services.
-    channels: Vec<Channel>,
+    channels: Vec<Http2Channel>,
     /// Batch streams, one per connection; empty with [`Wire::Unary`].
     streams: Vec<BatchStream>,
     next: AtomicUsize,
@@ -99,7 +98,7 @@ impl GrpcStores {
     }
 
     /// Returns the next connection to a store.
-    fn channel_to(&self, store: &StoreInfo) -> Result<Channel, CallError> {
+    fn channel_to(&self, store: &StoreInfo) -> Result<Http2Channel, CallError> {
         let connections = self.connections_to(store)?;
         let channel = connections.round_robin(&connections.channels).cloned();
         channel.ok_or_else(|| CallError::Unsent("no connection".into()))
@@ -114,7 +113,7 @@ impl GrpcStores {
             channels.push(channel.clone());
             clients.push(TikvClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX));
         }
-        let stream = |client: &TikvClient<Channel>| {
+        let stream = |client: &TikvClient<Http2Channel>| {
             BatchStream::open(client.clone(), self.clock.clone(), &*self.spawn)
         };
         let streams = match self.wire {
@@ -166,8 +165,12 @@ impl StorePort for GrpcStores {
             let error = CallError::Unsent("no connection".into());
             return Box::pin(std::future::ready(Err(error)));
         };
+        let called = match outgoing {
+            EncodedRequest::Batched(request) => call_batchable(client, request, name),
+            other => Box::pin(call_unary(client, other, name)),
+        };
         Box::pin(async move {
-            let called = tokio::time::timeout(timeout, call_unary(client, outgoing, name));
+            let called = tokio::time::timeout(timeout, called);
             called.await.unwrap_or_else(|_| {
                 let waited = timeout.as_millis();
                 Err(CallError::Lost(format!("no answer in {waited} ms")))
@@ -274,15 +277,13 @@ async fn within<T>(
 
 /// Sends a command by a call of its own.
 async fn call_unary(
-    mut client: TikvClient<Channel>,
+    mut client: TikvClient<Http2Channel>,
     outgoing: EncodedRequest,
     name: &'static str,
 ) -> Result<KvReply, CallError> {
     let failed = |status: Status| call_error(&status, name);
     match outgoing {
-        EncodedRequest::Batched(request) => {
-            Ok(KvReply::decode(call_batchable(client, request, name).await?)?)
-        }
+        EncodedRequest::Batched(request) => call_batchable(client, request, name).await,
         EncodedRequest::RawGetTtl(request) => {
             let response = client.raw_get_key_ttl(request).await.map_err(failed)?;
             Ok(KvReply::RawGetTtl(decode_response(response.into_inner())?))
@@ -298,26 +299,26 @@ async fn call_unary(
     }
 }
 
-/// Sends a batchable command by a call of its own.
-async fn call_batchable(
-    mut client: TikvClient<Channel>,
+/// Sends a batchable command by a call of its own. Each method has its own, small future.
+fn call_batchable(
+    mut client: TikvClient<Http2Channel>,
     request: Request,
     name: &'static str,
-) -> Result<Response, CallError> {
+) -> BoxFuture<'static, Result<KvReply, CallError>> {
     macro_rules! calls {
         ($($name:ident: $access:ident, $memory:ident $(, batch $variant:ident)?
             => $method:ident($request:ty) -> $response:ty;)*) => {
             match request {
-                $($(Request::$variant(request) => client
-                    .$method(request)
-                    .await
-                    .map(|response| Response::$variant(response.into_inner())),)?)*
-                _ => return Err(malformed("the kind of a request")),
+                $($(Request::$variant(request) => Box::pin(async move {
+                    let called = client.$method(request).await;
+                    let response = called.map_err(|status| call_error(&status, name))?;
+                    Ok(KvReply::decode(Response::$variant(response.into_inner()))?)
+                }),)?)*
+                _ => Box::pin(async { Err(malformed("the kind of a request")) }),
             }
         };
     }
-    let called = kiva_api::store_commands!(calls);
-    called.map_err(|status| call_error(&status, name))
+    kiva_api::store_commands!(calls)
 }
 
 #[cfg(test)]

@@ -2,36 +2,65 @@
 
 use std::convert::Infallible;
 use std::future::{pending, ready};
+use std::io::{self, Cursor};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 
+use axum::BoxError;
 use axum::http::{Request, Response};
-use futures_util::future::{Either, OptionFuture};
-use futures_util::{FutureExt, TryFutureExt};
-use hyper::body::Incoming;
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use kiva_net::coalesce_writes;
+use kiva_http2::{Http2Settings, Keepalive, PREFACE, ServerConnection};
+use kiva_net::{MaybeTlsStream, coalesce_writes};
+use tokio::io::AsyncReadExt;
 use tracing::{debug, warn};
 
 use super::connections::{ConnectionSlot, evicted};
-use super::front::Affinity;
+use super::front::{Affinity, MovableSocket};
 use super::security::{self, RequestGuard, SecuredConnection};
 use super::{AcceptedConnection, PortLimits, PortService, Shutdown};
 use crate::access::AccessDenied;
 use crate::call_memory::CallMemory;
 use crate::connection_memory::{ConnectionKind, ConnectionMemory};
 use crate::limits::{
-    ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW, CONNECTION_WINDOW, ERROR_RESETS_MAX,
-    HANDSHAKE_TIMEOUT, HEADER_READ_TIMEOUT, HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, KEEPALIVE_INTERVAL,
-    KEEPALIVE_TIMEOUT, PENDING_RESETS_MAX, REFUSAL_LOG_INTERVAL, STREAM_WINDOW, STREAMS_MAX,
+    ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW, CONNECTION_WINDOW, HANDSHAKE_TIMEOUT,
+    HEADER_READ_TIMEOUT, HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    REFUSAL_LOG_INTERVAL, STREAM_WINDOW, STREAMS_MAX,
 };
-use crate::read_budget::{FirstBytes, with_read_budget};
-use crate::request_memory::CountedRequest;
+use crate::request_memory::{ArrivingBody, CountedRequest};
 use crate::response_memory::{CountedResponse, backpressure};
 use crate::throttle::is_due;
+
+/// Start of a TLS handshake of any version.
+const TLS_HANDSHAKE: &[u8] = &[0x16, 3];
+
+const SETTINGS: Http2Settings = Http2Settings {
+    stream_window: STREAM_WINDOW,
+    connection_window: CONNECTION_WINDOW,
+    frame_size_max: HTTP_FRAME_SIZE,
+    streams_max: STREAMS_MAX,
+    headers_size_max: HEADERS_SIZE_MAX,
+    keepalive: Some(Keepalive {
+        interval: KEEPALIVE_INTERVAL,
+        timeout: KEEPALIVE_TIMEOUT,
+        while_idle: true,
+    }),
+};
+
+const ANONYMOUS_SETTINGS: Http2Settings = Http2Settings {
+    stream_window: ANONYMOUS_WINDOW,
+    connection_window: ANONYMOUS_WINDOW,
+    frame_size_max: Http2Settings::MINIMAL.frame_size_max,
+    streams_max: ANONYMOUS_STREAMS_MAX,
+    ..SETTINGS
+};
+
+type SecuredSocket = MaybeTlsStream<MovableSocket>;
 
 /// State that the requests of a connection share.
 struct OpenConnection {
@@ -76,20 +105,13 @@ pub(super) async fn handle_connection(
     let memory = limits.memory.connection(kind);
     let has_request = AtomicBool::new(false);
     let open = OpenConnection { affinity, port_service, guard, limits, slot, memory, has_request };
-    let (stream, flusher) = coalesce_writes(stream);
-    let http = open.http_builder();
-    let service = service_fn(|request| open.serve(request));
-    let served = with_read_budget(stream, async |mut socket| {
-        socket.mask = open.port_service.front.is_some().then(Default::default);
-        let first_bytes = socket.first_bytes();
-        let mut http_connection = pin!(http.serve_connection(TokioIo::new(socket), service));
-        let ended = tokio::select! {
-            ended = http_connection.as_mut() => ended,
-            () = security::revoked(certificate) => Ok(()),
-            () = open.silent(&first_bytes) => Err("it has sent no request".into()),
+    let is_http2 = AtomicBool::new(false);
+    let interrupted = async {
+        tokio::select! {
+            () = security::revoked(certificate) => {}
+            () = open.silent(&is_http2) => debug!("closing a connection without a request"),
             () = evicted(open.slot.as_ref()) => {
                 warn_of_limit(&open.limits, "closing an unused one");
-                Ok(())
             }
             () = open.memory.overdue() => {
                 if let Some((peer, _)) = addresses
@@ -97,76 +119,110 @@ pub(super) async fn handle_connection(
                 {
                     warn!(%peer, "closing a connection: its client does not read its responses");
                 }
-                Ok(())
             }
-            () = shutdown.requested() => {
-                http_connection.as_mut().graceful_shutdown();
-                http_connection.await
-            }
-        };
-        (ended, first_bytes)
-    });
-    let (ended, first_bytes) = match flusher.drive(served).await {
-        Ok(served) => served,
-        Err(error) => return debug!(%error, "connection closed"),
+        }
     };
-    if first_bytes.is_tls()
-        && let Some((peer, address)) = addresses
-    {
-        // Logged once: such a client retries all the time, and its own error message says little.
-        static LOGGED: Once = Once::new();
-        LOGGED.call_once(|| {
-            warn!(%peer, %address, "a client speaks TLS, but TLS is off on this port");
-        });
-    }
-    if let Err(error) = ended {
+    let served = async {
+        let mut stream = stream;
+        let first = tokio::select! {
+            first = read_preface(&mut stream) => first?,
+            () = shutdown.requested() => return Ok(()),
+        };
+        if first.starts_with(TLS_HANDSHAKE)
+            && let Some((peer, address)) = addresses
+        {
+            // Logged once: such a client retries all the time, and its own error says little.
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| {
+                warn!(%peer, %address, "a client speaks TLS, but TLS is off on this port");
+            });
+        }
+        is_http2.store(first == PREFACE, Ordering::Relaxed);
+        if first == PREFACE && !open.port_service.uses_hyper {
+            Ok(open.serve_http2(stream, shutdown).await?)
+        } else {
+            Box::pin(open.serve_by_hyper(&first, stream, shutdown)).await
+        }
+    };
+    if let Either::Left((Err(error), _)) = select(pin!(served), rarely_woken(interrupted)).await {
         // Disconnects and malformed input are routine.
         debug!(%error, "connection closed");
     }
 }
 
+/// Reads until the bytes are the preface of HTTP/2, or differ from it.
+async fn read_preface(stream: &mut SecuredSocket) -> io::Result<Vec<u8>> {
+    let (mut first, mut size) = ([0; PREFACE.len()], 0);
+    while size < first.len() && PREFACE.starts_with(&first[..size]) {
+        match stream.read(&mut first[size..]).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            more => size += more,
+        }
+    }
+    Ok(first[..size].to_vec())
+}
+
+/// Gives a future a waker of its own, so that it is not polled with every request.
+fn rarely_woken(future: impl Future<Output = ()>) -> impl Future<Output = ()> + Unpin {
+    FuturesUnordered::from_iter([future]).collect()
+}
+
 impl OpenConnection {
-    fn http_builder(&self) -> auto::Builder<Affinity> {
-        let mut http = auto::Builder::new(self.affinity.clone());
+    async fn serve_http2(&self, stream: SecuredSocket, mut shutdown: Shutdown) -> io::Result<()> {
+        let settings = if self.memory.is_anonymous() { ANONYMOUS_SETTINGS } else { SETTINGS };
+        let handler = |request| self.serve(request).boxed();
+        let mut connection = ServerConnection::new(stream, settings, handler);
+        if let Either::Left((ended, _)) =
+            select(&mut connection, rarely_woken(shutdown.requested())).await
+        {
+            return ended;
+        }
+        connection.graceful_shutdown();
+        connection.await
+    }
+
+    /// Serves HTTP/1.1, and the HTTP/2 of a [baseline](PortService::with_hyper).
+    async fn serve_by_hyper(
+        &self,
+        first: &[u8],
+        stream: SecuredSocket,
+        mut shutdown: Shutdown,
+    ) -> Result<(), BoxError> {
+        let mut http = auto::Builder::new(TokioExecutor::new());
         http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
-        http.http2()
-            .timer(TokioTimer::new())
-            .max_header_list_size(HEADERS_SIZE_MAX)
-            .keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         if self.memory.is_anonymous() {
             http.http1().max_buf_size(HEADERS_SIZE_MAX as usize);
-            http.http2()
-                .initial_stream_window_size(ANONYMOUS_WINDOW)
-                .initial_connection_window_size(ANONYMOUS_WINDOW)
-                .max_concurrent_streams(ANONYMOUS_STREAMS_MAX);
-        } else {
-            http.http2()
-                .initial_stream_window_size(STREAM_WINDOW)
-                .initial_connection_window_size(CONNECTION_WINDOW)
-                .max_frame_size(HTTP_FRAME_SIZE)
-                .max_concurrent_streams(STREAMS_MAX)
-                .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-                .max_local_error_reset_streams(ERROR_RESETS_MAX);
         }
-        http
+        http.http2().max_concurrent_streams(STREAMS_MAX);
+        let (stream, flusher) = coalesce_writes(stream);
+        let (rest, writer) = tokio::io::split(stream);
+        let socket = TokioIo::new(tokio::io::join(Cursor::new(first.to_vec()).chain(rest), writer));
+        let mut connection = pin!(http.serve_connection(socket, service_fn(|it| self.serve(it))));
+        let served = async {
+            tokio::select! {
+                ended = connection.as_mut() => return ended,
+                () = shutdown.requested() => connection.as_mut().graceful_shutdown(),
+            }
+            connection.await
+        };
+        flusher.drive(served).await?
     }
 
     /// Checks a request and serves it, with its memory counted in both directions.
-    fn serve(
+    fn serve<B: ArrivingBody>(
         &self,
-        mut request: Request<Incoming>,
-    ) -> impl Future<Output = Result<Response<CountedResponse>, Infallible>> + Send + use<> {
+        mut request: Request<B>,
+    ) -> impl Future<Output = Result<Response<CountedResponse>, Infallible>> + Send + use<B> {
         self.has_request.store(true, Ordering::Relaxed);
         let call = CallMemory::open(self.memory.clone(), &mut request);
         let mut request = request.map(|body| CountedRequest::new(body, call.clone()));
-        let served = match self.admit(&mut request) {
-            Ok(()) => {
-                Either::Left(self.affinity.service(&self.port_service, &request).serve(request))
-            }
-            Err(denied) => Either::Right(ready(Ok(denied.into_response(request.headers())))),
+        let mut served = match self.admit(&mut request) {
+            Ok(()) => self.affinity.service(&self.port_service, &request).serve(request),
+            Err(denied) => ready(Ok(denied.into_response(request.headers()))).boxed(),
         };
-        let served = OptionFuture::from(backpressure(&call)).then(|_| served);
+        if let Some(wait) = backpressure(&call) {
+            served = wait.then(|()| served).boxed();
+        }
         served.map_ok(|response| call.finish(response).map(|body| CountedResponse::new(body, call)))
     }
 
@@ -181,9 +237,9 @@ impl OpenConnection {
 
     /// Resolves if the client has not begun in time. One that speaks HTTP/2 may stay idle as long
     /// as it answers pings, because gRPC clients connect ahead of their calls.
-    async fn silent(&self, first_bytes: &FirstBytes) {
+    async fn silent(&self, is_http2: &AtomicBool) {
         self.limits.memory.clock().sleep(HANDSHAKE_TIMEOUT).await;
-        let may_idle = first_bytes.has_preface() && !self.memory.is_anonymous();
+        let may_idle = is_http2.load(Ordering::Relaxed) && !self.memory.is_anonymous();
         if may_idle || self.has_request.load(Ordering::Relaxed) {
             pending::<()>().await;
         }

@@ -125,15 +125,6 @@ impl Affinity {
     }
 }
 
-impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Affinity {
-    fn execute(&self, request: F) {
-        match self.moved_to() {
-            Some(runtime) => runtime.spawn(request),
-            None => tokio::spawn(request),
-        };
-    }
-}
-
 /// Socket that is polled by the runtime of its connection.
 pub(super) struct MovableSocket {
     /// `None` after a failed move.

@@ -45,17 +45,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::http;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
+use kiva_api::commands::COMMANDS;
 use kiva_base::ClusterId;
 use kiva_kv::command::WriteCommand;
 use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 use kiva_proto::coprocessor::{Request as CoprocessorRequest, Response as CoprocessorResponse};
 use kiva_proto::kvrpcpb::*;
 use kiva_proto::tikvpb::tikv_server::{Tikv, TikvServer};
-use kiva_server_rpc::grpc::BATCH_COMMANDS;
+use kiva_server_rpc::grpc::{BATCH_COMMANDS, is_grpc};
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
-use kiva_server_rpc::runtime::Shutdown;
+use kiva_server_rpc::runtime::{FrontService, Shutdown};
 use kiva_server_rpc::wake_batch::WakeBatch;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -134,6 +135,23 @@ impl Service<http::Request<Body>> for StoreServer {
             return Box::pin(ready(Ok(served)));
         }
         self.calls.call(request)
+    }
+}
+
+/// Takes the calls of known methods past the router, which costs as much as a get.
+impl FrontService for StoreServer {
+    fn claims(&self, path: &str, headers: &http::HeaderMap) -> bool {
+        let name = path.strip_prefix("/tikvpb.Tikv/");
+        name.is_some_and(|name| COMMANDS.iter().any(|command| command.method == name))
+            && headers.get(http::header::CONTENT_TYPE).is_some_and(is_grpc)
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        request: http::Request<axum::body::Body>,
+    ) -> BoxFuture<'static, Result<http::Response<axum::body::Body>, Infallible>> {
+        let called = self.calls.clone().call(request.map(Body::new));
+        Box::pin(called.map_ok(|response| response.map(axum::body::Body::new)))
     }
 }
 

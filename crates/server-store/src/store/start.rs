@@ -389,7 +389,8 @@ impl<'a> StoreStart<'a> {
             let changes = service.changes_server();
             let raw_snapshots = service.raw_snapshots_server();
             let tinykv = tinykv::store_server(service.clone());
-            let grpc = Routes::new(service.into_server())
+            let server = service.into_server();
+            let grpc = Routes::new(server.clone())
                 .add_service(import)
                 .add_service(changes)
                 .add_service(raw_snapshots)
@@ -404,6 +405,7 @@ impl<'a> StoreStart<'a> {
                     count_refusal: Arc::new(move |busy| executor.count_refusal(busy)),
                 })
                 .with_users(users.clone())
+                .with_front(Arc::new(server))
         };
         let address = super::local_addr(&listener)?;
         let threads = self.config.grpc_threads();

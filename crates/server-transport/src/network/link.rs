@@ -6,13 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::StreamExt;
 use kiva_base::StoreId;
-use kiva_net::{ConnectionDeadlines, Dialer};
+use kiva_net::{ConnectionDeadlines, Dialer, Http2Channel};
 use kiva_proto::kivapb::peers_client::PeersClient;
 use kiva_raftstore::transport::Feedback;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::Shared;
 use super::addresses::StoreAddressError;
@@ -28,23 +27,17 @@ pub(super) struct StoreLink {
     reachable: Notify,
     /// Address that the store has announced in its last call, until it is tried.
     announced: Mutex<Option<String>>,
+    /// Channel of the stream, while that is open.
+    channel: Mutex<Option<Http2Channel>>,
 }
 
 /// Reasons why a link is down.
 #[derive(Debug, thiserror::Error)]
-pub enum LinkError {
+pub(super) enum LinkError {
     /// Unknown address.
     #[error(transparent)]
     Address(#[from] StoreAddressError),
-    /// Failed connection.
-    #[error("{address}: {}", kiva_net::with_causes(.source))]
-    Connect {
-        /// Address that was tried.
-        address: String,
-        /// Error of the connection attempt.
-        source: tonic::transport::Error,
-    },
-    /// The store has refused the stream, or the connection broke.
+    /// The store has refused the stream, or the connection has failed.
     #[error("{} ({})", .0.message(), .0.code())]
     Status(#[from] Status),
     /// The store accepts connections and does not answer.
@@ -64,7 +57,13 @@ impl LinkError {
 
 impl StoreLink {
     pub(super) fn new(store: StoreId) -> Self {
-        Self { store, queue: Arc::default(), reachable: Notify::new(), announced: Mutex::default() }
+        Self {
+            store,
+            queue: Arc::default(),
+            reachable: Notify::new(),
+            announced: Mutex::default(),
+            channel: Mutex::default(),
+        }
     }
 
     /// Ends the backoff, because the store is reachable again. A non-empty `address` is tried
@@ -72,6 +71,10 @@ impl StoreLink {
     pub(super) fn mark_reachable(&self, address: String) {
         *self.announced() = Some(address).filter(|address| !address.is_empty());
         self.reachable.notify_one();
+    }
+
+    pub(super) fn channel(&self) -> MutexGuard<'_, Option<Http2Channel>> {
+        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn announced(&self) -> MutexGuard<'_, Option<String>> {
@@ -92,6 +95,7 @@ pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
         let error = ended.err().unwrap_or(LinkError::Ended);
         // Frames in transit may be lost too, so the store is reported even if the queue is empty.
         link.queue.clear();
+        *link.channel() = None;
         shared.inbox.report(&Feedback::Unreachable(link.store));
         shared.link_failures.count(link.store);
         if was_accepted {
@@ -102,7 +106,7 @@ pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
             if error.is_shutdown() {
                 tracing::info!(store, "another store is shutting down")
             } else {
-                tracing::warn!(store, %error, "store unreachable")
+                tracing::warn!(store, address = last_address.address, %error, "store unreachable")
             }
         }
         is_away = true;
@@ -159,24 +163,25 @@ async fn run_stream(
 ) -> Result<(), LinkError> {
     let address = last_address.find(shared, link).await?;
     last_address.is_verified = false;
-    let mut client = PeersClient::new(connect(&shared.options.dialer, &address).await?);
+    let channel = connect(&shared.options.dialer, &address);
+    let mut client = PeersClient::new(channel.clone());
     let traffic = shared.traffic.clone();
     let frames = link.queue.open(shared.greeting(link.store)).inspect(move |sent| {
         traffic.sent.fetch_add(sent.frame.len() as u64, Ordering::Relaxed);
     });
-    let call = timeout(LINK_TIMEOUT, client.frames(shared.request(frames)));
+    // The call includes connecting.
+    let call = timeout(2 * LINK_TIMEOUT, client.frames(shared.request(frames)));
     let mut answers = call.await.map_err(|_| LinkError::Timeout)??.into_inner();
     tracing::info!(store = link.store.get(), address, "connected to a store");
     *was_accepted = true;
+    *link.channel() = Some(channel);
     last_address.is_verified = true;
     while answers.message().await?.is_some() {}
     Ok(())
 }
 
-/// Opens a new connection to a store.
-pub async fn connect(dialer: &Dialer, address: &str) -> Result<Channel, LinkError> {
-    let failed = |source| LinkError::Connect { address: address.to_owned(), source };
-    let endpoint =
-        ConnectionDeadlines::PEER.endpoint(kiva_server_rpc::http::url(address)).map_err(failed)?;
-    dialer.connect(&endpoint).await.map_err(failed)
+/// Returns a new channel to a store.
+pub fn connect(dialer: &Dialer, address: &str) -> Http2Channel {
+    let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
+    dialer.channel(bare.trim_end_matches('/'), ConnectionDeadlines::PEER)
 }

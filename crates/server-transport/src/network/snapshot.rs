@@ -129,7 +129,7 @@ async fn attempt(
     meta: &SnapshotMeta,
 ) -> Result<(), SnapshotError> {
     let address = shared.addresses.find(to).await?;
-    let mut client = PeersClient::new(connect(&shared.options.dialer, &address).await?);
+    let mut client = PeersClient::new(connect(&shared.options.dialer, &address));
     let (messages, requests) = mpsc::channel(CHUNKS_AHEAD);
     let envelope = encode_frames(std::slice::from_ref(&snapshot.envelope), usize::MAX).pop();
     let first = SendSnapshotRequest {

@@ -1,0 +1,170 @@
+//! Socket and keepalive timer of a connection.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::Body;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop::{has_budget_remaining, unconstrained};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::connection::{ConnectionRole, Http2Connection, RequestHandler};
+use crate::frame::kind;
+use crate::limits::{CLIENT_READ_SIZE, OUTPUT_SIZE_MAX, READ_SIZE};
+use crate::settings::Keepalive;
+
+thread_local! {
+    /// Read buffer of all connections of a thread, so that an idle one has none.
+    static READ_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+pub(crate) struct SocketDriver<S, B> {
+    pub(crate) connection: Http2Connection<B>,
+    socket: S,
+    /// True if the socket will wake the task when more arrives.
+    awaits_input: bool,
+    pinger: Option<Pinger>,
+}
+
+struct Pinger {
+    keepalive: Keepalive,
+    timer: Pin<Box<Sleep>>,
+    last_read: Instant,
+    is_unanswered: bool,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDriver<S, B> {
+    pub(crate) fn new(socket: S, connection: Http2Connection<B>) -> Self {
+        let pinger = connection.settings.keepalive.map(|keepalive| Pinger {
+            keepalive,
+            timer: Box::pin(sleep(keepalive.interval)),
+            last_read: Instant::now(),
+            is_unanswered: false,
+        });
+        Self { connection, socket, awaits_input: false, pinger }
+    }
+
+    /// Begins a round: reads, and collects the woken streams. Does neither while streams of the
+    /// last round have yet to run.
+    pub(crate) fn receive(
+        &mut self,
+        context: &mut Context<'_>,
+        handler: RequestHandler<'_, B>,
+    ) -> io::Result<()> {
+        self.connection.wakeups.unpark();
+        self.awaits_input = false;
+        if self.connection.is_behind() {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        if self.may_read() {
+            let mut buffer = READ_BUFFER.take();
+            result = self.read(&mut buffer, context, handler);
+            READ_BUFFER.set(buffer);
+        }
+        self.connection.collect_wakeups();
+        result
+    }
+
+    fn may_read(&self) -> bool {
+        self.connection.output.size() < OUTPUT_SIZE_MAX
+    }
+
+    fn read(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        context: &mut Context<'_>,
+        handler: RequestHandler<'_, B>,
+    ) -> io::Result<()> {
+        let is_client = self.connection.role == ConnectionRole::Client;
+        let size = if is_client { CLIENT_READ_SIZE } else { READ_SIZE };
+        if buffer.len() < size {
+            *buffer = vec![0; size];
+        }
+        let (mut input, mut result) = (ReadBuf::new(&mut buffer[..size]), Ok(()));
+        while result.is_ok()
+            && !self.awaits_input
+            && let left @ 1.. = input.remaining()
+        {
+            match always(context, |it| Pin::new(&mut self.socket).poll_read(it, &mut input)) {
+                Poll::Pending => self.awaits_input = true,
+                Poll::Ready(Ok(())) if input.remaining() == left => {
+                    result = Err(io::Error::new(ErrorKind::UnexpectedEof, "closed by the peer"));
+                }
+                Poll::Ready(read) => result = read,
+            }
+        }
+        if let Some(pinger) = self.pinger.as_mut().filter(|_| !input.filled().is_empty()) {
+            pinger.last_read = Instant::now();
+            if std::mem::take(&mut pinger.is_unanswered) {
+                pinger.timer.as_mut().reset(pinger.last_read + pinger.keepalive.interval);
+            }
+        }
+        if let Err(code) = self.connection.receive(input.filled(), handler) {
+            self.connection.go_away(code);
+            let _ = self.poll_write(context);
+            return Err(io::Error::new(ErrorKind::InvalidData, format!("HTTP/2 error: {code:?}")));
+        }
+        result
+    }
+
+    /// Sends a ping after a silence, and fails if that goes on.
+    pub(crate) fn keep_alive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        // Otherwise the answer may be waiting in the socket.
+        let is_silent = self.awaits_input || !self.may_read();
+        let Some(pinger) = self.pinger.as_mut().filter(|_| is_silent) else { return Ok(()) };
+        let Keepalive { interval, timeout, while_idle } = pinger.keepalive;
+        while (while_idle || pinger.is_unanswered || !self.connection.is_idle())
+            && pinger.timer.as_mut().poll(context).is_ready()
+        {
+            if pinger.is_unanswered {
+                return Err(io::Error::new(ErrorKind::TimedOut, "keep-alive timed out"));
+            }
+            let (now, due) = (Instant::now(), pinger.last_read + interval);
+            pinger.is_unanswered = now >= due;
+            pinger.timer.as_mut().reset(if pinger.is_unanswered { now + timeout } else { due });
+            if pinger.is_unanswered {
+                self.connection.output.frame(kind::PING, 0, 0, &[0; 8]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the streams, and writes what they produce.
+    pub(crate) fn send(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.connection.run(has_budget_remaining);
+        let _is_written = self.poll_write(context)?;
+        Ok(())
+    }
+
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        always(context, |it| self.connection.output.poll_write(Pin::new(&mut self.socket), it))
+    }
+
+    /// Ends a round. Returns false if another one is due.
+    pub(crate) fn park(&self, context: &Context<'_>) -> bool {
+        (self.awaits_input || !self.may_read())
+            && !self.connection.can_run()
+            && self.connection.wakeups.park(context.waker())
+    }
+
+    /// Writes the last frames, and ends the outgoing direction.
+    pub(crate) fn poll_close(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_write(context))?;
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
+
+/// Schedules the next round behind other tasks, and behind the runtime's look at other sockets.
+pub(crate) fn yield_round(context: &mut Context<'_>) {
+    let _ = pin!(tokio::task::yield_now()).poll(context);
+}
+
+/// Polls the socket outside of the task's budget, which handlers could use up in every round.
+fn always<T>(context: &mut Context<'_>, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pin!(unconstrained(poll_fn(poll))).poll(context)
+}

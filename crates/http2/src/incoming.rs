@@ -1,0 +1,212 @@
+//! Received part of a stream, from the connection to its reader.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use http_body::{Body, Frame};
+use tonic::Status;
+
+use crate::limits::JOINED_SIZE_MAX;
+use crate::wakeups::{ConnectionWakeups, lock};
+
+/// State of a stream that its reader shares. It is also the waker of the stream.
+pub(crate) struct SharedStream {
+    /// Zero while a client's call waits for its start.
+    pub(crate) id: AtomicU32,
+    pub(crate) is_woken: AtomicBool,
+    /// True if the reader has left before the end.
+    pub(crate) is_abandoned: AtomicBool,
+    /// Bytes that were read, and not yet returned to the peer's window.
+    released: AtomicU32,
+    connection: Arc<ConnectionWakeups>,
+    received: Mutex<ReceivedParts>,
+}
+
+/// Parts of a message that its reader has not taken, in their order.
+#[derive(Default)]
+pub(crate) struct ReceivedParts {
+    pub(crate) response: Option<(StatusCode, HeaderMap)>,
+    chunks: VecDeque<Vec<u8>>,
+    last_chunk: Vec<u8>,
+    pub(crate) trailers: Option<HeaderMap>,
+    pub(crate) end: Option<Result<(), Status>>,
+    reader: Option<Waker>,
+}
+
+impl SharedStream {
+    /// Creates a stream that counts as woken until its first run, and its reader.
+    pub(crate) fn new(connection: &Arc<ConnectionWakeups>) -> (Arc<Self>, IncomingBody) {
+        let stream = Arc::new(Self {
+            id: AtomicU32::new(0),
+            is_woken: AtomicBool::new(true),
+            is_abandoned: AtomicBool::new(false),
+            released: AtomicU32::new(0),
+            connection: connection.clone(),
+            received: Mutex::default(),
+        });
+        (stream.clone(), IncomingBody { stream, has_ended: false })
+    }
+
+    /// Changes the received parts, and wakes their reader.
+    pub(crate) fn deliver(&self, change: impl FnOnce(&mut ReceivedParts)) {
+        let mut received = lock(&self.received);
+        change(&mut received);
+        let reader = received.reader.take();
+        drop(received);
+        reader.into_iter().for_each(Waker::wake);
+    }
+
+    /// Delivers the data of a frame that has `size` bytes with its padding.
+    pub(crate) fn deliver_data(&self, data: &[u8], size: usize, is_last: bool) {
+        let mut discarded = size;
+        self.deliver(|received| {
+            received.end = is_last.then_some(Ok(()));
+            if self.is_abandoned.load(Ordering::Relaxed) {
+                return;
+            }
+            let last = &mut received.last_chunk;
+            if !last.is_empty() && last.len() + data.len() > JOINED_SIZE_MAX {
+                received.chunks.push_back(mem::take(last));
+            }
+            last.extend_from_slice(data);
+            discarded -= data.len();
+        });
+        if discarded > 0 {
+            self.release(discarded as u32);
+        }
+    }
+
+    /// Ends the message with an error, unless it has ended.
+    pub(crate) fn fail(&self, error: Status) {
+        self.deliver(|received| _ = received.end.get_or_insert(Err(error)));
+    }
+
+    fn release(&self, size: u32) {
+        self.connection.release(size);
+        let released = self.released.fetch_add(size, Ordering::Relaxed) + size;
+        if released >= self.connection.stream_update_size {
+            self.schedule();
+        }
+    }
+
+    /// Takes the released bytes, if they are worth an update.
+    pub(crate) fn take_released(&self) -> Option<u32> {
+        let is_due = self.released.load(Ordering::Relaxed) >= self.connection.stream_update_size;
+        is_due.then(|| self.released.swap(0, Ordering::Relaxed))
+    }
+
+    /// Makes the connection run the stream.
+    pub(crate) fn schedule(&self) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.connection.wake(self.id.load(Ordering::Relaxed));
+        }
+    }
+}
+
+impl Wake for SharedStream {
+    fn wake(self: Arc<Self>) {
+        self.schedule();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.schedule();
+    }
+}
+
+impl ReceivedParts {
+    fn is_complete(&self) -> bool {
+        matches!(self.end, Some(Ok(())))
+            && self.chunks.is_empty()
+            && self.last_chunk.is_empty()
+            && self.trailers.is_none()
+    }
+}
+
+/// Body of a request on the server, or of a response on the client. Dropping a response cancels
+/// its call.
+pub struct IncomingBody {
+    stream: Arc<SharedStream>,
+    has_ended: bool,
+}
+
+impl IncomingBody {
+    pub(crate) fn poll_response(
+        &self,
+        context: &Context<'_>,
+    ) -> Poll<Result<(StatusCode, HeaderMap), Status>> {
+        let mut received = lock(&self.stream.received);
+        if let Some(response) = received.response.take() {
+            return Poll::Ready(Ok(response));
+        }
+        if let Some(Err(error)) = &received.end {
+            return Poll::Ready(Err(error.clone()));
+        }
+        received.reader = Some(context.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Body for IncomingBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self { stream, has_ended } = self.get_mut();
+        if *has_ended {
+            return Poll::Ready(None);
+        }
+        let mut received = lock(&stream.received);
+        let data = received.chunks.pop_front();
+        let data = data.unwrap_or_else(|| mem::take(&mut received.last_chunk));
+        if !data.is_empty() {
+            *has_ended = received.is_complete();
+            drop(received);
+            stream.release(data.len() as u32);
+            return Poll::Ready(Some(Ok(Frame::data(data.into()))));
+        }
+        match &received.end {
+            Some(Ok(())) => {
+                *has_ended = true;
+                Poll::Ready(received.trailers.take().map(|it| Ok(Frame::trailers(it))))
+            }
+            Some(Err(error)) => {
+                *has_ended = true;
+                Poll::Ready(Some(Err(error.clone())))
+            }
+            None => {
+                received.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended || lock(&self.stream.received).is_complete()
+    }
+}
+
+impl Drop for IncomingBody {
+    fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
+        let mut received = lock(&self.stream.received);
+        self.stream.is_abandoned.store(true, Ordering::Relaxed);
+        let unread = mem::take(&mut *received);
+        drop(received);
+        let size = unread.chunks.iter().map(Vec::len).sum::<usize>() + unread.last_chunk.len();
+        self.stream.release(size as u32);
+        if unread.end.is_none() {
+            self.stream.schedule();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Server end of a connection.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::Request;
+use http_body::Body;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::connection::{ConnectionRole, Http2Connection};
+use crate::driver::{SocketDriver, yield_round};
+use crate::incoming::IncomingBody;
+use crate::settings::Http2Settings;
+use crate::stream::HandlerFuture;
+use crate::wakeups::ConnectionWakeups;
+
+/// Future that serves a connection, and polls its handlers. It fails if the client disconnects.
+///
+/// It yields between creating the first handler and polling it, so that its owner can move it to
+/// the runtime that this request calls for.
+pub struct ServerConnection<S, B, H> {
+    driver: SocketDriver<S, B>,
+    handler: H,
+}
+
+impl<S, B, H> ServerConnection<S, B, H>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    B: Body<Data = Bytes> + Unpin,
+    H: Fn(Request<IncomingBody>) -> HandlerFuture<B> + Unpin,
+{
+    /// Serves a socket from which the [preface](crate::PREFACE) has been read.
+    pub fn new(socket: S, settings: Http2Settings, handler: H) -> Self {
+        let wakeups = Arc::new(ConnectionWakeups::new(&settings));
+        let connection = Http2Connection::new(ConnectionRole::Server, settings, wakeups);
+        Self { driver: SocketDriver::new(socket, connection), handler }
+    }
+
+    /// Makes the future end once the requests in progress, and those on their way, are answered.
+    pub fn graceful_shutdown(&mut self) {
+        self.driver.connection.shut_down();
+    }
+}
+
+impl<S, B, H> Future for ServerConnection<S, B, H>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    B: Body<Data = Bytes> + Unpin,
+    H: Fn(Request<IncomingBody>) -> HandlerFuture<B> + Unpin,
+{
+    type Output = io::Result<()>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { driver, handler } = self.get_mut();
+        let is_new = driver.connection.last_stream == 0;
+        let received = driver.receive(context, Some(handler));
+        if is_new && driver.connection.last_stream > 0 && received.is_ok() {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        driver.keep_alive(context)?;
+        // Handlers still get what a client has sent just before it disconnected.
+        received.and(driver.send(context))?;
+        if driver.connection.is_draining() && driver.connection.is_idle() {
+            return driver.poll_close(context);
+        }
+        if !driver.park(context) {
+            yield_round(context);
+        }
+        Poll::Pending
+    }
+}

@@ -1,0 +1,181 @@
+//! One stream as its connection sees it.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::Response;
+use http_body::Body;
+use tonic::Status;
+
+use crate::frame::{ErrorCode, FrameHead, ensure, flag};
+use crate::head::MessageHead;
+use crate::incoming::SharedStream;
+use crate::output::FrameWriter;
+
+/// Future of a handler.
+pub(crate) type HandlerFuture<B> = BoxFuture<'static, Result<Response<B>, Infallible>>;
+
+/// Next part of the outgoing message.
+pub(crate) enum Sending<B> {
+    Response(HandlerFuture<B>),
+    Body(B),
+    Done,
+}
+
+/// Next part of the incoming message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Receiving {
+    Response,
+    Body,
+    Done,
+}
+
+/// Reason why a stream sends no more for now.
+pub(crate) enum SendStop {
+    /// It waits for its handler, its body or its own window, or has sent everything.
+    Idle,
+    /// It waits for the socket, or for the window of the connection.
+    Blocked,
+    Failed,
+}
+
+pub(crate) struct OpenStream<B> {
+    pub(crate) shared: Arc<SharedStream>,
+    waker: Waker,
+    pub(crate) sending: Sending<B>,
+    /// Unsent rest of the last chunk of the body.
+    pub(crate) chunk: Bytes,
+    /// Window for sending less the initial one, which the peer may change for all streams.
+    pub(crate) credit: i64,
+    pub(crate) is_blocked: bool,
+    pub(crate) receiving: Receiving,
+    /// Data that the peer may still send.
+    window: u32,
+    /// Data that `content-length` has announced and that has not arrived.
+    pub(crate) content_left: Option<u64>,
+}
+
+impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
+    pub(crate) fn new(
+        shared: Arc<SharedStream>,
+        sending: Sending<B>,
+        receiving: Receiving,
+        window: u32,
+    ) -> Box<Self> {
+        Box::new(Self {
+            waker: shared.clone().into(),
+            shared,
+            sending,
+            chunk: Bytes::new(),
+            credit: 0,
+            is_blocked: false,
+            receiving,
+            window,
+            content_left: None,
+        })
+    }
+
+    pub(crate) fn on_data(&mut self, frame: FrameHead, data: &[u8]) -> Result<(), ErrorCode> {
+        ensure(self.receiving != Receiving::Done, ErrorCode::StreamClosed)?;
+        ensure(self.receiving == Receiving::Body, ErrorCode::Protocol)?;
+        self.window = self.window.checked_sub(frame.size as u32).ok_or(ErrorCode::FlowControl)?;
+        if let Some(left) = &mut self.content_left {
+            *left = left.checked_sub(data.len() as u64).ok_or(ErrorCode::Protocol)?;
+        }
+        let is_last = frame.has(flag::END_STREAM);
+        if is_last {
+            self.on_end()?;
+        }
+        self.shared.deliver_data(data, frame.size, is_last);
+        Ok(())
+    }
+
+    /// Receives a response or trailers.
+    pub(crate) fn on_headers(&mut self, head: MessageHead, is_last: bool) -> Result<(), ErrorCode> {
+        ensure(self.receiving != Receiving::Done, ErrorCode::StreamClosed)?;
+        if self.receiving == Receiving::Body {
+            let trailers = head.into_trailers().filter(|_| is_last).ok_or(ErrorCode::Protocol)?;
+            self.on_end()?;
+            self.shared.deliver(|it| (it.trailers, it.end) = (Some(trailers), Some(Ok(()))));
+            return Ok(());
+        }
+        let response = head.into_response().ok_or(ErrorCode::Protocol)?;
+        if response.0.is_informational() {
+            return ensure(!is_last, ErrorCode::Protocol);
+        }
+        self.receiving = if is_last { Receiving::Done } else { Receiving::Body };
+        let end = is_last.then_some(Ok(()));
+        self.shared.deliver(|it| (it.response, it.end) = (Some(response), end));
+        Ok(())
+    }
+
+    fn on_end(&mut self) -> Result<(), ErrorCode> {
+        ensure(self.content_left.is_none_or(|left| left == 0), ErrorCode::Protocol)?;
+        self.receiving = Receiving::Done;
+        Ok(())
+    }
+
+    /// Polls the handler and the body, and writes all frames that are due and allowed.
+    pub(crate) fn send(&mut self, id: u32, output: &mut FrameWriter) -> SendStop {
+        self.shared.is_woken.swap(false, Ordering::AcqRel);
+        if self.receiving != Receiving::Done
+            && let Some(size) = self.shared.take_released()
+        {
+            self.window += size;
+            output.window_update(id, size);
+        }
+        let context = &mut Context::from_waker(&self.waker);
+        if let Sending::Response(handler) = &mut self.sending {
+            let Poll::Ready(Ok(response)) = handler.as_mut().poll(context) else {
+                return SendStop::Idle;
+            };
+            let (status, is_last) = (response.status(), response.body().is_end_stream());
+            output.headers(id, &[(":status", status.as_str())], response.headers(), is_last);
+            self.sending =
+                if is_last { Sending::Done } else { Sending::Body(response.into_body()) };
+        }
+        let Sending::Body(body) = &mut self.sending else { return SendStop::Idle };
+        loop {
+            if self.chunk.is_empty() {
+                match Pin::new(&mut *body).poll_frame(context) {
+                    Poll::Pending => return SendStop::Idle,
+                    Poll::Ready(Some(Err(_))) => return SendStop::Failed,
+                    Poll::Ready(None) => break output.data(id, Bytes::new(), true),
+                    Poll::Ready(Some(Ok(frame))) => match frame.trailers_ref() {
+                        Some(trailers) => break output.headers(id, &[], trailers, true),
+                        None => self.chunk = frame.into_data().unwrap_or_default(),
+                    },
+                }
+                continue;
+            }
+            let size = match (output.stream_window + self.credit, output.room()) {
+                (..=0, _) => return SendStop::Idle,
+                (_, 0) => return SendStop::Blocked,
+                (window, room) => room.min(window as usize).min(self.chunk.len()),
+            };
+            self.credit -= size as i64;
+            let is_last = size == self.chunk.len() && body.is_end_stream();
+            output.data(id, self.chunk.split_to(size), is_last);
+            if is_last {
+                break;
+            }
+        }
+        self.sending = Sending::Done;
+        SendStop::Idle
+    }
+}
+
+impl<B> Drop for OpenStream<B> {
+    fn drop(&mut self) {
+        // Later wakeups have nothing to run.
+        self.shared.is_woken.store(true, Ordering::Release);
+        if self.receiving != Receiving::Done {
+            self.shared.fail(Status::unavailable("the connection was closed"));
+        }
+    }
+}

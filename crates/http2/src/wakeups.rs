@@ -1,0 +1,82 @@
+//! Wakeups of a connection: only the first one after a round wakes its task.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+
+use crate::settings::Http2Settings;
+
+/// Id that wakes the connection, and none of its streams.
+pub(crate) const NO_STREAM: u32 = 0;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Part of a connection that other tasks and threads reach.
+pub(crate) struct ConnectionWakeups {
+    woken: Mutex<WokenStreams>,
+    /// Bytes that were read from bodies, and not yet returned to the peer's window.
+    released: AtomicU32,
+    /// Bytes from which that is due. Unread streams may hold most of the window, so it is little.
+    update_size: u32,
+    /// The same for the window of a stream.
+    pub(crate) stream_update_size: u32,
+}
+
+#[derive(Default)]
+struct WokenStreams {
+    ids: Vec<u32>,
+    /// Task of the connection, while it is neither running nor woken.
+    task: Option<Waker>,
+}
+
+impl ConnectionWakeups {
+    pub(crate) fn new(settings: &Http2Settings) -> Self {
+        Self {
+            woken: Mutex::default(),
+            released: AtomicU32::new(0),
+            update_size: settings.connection_window / 16,
+            stream_update_size: settings.stream_window / 4,
+        }
+    }
+
+    pub(crate) fn wake(&self, stream: u32) {
+        let mut woken = lock(&self.woken);
+        woken.ids.push(stream);
+        let task = woken.task.take();
+        drop(woken);
+        task.into_iter().for_each(Waker::wake);
+    }
+
+    /// Stops wakeups from waking the task, and returns it if it was parked.
+    pub(crate) fn unpark(&self) -> Option<Waker> {
+        lock(&self.woken).task.take()
+    }
+
+    pub(crate) fn take(&self, runnable: &mut VecDeque<u32>) {
+        runnable.extend(lock(&self.woken).ids.drain(..));
+    }
+
+    /// Makes the next wakeup wake `task`. Returns false if there has been one already.
+    pub(crate) fn park(&self, task: &Waker) -> bool {
+        let mut woken = lock(&self.woken);
+        woken.task = woken.ids.is_empty().then(|| task.clone());
+        woken.task.is_some()
+    }
+
+    /// Notes that received bytes have left the memory of the connection.
+    pub(crate) fn release(&self, size: u32) {
+        let before = self.released.fetch_add(size, Ordering::Relaxed);
+        if before < self.update_size && before + size >= self.update_size {
+            self.wake(NO_STREAM);
+        }
+    }
+
+    /// Takes the released bytes, if they are worth an update.
+    pub(crate) fn take_released(&self) -> Option<u32> {
+        let is_due = self.released.load(Ordering::Relaxed) >= self.update_size;
+        is_due.then(|| self.released.swap(0, Ordering::Relaxed))
+    }
+}
