@@ -32,7 +32,7 @@ const ROOTS: &[&str] = &[
 
 /// Large response fields that are rarely set. They are boxed, so that moving a value or a pair does
 /// not move space for every possible error.
-const BOXED_FIELDS: [&str; 20] = [
+const BOXED_FIELDS: [&str; 21] = [
     "region_error",
     "exec_details_v2",
     ".kvrpcpb.GetResponse.error",
@@ -52,6 +52,7 @@ const BOXED_FIELDS: [&str; 20] = [
     ".coprocessor.Response.locked",
     ".coprocessor.Response.exec_details",
     ".kvrpcpb.Context.resource_control_context",
+    ".kvrpcpb.PrewriteRequest.one_pc_if_unchanged",
     ".metapb.Region.stored_range",
 ];
 

@@ -22,6 +22,7 @@ pub use finish::{Cleanup, Commit, Heartbeat, ResolveLocks, Rollback, TxnDecision
 pub use pessimistic_lock::{LockedKey, PessimisticLock, PessimisticRollback};
 pub use prewrite::{
     AssertionLevel, CommitMode, Mutation, MutationOp, PessimisticAction, Prewrite, PrewriteReply,
+    SerializablePrewrite,
 };
 pub use raw::{
     Checksum, PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawBatchScan, RawChecksum,

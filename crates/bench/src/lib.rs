@@ -33,7 +33,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use kiva_client::{CommitModes, Wire};
+use kiva_client::{CommitModes, IsolationLevel, Wire};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
@@ -125,6 +125,12 @@ pub struct BenchArgs {
     /// Keys per transaction, for txn-commit
     #[arg(long, value_name = "N", default_value_t = 1)]
     txn_size: usize,
+    /// Further keys that each transaction only reads, for txn-commit
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    txn_reads: u16,
+    /// Use serializable transactions, for txn-commit
+    #[arg(long)]
+    serializable: bool,
     /// Regions per transaction, for txn-commit; splits regions first if necessary
     #[arg(long, value_name = "N", default_value_t = 1)]
     spread: usize,
@@ -235,6 +241,8 @@ pub(crate) struct BenchPlan {
     value_size: usize,
     batch_size: usize,
     txn_size: usize,
+    txn_reads: usize,
+    isolation: IsolationLevel,
     spread: usize,
     commit: CommitArg,
     locking: Locking,
@@ -290,6 +298,12 @@ impl BenchPlan {
             value_size: args.value_size,
             batch_size: args.batch_size,
             txn_size: args.txn_size,
+            txn_reads: args.txn_reads.into(),
+            isolation: if args.serializable {
+                IsolationLevel::Serializable
+            } else {
+                IsolationLevel::Snapshot
+            },
             spread: args.spread,
             commit: args.commit,
             locking: if args.pessimistic { Locking::Pessimistic } else { Locking::Optimistic },
@@ -360,7 +374,15 @@ impl BenchPlan {
                 self.spread == 1 || (self.spread > 1 && self.workload == WorkloadName::TxnCommit),
                 "--spread must be at least 1, and above 1 needs --workload txn-commit",
             ),
-            (self.spread <= self.txn_size, "--spread must be at most --txn-size"),
+            (
+                self.spread <= self.txn_size + self.txn_reads,
+                "--spread must be at most --txn-size plus --txn-reads",
+            ),
+            (
+                self.workload == WorkloadName::TxnCommit
+                    || (self.txn_reads == 0 && self.isolation == IsolationLevel::Snapshot),
+                "--txn-reads and --serializable are for --workload txn-commit",
+            ),
             (
                 self.spread == 1 || self.commit != CommitArg::OnePhase,
                 "--commit one-phase needs all keys in one region, without --spread",

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, Timestamp};
-use kiva_client::{Client, CommitError, KvPair, Options, Raw, Transaction};
+use kiva_client::{Client, CommitError, IsolationLevel, KvPair, Options, Raw, Transaction};
 use kiva_console::exit::CliError;
 
 use super::grpc::{echo, etcd};
@@ -100,11 +100,19 @@ impl BenchTarget {
         }
     }
 
-    /// Writes keys in a transaction.
-    pub(crate) async fn commit(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), CliError> {
+    /// Reads some keys and writes others in a transaction.
+    pub(crate) async fn commit(
+        &self,
+        isolation: IsolationLevel,
+        reads: Vec<Key>,
+        pairs: Vec<(Bytes, Bytes)>,
+    ) -> Result<(), CliError> {
         match self {
             Self::Kiva { client, .. } => {
-                let mut transaction = client.begin().await?;
+                let mut transaction = client.begin_with(isolation).await?;
+                if !reads.is_empty() {
+                    transaction.batch_get(reads).await?;
+                }
                 for (key, value) in pairs {
                     transaction.put(key, value);
                 }

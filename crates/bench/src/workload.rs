@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use kiva_base::Key;
 use kiva_console::exit::{CliError, ExitStatus};
 
 use super::expectation::Expectations;
@@ -157,7 +158,12 @@ impl<'a> ClientWorkload<'a> {
         let pairs = indexes.iter().map(pair).collect();
         let outcome = match family {
             KeyFamily::Raw => target.put_many(family, pairs).await,
-            KeyFamily::Txn | KeyFamily::Account => target.commit(pairs).await,
+            KeyFamily::Txn | KeyFamily::Account => {
+                let BenchPlan { txn_reads, spread, isolation, .. } = *self.plan;
+                let read = |at| Key(value::key(family, seed, self.own_index(at % spread)));
+                let reads = (count..count + txn_reads).map(read).collect();
+                target.commit(isolation, reads, pairs).await
+            }
         };
         if outcome.is_err() && family == KeyFamily::Raw {
             // A raw batch is not atomic: some regions may have written their part.

@@ -40,6 +40,12 @@ in the evening:
   fruit/plums = 2
 ";
         assert_eq!(run(&playground, "moments"), expected);
+        let expected = "\
+Snapshot: the second commit succeeds, 0 on call
+Serializable: the second commit fails, 1 on call
+with retries: 1 on call
+";
+        assert_eq!(run(&playground, "on_call"), expected);
     }
 }
 

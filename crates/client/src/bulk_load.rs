@@ -41,6 +41,7 @@ impl Client {
     async fn commit_batch(&self, batch: RegionBatch<PendingWrite>) -> Result<(), CommitError> {
         let core = &self.core;
         let committer = Committer {
+            reads: None,
             core: core.clone(),
             began: core.clock.now(),
             start_ts: core.timestamp(&mut core.retry_state(core.timeout)).await?,

@@ -31,6 +31,11 @@
 //! also exceed those of all transactions committed before, in any region, so a timestamp is fetched
 //! first as its lower bound.
 //!
+//! **Serializable transactions** validate their reads at the commit timestamp, before the primary
+//! is committed. Readers wait for their locks instead of pushing them, or a long validation would
+//! never end. In 1PC the store validates, and falls back to two phases when in doubt. Async commit
+//! has no moment at which they could be validated.
+//!
 //! # Outcomes
 //!
 //! After "not committed" the transaction never appears, even if its requests are still in the
@@ -79,9 +84,11 @@ use crate::multi_region::{
 };
 use crate::options::CommitModes;
 use crate::own_writes::PendingWrite;
+use crate::read_set::ReadSet;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver::unexpected_reply;
 use crate::rpc::CallError;
+use crate::snapshot::Snapshot;
 use cleanup::CommitSecondaries;
 pub(crate) use cleanup::{RollbackKeys, lock_ttl_ms, send_heartbeat};
 pub(crate) use prewrite::Prewriter;
@@ -109,6 +116,8 @@ pub(crate) struct Committer {
     pub(crate) for_update_ts: Timestamp,
     /// Commit protocols the transaction may use.
     pub(crate) modes: CommitModes,
+    /// Reads to validate.
+    pub(crate) reads: Option<ReadSet>,
 }
 
 /// Keys to commit after the prewrite.
@@ -192,6 +201,12 @@ impl Committer {
         // checked before the commit.
         let has_checks =
             mutations.iter().any(|mutation| mutation.change == MutationOp::CheckNotExists);
+        let mut modes = self.modes;
+        if let Some(reads) = &self.reads {
+            retry.one_phase_reads = reads.wire_ranges(&self.core.txn).map(Arc::from);
+            modes.one_phase &= retry.one_phase_reads.is_some() && self.for_update_ts.is_zero();
+            modes.async_commit = false;
+        }
         let batches = group_by_region(&self.core, &self.core.txn, mutations, retry)
             .await
             .map_err(without_locks)?;
@@ -205,7 +220,7 @@ impl Committer {
         let mode = if has_checks {
             CommitMode::TwoPhases
         } else {
-            self.modes.choose(batches.len(), || keys(&batches))
+            modes.choose(batches.len(), || keys(&batches))
         };
         let commits_by_prewrite = mode != CommitMode::TwoPhases;
         let prewriter = Prewriter {
@@ -218,6 +233,8 @@ impl Committer {
             mode,
             min_commit_ts: if commits_by_prewrite {
                 self.core.timestamp(retry).await.map_err(without_locks)?
+            } else if self.reads.is_some() {
+                Timestamp::ZERO
             } else {
                 // Above everything written to the keys before they were locked. Not zero, so that a
                 // reader can push it instead of waiting.
@@ -294,7 +311,8 @@ impl Committer {
         prewriter: &Prewriter<'_>,
         operation: impl Future<Output = Result<T, CommitFailure>>,
     ) -> Result<T, CommitFailure> {
-        if prewriter.txn_size == 1 || prewriter.mode == CommitMode::OnePhase {
+        let is_short = prewriter.txn_size == 1 || prewriter.mode == CommitMode::OnePhase;
+        if is_short && self.reads.is_none() {
             return operation.await;
         }
         let mut operation = pin!(operation.fuse());
@@ -344,7 +362,16 @@ impl Committer {
             Ok(commit_ts) => commit_ts,
             Err(failure) => return Err(stopped(retry, failure)),
         };
+        let mut validated_at = Timestamp::ZERO;
         loop {
+            if let Some(reads) = self.reads.as_ref().filter(|_| validated_at != commit_ts) {
+                let left = retry.backoff.remaining(core.clock.now());
+                let at = Snapshot::new(core.clone(), commit_ts).with_timeout(left);
+                if let Err(error) = Box::pin(reads.validate(at, self.start_ts)).await {
+                    return Err(undetermined(retry, error.clone(), into_retry_cause(error)));
+                }
+                validated_at = commit_ts;
+            }
             let route = match core.route(RouteLookup::Key(&boundary), retry).await {
                 Ok(route) => route,
                 Err(failure) => return Err(stopped(retry, failure)),

@@ -213,6 +213,7 @@ impl LargeTransaction {
     pub async fn commit(mut self) -> Result<Option<Timestamp>, CommitError> {
         let core = self.snapshot.core().clone();
         let committer = Committer {
+            reads: None,
             core: core.clone(),
             start_ts: self.start_ts(),
             began: self.began,

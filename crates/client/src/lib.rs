@@ -34,6 +34,7 @@
 //! | name | shows |
 //! |---|---|
 //! | `transfer` | transactions with a retry after write conflicts |
+//! | `on_call` | write skew, and its cure by serializable transactions |
 //! | `moments` | snapshots at two timestamps, scanned on any replica |
 //! | `claim` | raw keys with a TTL, and compare-and-swap |
 //!
@@ -70,6 +71,8 @@ pub mod transaction;
 pub mod large_txn;
 
 mod own_writes;
+mod read_set;
+mod run;
 
 mod bulk_load;
 
@@ -131,9 +134,10 @@ pub use kiva_base::api_version::{ApiVersion, KeyMode};
 pub use kiva_base::{Key, KeyRange, Timestamp};
 pub use kiva_net::{TlsCredentials, TlsFileError, TlsFiles};
 pub use large_txn::LargeTransaction;
-pub use options::{CommitModes, Options, ReadFrom, Wire};
+pub use options::{CommitModes, IsolationLevel, Options, ReadFrom, Wire};
 pub use raw::{Checksum, KvPair, Raw, Swap, Ttl};
 pub use raw_snapshot::{ExpiringPair, RawSnapshot, RawSnapshotError};
+pub use run::RunError;
 pub use scheduler::SchedulerClient;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
@@ -268,10 +272,18 @@ impl Client {
         Ok(self.begin_at(self.timestamp().await?))
     }
 
+    /// Begins a transaction with this isolation level, instead of snapshot isolation.
+    pub async fn begin_with(
+        &self,
+        isolation: IsolationLevel,
+    ) -> Result<Transaction, SchedulerError> {
+        Ok(Transaction::new(self.snapshot(self.timestamp().await?), isolation))
+    }
+
     /// Begins a transaction at a timestamp fetched shortly before. Lock TTLs count from the start
     /// timestamp, so with an old one the locks are expired from the beginning.
     pub fn begin_at(&self, start_ts: Timestamp) -> Transaction {
-        Transaction::new(self.snapshot(start_ts))
+        Transaction::new(self.snapshot(start_ts), IsolationLevel::Snapshot)
     }
 
     /// Begins a transaction whose writes need not fit into memory, see [`large_txn`].

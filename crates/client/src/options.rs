@@ -74,6 +74,19 @@ pub enum ReadFrom {
     StaleReplica,
 }
 
+/// Isolation level of a transaction. Both read one snapshot; they differ in what a commit checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub enum IsolationLevel {
+    /// Snapshot isolation: no other transaction has written one of the written keys. Allows write
+    /// skew.
+    #[default]
+    Snapshot,
+    /// Additionally, all keys and ranges that were read are unchanged at the commit timestamp.
+    /// Prevents write skew and phantoms, whatever the level of the other writers.
+    Serializable,
+}
+
 /// Commit protocols that may replace two-phase commit. The first that fits is used: 1PC if one
 /// request has all keys, async commit if there are few keys.
 ///

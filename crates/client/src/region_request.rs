@@ -77,6 +77,11 @@ pub(crate) struct RetryState {
     pub(crate) resolved_locks: Vec<Timestamp>,
     /// True after a lost answer: an attempt may have been executed.
     pub(crate) is_lost: bool,
+    /// Serializable transaction whose reads this operation validates. Its own locks are ignored,
+    /// and others are not waited for, because their owners may be waiting for it.
+    pub(crate) validates: Option<Timestamp>,
+    /// Reads on which the 1PC of a serializable transaction depends, in wire form.
+    pub(crate) one_phase_reads: Option<Arc<[kiva_base::KeyRange]>>,
 }
 
 impl RetryState {
@@ -156,6 +161,8 @@ impl ClientCore {
             backoff: Backoff::new(self.clock.now(), timeout),
             read_from: ReadFrom::Leader,
             resolved_locks: Vec::new(),
+            validates: None,
+            one_phase_reads: None,
             is_lost: false,
         }
     }

@@ -97,6 +97,9 @@ pub(crate) async fn resolve_or_wait(
 ) -> Result<(), ClientRequestError> {
     let ResolveResult { mut alive, last, .. } = resolve_locks(core, locks, reads_at, retry).await?;
     let (kind, lock) = match (alive.pop(), last) {
+        (Some(lock), _) if retry.validates.is_some() => {
+            return Err(ClientRequestError::Key(KeyError::Locked(Box::new(lock))));
+        }
         (Some(lock), _) => (BackoffKind::Soon, lock),
         (None, Some(lock)) => (BackoffKind::Progress, lock),
         (None, None) => return Ok(()),

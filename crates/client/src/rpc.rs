@@ -48,6 +48,18 @@ pub trait StorePort: Send + Sync {
         Box::pin(async { reply.await.map(KvReply::from) })
     }
 
+    /// Tries the 1PC of a serializable transaction, like [`StorePort::send`]. Purely an
+    /// optimisation.
+    fn prewrite_serializable(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: store::SerializablePrewrite,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        self.send(store, context, &KvRequest::Prewrite(request.into_two_phases()), timeout)
+    }
+
     /// Reads a page of committed changes, like [`StorePort::send`]. Optional, because stores of
     /// other vendors do not support it.
     fn scan_changes(

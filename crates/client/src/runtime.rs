@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
-use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus};
+use kiva_api::store::{KvReply, KvRequest, LargeTxnStatus, SerializablePrewrite};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment, RegionId, Timestamp};
 use kiva_net::Dialer;
@@ -101,6 +101,18 @@ impl StorePort for StoresWithin {
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let _entered = self.runtime.enter();
         within(Some(&self.runtime), self.stores.send(store, context, command, timeout))
+    }
+
+    fn prewrite_serializable(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: SerializablePrewrite,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let _entered = self.runtime.enter();
+        let reply = self.stores.prewrite_serializable(store, context, request, timeout);
+        within(Some(&self.runtime), reply)
     }
 
     fn scan_changes(

@@ -29,6 +29,8 @@ pub struct Snapshot {
     version: Timestamp,
     timeout: Duration,
     read_from: ReadFrom,
+    /// See [`RetryState::validates`].
+    validates: Option<Timestamp>,
 }
 
 impl Snapshot {
@@ -130,7 +132,12 @@ impl Snapshot {
 impl Snapshot {
     pub(crate) fn new(core: Arc<ClientCore>, version: Timestamp) -> Self {
         let timeout = core.timeout;
-        Self { core, version, timeout, read_from: ReadFrom::Leader }
+        Self { core, version, timeout, read_from: ReadFrom::Leader, validates: None }
+    }
+
+    /// Makes this the snapshot in which a transaction validates its reads.
+    pub(crate) fn validating(self, start_ts: Timestamp) -> Self {
+        Self { validates: Some(start_ts), ..self }
     }
 
     pub(crate) fn core(&self) -> &Arc<ClientCore> {
@@ -142,7 +149,8 @@ impl Snapshot {
     }
 
     fn retry_state(&self) -> RetryState {
-        self.core.retry_state(self.timeout).reading_from(self.read_from)
+        let retry = self.core.retry_state(self.timeout).reading_from(self.read_from);
+        RetryState { validates: self.validates, ..retry }
     }
 
     pub(crate) async fn pairs(

@@ -4,7 +4,8 @@
 //! buffered in this process until [`Transaction::commit`]. The commit succeeds if no other
 //! transaction has committed a write to one of its keys meanwhile (snapshot isolation): of two
 //! transactions that write the same key, one fails with [`CommitError::Conflict`]. Keys that are
-//! only read are not checked; [`Transaction::lock`] adds a key to the check.
+//! only read are not checked; [`Transaction::lock`] adds a key to the check, and
+//! [`IsolationLevel::Serializable`] adds all reads and scans.
 //!
 //! Under contention it is cheaper to wait than to restart: [`Transaction::get_for_update`] locks a
 //! key before reading it (pessimistic locking), so that writing it cannot conflict.
@@ -12,6 +13,7 @@
 //! For more writes than fit into memory there are [large transactions](crate::large_txn).
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,11 +23,12 @@ use tracing::instrument;
 
 use crate::committer::{Committed, Committer};
 use crate::error::{AlreadyWritten, CommitError, TxnReadError};
-use crate::options::{CommitModes, ReadFrom};
+use crate::options::{CommitModes, IsolationLevel, ReadFrom};
 use crate::own_writes;
 use crate::own_writes::PendingWrite;
 use crate::pessimistic_locks::PessimisticLocks;
 use crate::raw::KvPair;
+use crate::read_set::ReadSet;
 use crate::snapshot::Snapshot;
 
 /// Transaction in progress. Dropping it discards its writes and releases its locks.
@@ -41,13 +44,16 @@ pub struct Transaction {
     /// Pessimistic locks; `None` before the first.
     locks: Option<PessimisticLocks>,
     modes: CommitModes,
+    /// Reads from the snapshot; `None` under snapshot isolation.
+    reads: Option<Mutex<ReadSet>>,
 }
 
 impl Transaction {
-    pub(crate) fn new(snapshot: Snapshot) -> Self {
+    pub(crate) fn new(snapshot: Snapshot, isolation: IsolationLevel) -> Self {
         let core = snapshot.core();
         let (began, modes) = (core.clock.now(), core.commit_modes);
-        Self { snapshot, began, writes: BTreeMap::new(), locks: None, modes }
+        let reads = (isolation == IsolationLevel::Serializable).then(Mutex::default);
+        Self { snapshot, began, writes: BTreeMap::new(), locks: None, modes, reads }
     }
 
     /// Sets the timeout of an operation, including its retries; the commit is one operation.
@@ -78,7 +84,11 @@ impl Transaction {
         let key = key.into();
         match self.own_value(&key) {
             Some(value) => Ok(value.cloned()),
-            None => self.snapshot.get(key).await,
+            None => {
+                let value = self.snapshot.get(key.clone()).await?;
+                self.record(|reads| reads.add_key(key, value.as_ref()));
+                Ok(value)
+            }
         }
     }
 
@@ -136,7 +146,10 @@ impl Transaction {
         let pair = |key: Key| {
             let value = match self.own_value(&key) {
                 Some(value) => value?.clone(),
-                None => found.get(&key)?.clone(),
+                None => {
+                    self.record(|reads| reads.add_key(key.clone(), found.get(&key)));
+                    found.get(&key)?.clone()
+                }
             };
             Some(KvPair { key, value })
         };
@@ -216,10 +229,13 @@ impl Transaction {
         if self.locks.is_some() {
             self.check_inserts().await?;
         }
+        let reads = self.take_reads();
         let locks = self.locks.as_ref();
         let is_locked = |key: &Key| locks.is_some_and(|locks| locks.value_of(key).is_some());
-        // Keys that are locked but not written need no commit.
-        if self.writes.iter().all(|(key, change)| *change == MutationOp::Lock && is_locked(key)) {
+        // Keys that are locked but not written need no commit, except as the proof that values
+        // from different moments were all current at once.
+        let is_mere_lock = |(key, change): (_, &_)| *change == MutationOp::Lock && is_locked(key);
+        if self.writes.is_empty() || (reads.is_none() && self.writes.iter().all(is_mere_lock)) {
             return Ok(None);
         }
         let core = self.snapshot.core();
@@ -237,6 +253,7 @@ impl Transaction {
             primary: locks.and_then(|locks| locks.primary().cloned()),
             for_update_ts: locks.map_or(Timestamp::ZERO, PessimisticLocks::for_update_ts),
             modes: self.modes,
+            reads: reads.filter(|reads| !reads.is_empty()),
         };
         let committed = committer.commit(mutations).await;
         // If the transaction may be committed, its primary decides about the locks.
@@ -246,6 +263,22 @@ impl Transaction {
             locks.hand_over();
         }
         committed
+    }
+
+    fn record(&self, add: impl FnOnce(&mut ReadSet)) {
+        if let Some(reads) = &self.reads {
+            add(&mut reads.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    /// Returns the reads that the check for write conflicts does not cover.
+    fn take_reads(&mut self) -> Option<ReadSet> {
+        let mut reads = self.reads.take()?.into_inner().unwrap_or_else(PoisonError::into_inner);
+        // A pessimistic lock accepts writes that are newer than the snapshot.
+        reads.retain_keys(|key| self.locks.is_some() || !self.writes.contains_key(key));
+        let checks = self.writes.iter().filter(|(_, it)| **it == MutationOp::CheckNotExists);
+        checks.for_each(|(key, _)| reads.add_key(key.clone(), None));
+        Some(reads)
     }
 
     /// Checks that inserted keys are absent. Locked keys have a known value; the others are locked
@@ -297,7 +330,9 @@ impl Transaction {
             .collect();
         // Each deletion may hide one stored pair.
         let hidden = own.iter().filter(|(_, value)| value.is_none()).count();
-        let stored = self.snapshot.pairs(range, limit.saturating_add(hidden), direction).await?;
+        let wanted = limit.saturating_add(hidden);
+        let stored = self.snapshot.pairs(range.clone(), wanted, direction).await?;
+        self.record(|reads| reads.add_scan(range, wanted, direction, &stored));
         let mut merged: BTreeMap<Key, Bytes> =
             stored.into_iter().map(|pair| (pair.key, pair.value)).collect();
         for (key, value) in own {

@@ -122,6 +122,13 @@ impl InFlightWrites {
         oldest
     }
 
+    /// Returns true if another transaction than this one has an in-flight write in the range.
+    pub(crate) fn has_others(&self, range: &KeyRange, start_ts: Timestamp) -> bool {
+        let mut has_others = false;
+        self.for_each_in(range, |write| has_others |= write.start_ts != start_ts);
+        has_others
+    }
+
     /// Returns true if there are no in-flight writes.
     pub(crate) fn is_empty(&self) -> bool {
         self.shared.count.load(Ordering::SeqCst) == 0

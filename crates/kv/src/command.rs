@@ -263,6 +263,9 @@ pub trait WriteCommand: Command {
         None
     }
 
+    /// Lets such a command check that ranges of keys are unchanged since its start.
+    fn validate_reads(&mut self, _are_unchanged: &dyn Fn(&[KeyRange]) -> bool) {}
+
     /// Returns the batch to write, and the reply to send once it is applied.
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error>;
 }

@@ -5,6 +5,7 @@
 use kiva_api::store::{
     BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get, Heartbeat,
     KeyResult, PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock,
+    SerializablePrewrite,
 };
 use kiva_base::KeyRange;
 use kiva_txn::{FindLocks, Resolve};
@@ -45,6 +46,7 @@ macro_rules! direct {
 
 direct!(read: Get, BatchGet, BufferBatchGet);
 direct!(write: Prewrite, Commit, Rollback, Heartbeat, Cleanup, CheckSecondaries);
+direct!(write: SerializablePrewrite);
 direct!(check_status: CheckStatus);
 
 impl Dispatch for Scan {

@@ -11,6 +11,7 @@ mod delete_range;
 mod flow_control;
 mod lock;
 mod raw_snapshot;
+mod serializable;
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -456,6 +457,7 @@ impl Executor {
             }
             let keys = command.latches(self.api());
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
+            command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
             let min_commit_ts = registration.min_commit_ts();
             let max_ts = min_commit_ts.prev();
             let (batch, reply);

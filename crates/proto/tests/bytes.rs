@@ -155,6 +155,7 @@ fn prewrite_request_with_all_fields() {
         try_one_pc: true,
         max_commit_ts: 13,
         assertion_level: kvrpcpb::AssertionLevel::Strict.into(),
+        one_pc_if_unchanged: None,
         for_update_ts_constraints: vec![kvrpcpb::prewrite_request::ForUpdateTsConstraint {
             index: 1,
             expected_for_update_ts: 9,

@@ -5,8 +5,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use kiva_testkit::sim::cluster::{WorkloadKind, simulate};
+use kiva_client::IsolationLevel;
+use kiva_testkit::sim::cluster::{WorkloadKind, simulate, simulate_clients};
 use kiva_testkit::sim::{EventTrace, RunSummary};
+use kiva_testkit::workload::Lists;
 
 const FAULT_TIME: Duration = Duration::from_secs(6);
 
@@ -186,6 +188,24 @@ fn a_raw_snapshot_is_of_one_moment() {
 fn transactions_satisfy_snapshot_isolation() {
     let runs = pass(0..seeds().div_ceil(2), WorkloadKind::Lists);
     assert!(runs.len() < 20 || sum_of_verdicts(&runs, "skewed") > 0, "no write skew occurred");
+}
+
+#[test]
+fn serializable_transactions_have_no_write_skew_beside_snapshot_ones() {
+    let runs = pass(0..seeds().div_ceil(3), WorkloadKind::Serializable);
+    assert!(sum_of_verdicts(&runs, "committed") > 10 * runs.len() as u64, "too few commits");
+}
+
+#[test]
+fn the_same_transactions_have_write_skew_without_the_option() {
+    let failure = (0..20).find_map(|seed| {
+        let (clients, trace) =
+            (Lists::serializable(IsolationLevel::Snapshot), EventTrace::default());
+        simulate_clients(seed, WorkloadKind::Serializable, &clients, FAULT_TIME, &trace, |_| {})
+            .err()
+    });
+    let failure = failure.expect("some seed fails").to_string();
+    assert!(failure.contains("forbidden cycle"), "{failure}");
 }
 
 /// Covers 3C-tso and 3C-id: scheduler members crash, pause and are partitioned, and no timestamp or

@@ -55,6 +55,10 @@ pub enum TxnFlaw {
     FeedIgnoresEviction,
     /// A store takes its part of a raw snapshot without a pause of its writes.
     RawSnapshotWithoutPause,
+    /// The reads of a serializable 1PC count as valid despite locks.
+    ValidationIgnoresLocks,
+    /// They count as valid despite commits that are not applied yet.
+    ValidationIgnoresInFlight,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -83,7 +87,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -105,5 +109,7 @@ impl TxnFlaw {
         Self::FeedIgnoresElection,
         Self::FeedIgnoresEviction,
         Self::RawSnapshotWithoutPause,
+        Self::ValidationIgnoresLocks,
+        Self::ValidationIgnoresInFlight,
     ];
 }

@@ -152,6 +152,7 @@ pub mod rollback;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_lock;
+pub mod validate;
 
 pub mod flaw;
 pub mod gc;

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use kiva_base::error::Assertion;
-use kiva_base::{Key, Timestamp};
+use kiva_base::{Key, KeyRange, Timestamp};
 
 /// Request to lock keys of a transaction together with their new values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -37,6 +37,26 @@ pub struct Prewrite {
     pub mode: CommitMode,
     /// Largest calculated commit timestamp; zero for no limit.
     pub max_commit_ts: Timestamp,
+}
+
+/// One-phase commit of an optimistic, serializable transaction. If the store cannot tell at once
+/// that the reads are still valid, it only locks the keys, as for two-phase commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SerializablePrewrite {
+    /// Writes of the transaction, in [`CommitMode::OnePhase`].
+    pub prewrite: Prewrite,
+    /// Keys that the transaction has read.
+    pub reads: Vec<KeyRange>,
+}
+
+impl SerializablePrewrite {
+    /// Most ranges that a store validates, each by two seeks.
+    pub const READS_MAX: usize = 64;
+
+    /// Returns the request for a store that validates no reads. Readers cannot push its locks.
+    pub fn into_two_phases(self) -> Prewrite {
+        Prewrite { mode: CommitMode::TwoPhases, min_commit_ts: Timestamp::ZERO, ..self.prewrite }
+    }
 }
 
 /// Commit protocol, which defines the moment at which a transaction is committed.

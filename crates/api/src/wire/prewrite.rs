@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use kiva_base::{Key, KeyError, Timestamp};
+use kiva_base::{Key, KeyError, KeyRange, Timestamp};
 use kiva_proto::kvrpcpb::{self, Context, FlushRequest, FlushResponse};
 use kiva_proto::kvrpcpb::{PrewriteRequest, PrewriteResponse, prewrite_request};
 
@@ -12,7 +12,7 @@ use super::response::ReplyMessage;
 use super::{decode_keys, encode_keys};
 use crate::store::{
     AssertionLevel, CommitMode, KeyResult, Mutation, MutationOp, PessimisticAction, Prewrite,
-    PrewriteReply,
+    PrewriteReply, SerializablePrewrite,
 };
 
 impl Prewrite {
@@ -37,6 +37,7 @@ impl Prewrite {
             try_one_pc: self.mode == CommitMode::OnePhase,
             max_commit_ts: self.max_commit_ts.0,
             assertion_level: encode_assertion_level(self.assertion_level),
+            one_pc_if_unchanged: None,
             for_update_ts_constraints: (self.expected_for_update.iter())
                 .map(|(position, expected)| prewrite_request::ForUpdateTsConstraint {
                     index: *position as u32,
@@ -114,6 +115,31 @@ impl Prewrite {
             mode: CommitMode::Large { generation },
             max_commit_ts: Timestamp::ZERO,
         })
+    }
+}
+
+impl SerializablePrewrite {
+    /// Encodes a request that other stores take for a two-phase prewrite.
+    pub fn encode(self, context: Context) -> PrewriteRequest {
+        let encode = |range: &KeyRange| kvrpcpb::KeyRange {
+            start_key: range.start().clone(),
+            end_key: range.end().clone(),
+        };
+        let one_pc_if_unchanged = Some(Box::new(kvrpcpb::ReadValidation {
+            ranges: self.reads.iter().map(encode).collect(),
+            min_commit_ts: self.prewrite.min_commit_ts.0,
+        }));
+        PrewriteRequest { one_pc_if_unchanged, ..self.into_two_phases().encode(context) }
+    }
+
+    /// Adds its condition to a decoded prewrite. An inverted range has no keys.
+    pub fn decode(prewrite: Prewrite, condition: kvrpcpb::ReadValidation) -> Self {
+        let decode = |it: kvrpcpb::KeyRange| KeyRange::new(it.start_key, it.end_key);
+        let min_commit_ts = Timestamp(condition.min_commit_ts);
+        Self {
+            prewrite: Prewrite { mode: CommitMode::OnePhase, min_commit_ts, ..prewrite },
+            reads: condition.ranges.into_iter().filter_map(decode).collect(),
+        }
     }
 }
 

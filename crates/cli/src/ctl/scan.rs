@@ -37,6 +37,22 @@ impl ScanArgs {
         self.range.get(encoding)
     }
 
+    /// Prints the result of the scan.
+    pub(crate) fn show(
+        &self,
+        pairs: &[KvPair],
+        style: Style,
+        out: &mut Output,
+    ) -> Result<(), CliError> {
+        if self.keys_only {
+            show_keys(&Vec::from_iter(pairs.iter().map(|pair| pair.key.clone())), style, out)?;
+        } else {
+            show_pairs(pairs, style, out)?;
+        }
+        self.note_limit(pairs.len());
+        Ok(())
+    }
+
     /// Prints a hint at `--limit` if the scan has reached it.
     pub(crate) fn note_limit(&self, shown: usize) {
         note_limit(shown, self.limit);

@@ -1,8 +1,10 @@
 //! `kiva ctl txn`: reads and writes in transactions.
 
+mod run;
+
 use clap::{Args, Subcommand};
 use kiva_base::{Key, Timestamp};
-use kiva_client::{KvPair, Snapshot, Transaction};
+use kiva_client::{IsolationLevel, KvPair, Snapshot, Transaction};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
@@ -17,7 +19,8 @@ use super::scan::{self, PlainArgs, ScanArgs, Style};
   kiva ctl txn put alice 90 bob 110      atomic
   kiva ctl txn get alice
   kiva ctl txn scan --prefix a
-  kiva ctl txn get alice --at 445566778899001122")]
+  kiva ctl txn get alice --at 445566778899001122
+  kiva ctl txn run --serializable        statements from standard input")]
 pub(crate) struct TxnArgs {
     #[command(flatten)]
     encoding: EncodingArgs,
@@ -61,6 +64,13 @@ enum TxnCommand {
         #[command(flatten)]
         at: AtArgs,
     },
+    /// Run statements from standard input in one transaction
+    #[command(after_help = run::HELP)]
+    Run {
+        /// Fail the commit if anything that was read or scanned has changed
+        #[arg(long)]
+        serializable: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -79,6 +89,16 @@ pub(crate) async fn run(
     let encoding = args.encoding.get();
     let style = |plain: &PlainArgs| Style::new(&args.encoding, plain);
     match args.command {
+        TxnCommand::Run { serializable } => {
+            let level =
+                if serializable { IsolationLevel::Serializable } else { IsolationLevel::Snapshot };
+            let client = connection.connect(connection.options()).await?;
+            if let Some(txn) =
+                run::statements(client.begin_with(level).await?, &args.encoding, out).await?
+            {
+                commit(txn, out).await?;
+            }
+        }
         TxnCommand::Get { key, at, plain } => {
             let key = Key(encoding.parse(&key).map_err(CliError::usage)?);
             let value = snapshot(connection, &at).await?.get(key.clone()).await?;
@@ -112,25 +132,18 @@ pub(crate) async fn run(
         TxnCommand::Scan { scan: args, at } => {
             let (range, limit) = (args.range(encoding)?, args.limit);
             let (snapshot, style) = (snapshot(connection, &at).await?, style(&args.plain));
-            let shown = if args.keys_only && !args.reverse {
+            if args.keys_only && !args.reverse {
                 let keys = snapshot.scan_keys(range, limit).await?;
                 scan::show_keys(&keys, style, out)?;
-                keys.len()
+                args.note_limit(keys.len());
             } else {
                 let pairs = if args.reverse {
                     snapshot.scan_reverse(range, limit).await?
                 } else {
                     snapshot.scan(range, limit).await?
                 };
-                if args.keys_only {
-                    let keys: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
-                    scan::show_keys(&keys, style, out)?;
-                } else {
-                    scan::show_pairs(&pairs, style, out)?
-                }
-                pairs.len()
-            };
-            args.note_limit(shown);
+                args.show(&pairs, style, out)?;
+            }
         }
     }
     Ok(ExitStatus::Done)

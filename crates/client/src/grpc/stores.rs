@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kiva_api::store::{
     BroadcastStatus, ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RawSnapshotCall,
-    RawSnapshotReply, ScanChanges,
+    RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, RegionId, StoreId, Timestamp};
@@ -83,6 +83,43 @@ impl GrpcStores {
         kvrpcpb::Context { cluster_id, ..encode_context(context, timeout) }
     }
 
+    fn send_encoded(
+        &self,
+        store: &StoreInfo,
+        outgoing: EncodedRequest,
+        name: &'static str,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let connections = match self.connections_to(store) {
+            Ok(connections) => connections,
+            Err(error) => return Box::pin(std::future::ready(Err(error))),
+        };
+        if let EncodedRequest::Batched(request) = &outgoing
+            && let size = request.encoded_len()
+            && size < BATCH_MESSAGE_SIZE
+            && let Some(stream) = connections.round_robin(&connections.streams)
+            && let EncodedRequest::Batched(request) = outgoing
+        {
+            let answer = stream.call(request, size, self.clock.now() + timeout);
+            return Box::pin(async move { Ok(KvReply::decode(answer.await?)?) });
+        }
+        let Some(client) = connections.round_robin(&connections.clients).cloned() else {
+            let error = CallError::Unsent("no connection".into());
+            return Box::pin(std::future::ready(Err(error)));
+        };
+        let called = match outgoing {
+            EncodedRequest::Batched(request) => call_batchable(client, request, name),
+            other => Box::pin(call_unary(client, other, name)),
+        };
+        Box::pin(async move {
+            let called = tokio::time::timeout(timeout, called);
+            called.await.unwrap_or_else(|_| {
+                let waited = timeout.as_millis();
+                Err(CallError::Lost(format!("no answer in {waited} ms")))
+            })
+        })
+    }
+
     fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
         let by_store = self.connections.read().unwrap_or_else(PoisonError::into_inner);
         match by_store.get(&store.id) {
@@ -148,34 +185,18 @@ impl StorePort for GrpcStores {
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let name = command.name();
         let outgoing = command.encode(self.encode_context(context, timeout));
-        let connections = match self.connections_to(store) {
-            Ok(connections) => connections,
-            Err(error) => return Box::pin(std::future::ready(Err(error))),
-        };
-        if let EncodedRequest::Batched(request) = &outgoing
-            && let size = request.encoded_len()
-            && size < BATCH_MESSAGE_SIZE
-            && let Some(stream) = connections.round_robin(&connections.streams)
-            && let EncodedRequest::Batched(request) = outgoing
-        {
-            let answer = stream.call(request, size, self.clock.now() + timeout);
-            return Box::pin(async move { Ok(KvReply::decode(answer.await?)?) });
-        }
-        let Some(client) = connections.round_robin(&connections.clients).cloned() else {
-            let error = CallError::Unsent("no connection".into());
-            return Box::pin(std::future::ready(Err(error)));
-        };
-        let called = match outgoing {
-            EncodedRequest::Batched(request) => call_batchable(client, request, name),
-            other => Box::pin(call_unary(client, other, name)),
-        };
-        Box::pin(async move {
-            let called = tokio::time::timeout(timeout, called);
-            called.await.unwrap_or_else(|_| {
-                let waited = timeout.as_millis();
-                Err(CallError::Lost(format!("no answer in {waited} ms")))
-            })
-        })
+        self.send_encoded(store, outgoing, name, timeout)
+    }
+
+    fn prewrite_serializable(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: SerializablePrewrite,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let request = Request::Prewrite(request.encode(self.encode_context(context, timeout)));
+        self.send_encoded(store, EncodedRequest::Batched(request), "KvPrewrite", timeout)
     }
 
     fn scan_changes(

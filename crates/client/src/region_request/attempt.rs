@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use kiva_api::store::{KvReply, KvRequest};
+use kiva_api::store::{CommitMode, KvReply, KvRequest, SerializablePrewrite};
 use kiva_base::{Peer, RegionError};
 use tracing::Instrument;
 use tracing::field::Empty;
@@ -34,7 +34,7 @@ impl Route {
             peer: self.leader,
             api_version: codec.api_version(),
             read_from: ReadFrom::Leader,
-            resolved_locks: retry.resolved_locks.clone(),
+            resolved_locks: retry.resolved_locks.iter().copied().chain(retry.validates).collect(),
             is_retry: retry.is_lost,
         }
     }
@@ -90,7 +90,16 @@ impl ClientCore {
             attempt = retry.backoff.attempts() + 1,
             outcome = Empty,
         );
-        let result = self.stores.send(store, context, command, timeout);
+        let result = match (command, &retry.one_phase_reads) {
+            (KvRequest::Prewrite(prewrite), Some(reads))
+                if prewrite.mode == CommitMode::OnePhase =>
+            {
+                let request =
+                    SerializablePrewrite { prewrite: prewrite.clone(), reads: reads.to_vec() };
+                self.stores.prewrite_serializable(store, context, request, timeout)
+            }
+            _ => self.stores.send(store, context, command, timeout),
+        };
         let result = result.instrument(span.clone()).await;
         if !span.is_disabled() {
             span.record("outcome", outcome(&result));

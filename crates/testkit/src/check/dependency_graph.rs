@@ -1,4 +1,4 @@
-//! Checker for snapshot isolation, based on dependencies between transactions.
+//! Checker for snapshot isolation and serializability, by dependencies between transactions.
 //!
 //! The checker relies only on observed values, not on timestamps. Every value is a list that only
 //! grows, and every element is appended once. So a list that was read reveals the order of its
@@ -14,6 +14,9 @@
 //! A history satisfies snapshot isolation if every cycle has two consecutive anti-dependencies
 //! (Cerone and Gotsman, Analysing Snapshot Isolation, PODC 2016, theorem 10). Two transactions that
 //! each miss the other's write form such a cycle: write skew, which is allowed and counted.
+//!
+//! The transaction between those two anti-dependencies must not be a committed serializable one. So
+//! a history of serializable transactions has no cycle at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +34,8 @@ pub struct ListAppendTxn {
     pub end_event: u64,
     /// True when committed, false when aborted, `None` for an unknown outcome.
     pub is_committed: Option<bool>,
+    /// True for a serializable transaction.
+    pub is_serializable: bool,
     /// Lists read, each once and before the transaction appended to it.
     pub reads: Vec<(Key, Vec<u64>)>,
     /// Appended elements, in order. No other transaction appends the same element.
@@ -56,9 +61,11 @@ struct TxnDependents {
     /// Dependents by anti-dependency: transactions that wrote an element which this one did not
     /// read.
     anti_dependents: BTreeSet<usize>,
+    /// True if these must be ordered behind its commit, not only behind its start.
+    is_serializable: bool,
 }
 
-/// Checks that a history satisfies snapshot isolation.
+/// Checks that a history satisfies the isolation level of each transaction.
 pub fn check(history: &[ListAppendTxn]) -> Result<IsolationSummary, Anomaly> {
     let anomaly = |message: String| Err(Anomaly(message));
     let mut writers = BTreeMap::new();
@@ -149,6 +156,7 @@ fn build_graph(
         }
     }
     for (reader, txn) in history.iter().enumerate() {
+        graph[reader].is_serializable = txn.is_serializable && is_committed[reader];
         // An aborted transaction wrote nothing, but its reads count.
         for (key, list) in &txn.reads {
             let order = orders[key];
@@ -179,7 +187,7 @@ fn build_graph(
     Ok(graph)
 }
 
-/// Finds a cycle without two consecutive anti-dependencies.
+/// Finds a cycle without two consecutive anti-dependencies around a snapshot transaction.
 fn find_cycle(graph: &[TxnDependents]) -> Option<Vec<usize>> {
     #[derive(Clone, Copy, PartialEq)]
     enum Mark {
@@ -198,6 +206,9 @@ fn find_cycle(graph: &[TxnDependents]) -> Option<Vec<usize>> {
                 next.entry(unobserved).or_insert(via);
             }
             next.insert(direct, None);
+        }
+        if graph[number].is_serializable {
+            next.extend(graph[number].anti_dependents.iter().map(|other| (*other, None)));
         }
         next
     };

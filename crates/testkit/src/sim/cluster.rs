@@ -56,7 +56,7 @@ use kiva_kv::CommandContext;
 use kiva_raftstore::wire;
 
 pub use self::config::SimConfig;
-pub use self::run_seed::{WorkloadKind, simulate};
+pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
 
 use self::client::{RegionDirectory, SimClient, serve};
 use self::client_ports::SimPorts;
@@ -590,6 +590,7 @@ impl SimCluster {
         let is_command = matches!(
             request.body,
             RequestBody::ClientCommand(_)
+                | RequestBody::Serializable(_)
                 | RequestBody::ScanChanges(_)
                 | RequestBody::RawSnapshot(_)
         );

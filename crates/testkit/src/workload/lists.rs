@@ -3,13 +3,17 @@
 //! [`crate::check::dependency_graph`] checks the observations without timestamps. Some transactions
 //! read a snapshot, others lock the keys they read. Another transaction may write a key that this
 //! one reads but does not write, so write skew occurs, and is counted.
+//!
+//! In the variant [`Lists::serializable`] most transactions are serializable, and some scan. The
+//! lists are replaced by a new generation all the time, so that scans meet phantoms.
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::Key;
+use kiva_base::{Key, KeyRange};
+use kiva_client::{IsolationLevel, Transaction};
 
 use super::{ClientTask, Workload, WorkloadClient};
 use crate::check::Value;
@@ -21,6 +25,8 @@ const CLIENTS: u64 = 5;
 const LISTS: u64 = 4;
 /// Number of keys to insert.
 const INSERT_KEYS: u64 = 12;
+/// Elements of a generation of lists.
+const GENERATION_ELEMENTS: u64 = 16;
 /// Pause between two transactions.
 const PAUSE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(60);
 
@@ -32,6 +38,8 @@ pub struct Lists {
 
 #[derive(Default)]
 struct Shared {
+    /// Level of the transactions that are checked for serializability, if there are any.
+    serializable_as: Option<IsolationLevel>,
     is_stopped: AtomicBool,
     state: Mutex<State>,
 }
@@ -44,7 +52,19 @@ struct State {
     history: Vec<ListAppendTxn>,
 }
 
+impl Lists {
+    /// Creates the variant with serializable transactions, which really run at this level.
+    pub fn serializable(level: IsolationLevel) -> Self {
+        Self { shared: Arc::new(Shared { serializable_as: Some(level), ..Shared::default() }) }
+    }
+}
+
 impl Shared {
+    /// Returns the number of the first list of the current generation.
+    fn first_list(&self) -> u64 {
+        self.serializable_as.map_or(0, |_| self.lock().elements / GENERATION_ELEMENTS * LISTS)
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -63,7 +83,7 @@ impl Shared {
 }
 
 fn list_key(number: u64) -> Key {
-    Key::from(format!("list-{number}"))
+    Key::from(format!("list-{number:04}"))
 }
 
 fn decode_list(value: Option<&Value>) -> Vec<u64> {
@@ -73,7 +93,7 @@ fn decode_list(value: Option<&Value>) -> Vec<u64> {
 
 impl Workload for Lists {
     fn name(&self) -> &'static str {
-        "lists"
+        if self.shared.serializable_as.is_some() { "serializable" } else { "lists" }
     }
 
     fn clients(&self) -> u64 {
@@ -131,7 +151,7 @@ impl ListClient {
             ListAppendTxn { begin_event: self.shared.event(), ..ListAppendTxn::default() };
         let now = self.txn_client().timestamp().await.map_err(|_| NotCommitted)?;
         let snapshot = self.txn_client().snapshot(now);
-        for key in (0..LISTS).map(list_key) {
+        for key in (0..self.shared.first_list() + LISTS).map(list_key) {
             let value = snapshot.get(key.clone()).await.map_err(|_| NotCommitted)?;
             record.reads.push((key, decode_list(value.as_ref())));
         }
@@ -141,15 +161,55 @@ impl ListClient {
         Ok(())
     }
 
+    /// Scans a generation from one of its ends. Missing lists count as read and empty.
+    async fn scan(
+        &mut self,
+        txn: &Transaction,
+        first: u64,
+        record: &mut ListAppendTxn,
+    ) -> Result<(), NotCommitted> {
+        let range = KeyRange::new(list_key(first).0, list_key(first + LISTS).0).expect("ascending");
+        let mut keys = Vec::from_iter((first..first + LISTS).map(list_key));
+        let limit = self.client.rng.number(1..LISTS + 1) as usize;
+        let pairs = if self.client.rng.happens(Probability::percent(50)) {
+            keys.reverse();
+            txn.scan_reverse(range, limit).await
+        } else {
+            txn.scan(range, limit).await
+        };
+        let (pairs, mut seen) = (pairs.map_err(|_| NotCommitted)?, 0);
+        for key in keys {
+            let value = pairs.iter().find(|pair| pair.key == key).map(|pair| &pair.value);
+            record.reads.push((key, decode_list(value)));
+            seen += usize::from(value.is_some());
+            if seen == limit {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     async fn transact(&mut self) -> Result<(), NotCommitted> {
         let mut record =
             ListAppendTxn { begin_event: self.shared.event(), ..ListAppendTxn::default() };
-        let txn = self.txn_client().begin().await.map_err(|_| NotCommitted)?;
+        let is_variant = self.shared.serializable_as.is_some();
+        record.is_serializable = is_variant && self.client.rng.happens(Probability::percent(80));
+        let level = self.shared.serializable_as.filter(|_| record.is_serializable);
+        let txn = self
+            .txn_client()
+            .begin_with(level.unwrap_or_default())
+            .await
+            .map_err(|_| NotCommitted)?;
         let mut txn = txn.with_commit_modes(self.client.random_commit_modes());
         let locks = self.client.rng.happens(Probability::percent(30));
-        let first = self.client.rng.number(0..LISTS);
+        let (first, generation) = (self.client.rng.number(0..LISTS), self.shared.first_list());
+        // Only a serializable transaction may combine its snapshot with the latest values.
+        let may_scan = is_variant && (!locks || level == Some(IsolationLevel::Serializable));
+        if may_scan && self.client.rng.happens(Probability::percent(40)) {
+            self.scan(&txn, generation, &mut record).await?;
+        }
         for number in 0..self.client.rng.number(1..4) {
-            let key = list_key((first + number) % LISTS);
+            let key = list_key(generation + (first + number) % LISTS);
             let value = if locks {
                 txn.get_for_update(key.clone()).await.map_err(|_| NotCommitted)?
             } else {

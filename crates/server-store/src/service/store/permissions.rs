@@ -130,6 +130,9 @@ permissions! { it, user;
     // An index lookup reads rows outside the ranges of the request.
     CoprocessorRequest => range(user, Txn, Read, (&[], &[])),
     PrewriteRequest => {
+        // The answer tells whether these ranges have changed.
+        let mut reads = it.one_pc_if_unchanged.iter().flat_map(|condition| &condition.ranges);
+        reads.try_for_each(|read| range(user, Txn, Read, (&read.start_key, &read.end_key)))?;
         locks(user, Write, &it.mutations, it.secondaries.iter().chain([&it.primary_lock]))
     },
     FlushRequest => locks(user, Write, &it.mutations, [&it.primary_key]),

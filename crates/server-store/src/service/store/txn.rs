@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use kiva_api::store::{
     BatchGet, CheckSecondaries, CheckStatus, Cleanup, Commit, Get, Heartbeat, PessimisticLock,
-    PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock,
+    PessimisticRollback, Prewrite, ResolveLocks, Rollback, Scan, ScanLock, SerializablePrewrite,
 };
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::Timestamp;
@@ -106,14 +106,19 @@ impl Methods {
 
     pub(super) fn kv_prewrite(
         self: Arc<Self>,
-        request: PrewriteRequest,
+        mut request: PrewriteRequest,
     ) -> impl MethodFuture<PrewriteResponse> {
         let target = self.target(&request.context);
+        let condition = request.one_pc_if_unchanged.take();
         let command = Prewrite::decode(request);
         async move {
-            Ok(PrewriteResponse::from_reply(match command {
-                Ok(command) => self.dispatch(&target, command).await?,
-                Err(error) => Err(vec![error]),
+            Ok(PrewriteResponse::from_reply(match (command, condition) {
+                (Ok(command), None) => self.dispatch(&target, command).await?,
+                (Ok(command), Some(condition)) => {
+                    let command = SerializablePrewrite::decode(command, *condition);
+                    self.dispatch(&target, command).await?
+                }
+                (Err(error), _) => Err(vec![error]),
             }))
         }
     }

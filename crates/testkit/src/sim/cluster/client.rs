@@ -337,7 +337,9 @@ pub(super) async fn serve(
         }
         RequestBody::Bulk(_, request) => bulk::execute(*request, executor, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
-        RequestBody::ClientCommand(_) | RequestBody::ScanChanges(_) => {
+        RequestBody::ClientCommand(_)
+        | RequestBody::Serializable(_)
+        | RequestBody::ScanChanges(_) => {
             unreachable!("handled above")
         }
         RequestBody::IsRunning(_) | RequestBody::Etcd(_) | RequestBody::RawSnapshot(_) => {

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use kiva_api::placement::{OperatorInfo, StoreDetail};
 use kiva_api::store::{
     ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawSnapshotCall,
-    RawSnapshotReply, ScanChanges,
+    RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
@@ -104,6 +104,21 @@ impl SimPorts {
         })
     }
 
+    fn call_command(
+        &self,
+        store: &StoreInfo,
+        request: StoreRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let reply = self.call_store(store, request, timeout);
+        Box::pin(async move {
+            match reply.await? {
+                StoreReply::ClientCommand(reply) => *reply,
+                reply => panic!("unexpected reply to a command: {reply:?}"),
+            }
+        })
+    }
+
     /// Waits for the reply to a command; returns an unknown outcome when the connection breaks.
     async fn await_reply(
         &self,
@@ -139,13 +154,18 @@ impl StorePort for SimPorts {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
         let body = RequestBody::ClientCommand(Box::new((context.clone(), command.clone())));
-        let reply = self.call_store(store, StoreRequest { target: target(context), body }, timeout);
-        Box::pin(async move {
-            match reply.await? {
-                StoreReply::ClientCommand(reply) => *reply,
-                reply => panic!("unexpected reply to a command: {reply:?}"),
-            }
-        })
+        self.call_command(store, StoreRequest { target: target(context), body }, timeout)
+    }
+
+    fn prewrite_serializable(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: SerializablePrewrite,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let body = RequestBody::Serializable(Box::new(request));
+        self.call_command(store, StoreRequest { target: target(context), body }, timeout)
     }
 
     fn scan_changes(
@@ -218,6 +238,11 @@ pub(super) async fn execute_command(
         statuses.skip_locks(scan.until, &mut target.rules);
         let reply = executor.scan_changes(&target, (**scan).clone()).await;
         return Some(StoreReply::ScanChanges(Box::new(reply.map_err(call_error))));
+    }
+    if let RequestBody::Serializable(prewrite) = &request.body {
+        let reply = prewrite.clone().dispatch(executor, &request.target).await;
+        let reply = reply.map(KvReply::Prewrite).map_err(call_error);
+        return Some(StoreReply::ClientCommand(Box::new(reply)));
     }
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;

@@ -72,6 +72,8 @@ pub(super) enum RequestBody {
     Bulk([EncodedKey; 2], Box<BulkRequest>),
     /// Command of the real client.
     ClientCommand(Box<(kiva_client::rpc::Context, kiva_client::rpc::KvRequest)>),
+    /// Its 1PC of a serializable transaction.
+    Serializable(Box<kiva_api::store::SerializablePrewrite>),
     /// Request of a change feed of the real client.
     ScanChanges(Box<ScanChanges>),
     /// Step of a raw snapshot of the real client.
@@ -92,7 +94,9 @@ impl RequestBody {
             Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
             Self::LargeTxn(key, _) | Self::Bulk([key, _], _) => key.as_bytes(),
             Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
-            Self::Etcd(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => &[],
+            Self::Etcd(_) | Self::Serializable(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => {
+                &[]
+            }
         }
     }
 

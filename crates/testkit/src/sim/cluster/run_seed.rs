@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use kiva_api::store::RangeChange;
+use kiva_client::IsolationLevel;
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
@@ -58,6 +59,8 @@ pub enum WorkloadKind {
     RawSnapshots,
     /// Transactions on lists by the real client, with splits and merges.
     Lists,
+    /// The same with scans, and with most transactions serializable.
+    Serializable,
     /// Lists, with splits, placed by the real scheduler.
     #[value(name = "place", alias = "placement")]
     Placement,
@@ -123,6 +126,7 @@ impl WorkloadKind {
                 ..Default::default()
             })),
             Self::Lists => Box::new(Lists::default()),
+            Self::Serializable => Box::new(Lists::serializable(IsolationLevel::Serializable)),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
             Self::Follow => Box::new(FollowWorkload::default()),
             Self::Etcd => Box::new(workload::etcd::EtcdWorkload::default()),
@@ -187,7 +191,8 @@ impl WorkloadKind {
             | Self::Feed
             | Self::Backup
             | Self::RawSnapshots
-            | Self::Lists => {
+            | Self::Lists
+            | Self::Serializable => {
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
                 if !profile.stop_modes.is_empty() {
                     profile.stop_modes.push(StopMode::DiskLoss);
@@ -227,6 +232,21 @@ pub fn simulate(
 ) -> Result<RunSummary, RunFailure> {
     let followed = (kind == WorkloadKind::Follow).then(FollowWorkload::default);
     let workload = followed.clone().map_or_else(|| kind.workload(), |it| Box::new(it));
+    simulate_clients(seed, kind, &*workload, fault_duration, trace, |config| {
+        config.followed = followed;
+        adjust(config);
+    })
+}
+
+/// Like [`simulate`], with other clients on the cluster of a workload.
+pub fn simulate_clients(
+    seed: u64,
+    kind: WorkloadKind,
+    workload: &dyn Workload,
+    fault_duration: Duration,
+    trace: &EventTrace,
+    adjust: impl FnOnce(&mut SimConfig),
+) -> Result<RunSummary, RunFailure> {
     let profile = kind.fault_profile(seed, fault_duration);
     catch_panics(|| {
         let mut sim = SimContext::new(seed, trace.clone());
@@ -238,6 +258,7 @@ pub fn simulate(
                 | WorkloadKind::Feed
                 | WorkloadKind::Backup
                 | WorkloadKind::Lists
+                | WorkloadKind::Serializable
         );
         let changes_members =
             matches!(kind, WorkloadKind::Membership | WorkloadKind::Splits | WorkloadKind::Merges);
@@ -276,7 +297,7 @@ pub fn simulate(
             config.host_scheduler();
         }
         if matches!(kind, WorkloadKind::Etcd | WorkloadKind::Follow) {
-            (config.spares_majority, config.followed) = (true, followed);
+            config.spares_majority = true;
             config.host_etcd(&sim.rng);
         }
         if kind == WorkloadKind::Placement {
@@ -305,6 +326,6 @@ pub fn simulate(
             WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,
         };
-        run_workload(&mut *cluster, &mut sim, &*workload, &profile, RECOVERY_TIME + expiry)
+        run_workload(&mut *cluster, &mut sim, workload, &profile, RECOVERY_TIME + expiry)
     })
 }
