@@ -30,6 +30,7 @@
 
 mod buffer;
 mod pages;
+mod raw;
 mod reader;
 mod round;
 
@@ -42,16 +43,18 @@ use futures_util::stream::{self, BoxStream};
 use kiva_base::{Key, KeyRange, Timestamp};
 
 use crate::Client;
-use crate::error::{SchedulerError, TxnReadError};
+use crate::error::{RawError, SchedulerError, TxnReadError};
 use crate::gc_barrier::GcBarrierError;
 use crate::limits::FEED_BUFFER_SIZE;
 use crate::raw::KvPair;
+use crate::raw_snapshot::RawSnapshotError;
 pub use kiva_api::store::{KeyVersion, RangeChange};
 pub use pages::ChangeScan;
 use reader::FeedReader;
 
 impl Client {
-    /// Prepares a feed of the transactions that write keys in `range`. Raw writes are not included.
+    /// Prepares a feed of the transactions that write keys in `range`. Raw keys have
+    /// [another one](Client::watch_raw).
     pub fn watch(&self, range: KeyRange) -> FeedBuilder {
         FeedBuilder {
             client: self.clone(),
@@ -238,6 +241,9 @@ pub enum FeedError {
     /// Error of a request to a store.
     #[error(transparent)]
     Read(TxnReadError),
+    /// Error of a snapshot of raw keys.
+    #[error(transparent)]
+    Raw(#[from] RawSnapshotError),
     /// Error of a request to the scheduler.
     #[error(transparent)]
     Scheduler(#[from] SchedulerError),
@@ -249,6 +255,9 @@ impl FeedError {
         match self {
             Self::Read(error) => error.is_retryable(),
             Self::Scheduler(error) => error.is_retryable(),
+            Self::Raw(RawSnapshotError::Lost { .. }) => true,
+            Self::Raw(RawSnapshotError::Raw(RawError::Scheduler(error))) => error.is_retryable(),
+            Self::Raw(RawSnapshotError::Raw(error)) => error.is_retryable(),
             Self::TooOld { .. } | Self::InvalidStart { .. } | Self::RangeChanged { .. } => false,
         }
     }

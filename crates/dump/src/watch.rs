@@ -24,9 +24,9 @@ const RESOLVED_INTERVAL_MS: u64 = 1_000;
   kiva ctl watch --snapshot --json --hold search-index
   kiva ctl watch --after 445566778899001122 --until now --old-values
   kiva ctl watch --release search-index
+  kiva ctl watch --prefix flags/ --raw-interval 5s
 
-Shows transactions only, no raw writes. To resume, pass the last `resolved` timestamp of the JSON
-output to --after.")]
+To resume a feed of transactions, pass the last `resolved` timestamp of the JSON output to --after.")]
 pub struct WatchArgs {
     #[command(flatten)]
     range: RangeArgs,
@@ -46,6 +46,11 @@ pub struct WatchArgs {
     /// Show the value that each change has replaced
     #[arg(long)]
     old_values: bool,
+    /// Show raw keys instead of transactions: the differences between snapshots this far apart,
+    /// each of which reads the whole range
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    #[arg(conflicts_with_all = ["after", "until", "old_values", "hold", "release"])]
+    raw_interval: Option<Duration>,
     /// Keep garbage collection behind the output, by a barrier of this name that stays after the
     /// exit
     #[arg(long, value_name = "NAME")]
@@ -77,6 +82,12 @@ fn parse_end(argument: &str) -> Result<WatchEnd, String> {
     }
 }
 
+fn parse_interval(argument: &str) -> Result<Duration, String> {
+    let interval = humantime::parse_duration(argument).map_err(|error| error.to_string())?;
+    let is_valid = (1..=86_400).contains(&interval.as_secs());
+    is_valid.then_some(interval).ok_or_else(|| "expected 1s to 1d: snapshots pause writes".into())
+}
+
 /// Runs the command.
 #[inline(never)]
 pub fn watch<'a>(
@@ -98,7 +109,7 @@ async fn run(
         client.scheduler().remove_gc_barrier(&barrier_name(name)).await?;
         return Ok(ExitStatus::Done);
     }
-    let (mut watch, mut after) = (client.watch(range), args.after.map(Timestamp));
+    let (mut watch, mut after) = (client.watch(range.clone()), args.after.map(Timestamp));
     let until = match args.until {
         None => Timestamp::MAX,
         Some(WatchEnd::At(ts)) => ts,
@@ -123,7 +134,10 @@ async fn run(
     if let Some(name) = &args.hold {
         watch = watch.with_gc_barrier(barrier_name(name), Duration::from_secs(args.hold_ttl));
     }
-    let mut feed = watch.until(until).start().await?;
+    let mut feed = match args.raw_interval {
+        Some(interval) => client.watch_raw("", range, interval),
+        None => watch.until(until).start().await?,
+    };
     let mut printer = FeedPrinter {
         encoding: args.encoding.get(),
         with_old_values: args.old_values,
@@ -132,7 +146,11 @@ async fn run(
         resolved_due: Timestamp::ZERO,
     };
     while let Some(event) = next_event(&mut feed).await? {
-        printer.print(&event, out)?;
+        // A raw feed begins with all pairs.
+        let is_initial = printer.resolved.is_zero() && matches!(event, FeedEvent::Commit(_));
+        if args.snapshot || !is_initial {
+            printer.print(&event, out)?;
+        }
     }
     Ok(ExitStatus::Done)
 }

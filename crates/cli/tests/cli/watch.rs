@@ -109,3 +109,20 @@ fn a_barrier_keeps_the_changes_until_it_is_released() {
     server.ctl(&["watch", "--release", "index"]).done();
     assert!(refusal(&held).contains("--snapshot"));
 }
+
+#[test]
+fn a_raw_watch_shows_what_has_changed_in_its_range() {
+    let server = Server::playground(&[]);
+    for key in ["k/a", "k/m", "k/z"] {
+        server.ctl(&["raw", "put", key, "0"]).done();
+    }
+    server.ctl(&["region", "split", "--mode", "raw", "k/m"]).done();
+    let mut watch = watch(&server, &["--prefix", "k/", "--raw-interval", "1s"]);
+    server.ctl(&["raw", "put", "other", "1"]).done();
+    server.ctl(&["raw", "put", "k/m", "1"]).done();
+    assert_eq!(next_commit(&mut watch)["changes"], json!([{ "key": "k/m", "value": "1" }]));
+    for key in ["k/a", "k/z"] {
+        server.ctl(&["raw", "delete", key]).done();
+        assert_eq!(next_commit(&mut watch)["changes"], json!([{ "key": key, "value": null }]));
+    }
+}

@@ -2,7 +2,8 @@
 //!
 //! Each writer puts its keys 1, 2, 3, … one after the other, spread over all regions. So a snapshot
 //! of one moment has a prefix of each sequence: at least what was acknowledged before the snapshot
-//! was requested, and nothing that was sent after it was returned.
+//! was requested, and nothing that was sent after it was returned. The same holds for the
+//! copy of a raw feed at each resolved timestamp.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, successor};
-use kiva_client::{RawSnapshot, RawSnapshotError};
+use kiva_client::{FeedEvent, RawSnapshot, RawSnapshotError};
 
 use super::{ClientTask, Workload, WorkloadClient};
 
@@ -79,11 +80,40 @@ impl RawSnapshotWorkload {
         client.clock.sleep(client.rng.duration(&READER_PAUSE)).await;
         let read = read_sequences(&snapshot).await;
         snapshot.release().await;
-        let mut state = self.lock();
         let Ok(sequences) = read else {
-            state.lost += 1;
+            self.lock().lost += 1;
             return false;
         };
+        self.check(&sequences, before, after);
+        true
+    }
+
+    async fn follow_feed(&self, client: &WorkloadClient) {
+        let cluster = client.kv.txn_client().expect("the cluster has the real client");
+        let mut feed = cluster.watch_raw("", KeyRange::ALL, READER_PAUSE.end);
+        let (mut copy, mut before) = (<[BTreeSet<u64>; WRITERS]>::default(), [0; WRITERS]);
+        loop {
+            match feed.next().await {
+                Ok(Some(FeedEvent::Commit(commit))) => {
+                    for change in commit.changes {
+                        assert!(change.value.is_some(), "the feed has invented a delete");
+                        assert!(add_key(&mut copy, &change.key), "the feed has repeated a put");
+                    }
+                }
+                Ok(_) => {
+                    let after = self.lock().acknowledged;
+                    self.check(&copy, std::mem::replace(&mut before, after), after);
+                    if self.is_stopped.load(Ordering::Relaxed) {
+                        return;
+                    }
+                }
+                Err(error) => assert!(error.is_retryable(), "{error}"),
+            }
+        }
+    }
+
+    fn check(&self, sequences: &[BTreeSet<u64>], before: [u64; WRITERS], after: [u64; WRITERS]) {
+        let mut state = self.lock();
         state.checked += 1;
         for (writer, numbers) in sequences.iter().enumerate() {
             let (count, last) = (numbers.len() as u64, numbers.last().copied().unwrap_or(0));
@@ -95,7 +125,6 @@ impl RawSnapshotWorkload {
                 ));
             }
         }
-        true
     }
 }
 
@@ -108,12 +137,15 @@ async fn read_sequences(
         let page = snapshot.scan_page("", &rest).await?;
         let Some(last) = page.last() else { return Ok(sequences) };
         rest = KeyRange::new(successor(last.key.as_bytes()), "").expect("unbounded");
-        for pair in page {
-            let key = String::from_utf8_lossy(pair.key.as_bytes());
-            let parts: Vec<u64> = key.split('/').filter_map(|part| part.parse().ok()).collect();
-            sequences[parts[1] as usize].insert(parts[2]);
-        }
+        page.iter().for_each(|pair| _ = add_key(&mut sequences, &pair.key));
     }
+}
+
+/// Adds a key to the sequence of its writer. Returns true if it is new.
+fn add_key(sequences: &mut [BTreeSet<u64>], key: &Key) -> bool {
+    let key = String::from_utf8_lossy(key.as_bytes());
+    let parts: Vec<u64> = key.split('/').filter_map(|part| part.parse().ok()).collect();
+    sequences[parts[1] as usize].insert(parts[2])
 }
 
 impl Workload for RawSnapshotWorkload {
@@ -130,6 +162,9 @@ impl Workload for RawSnapshotWorkload {
         Box::pin(async move {
             if client.number < WRITERS as u64 {
                 return workload.write(client).await;
+            }
+            if client.number == WRITERS as u64 {
+                return workload.follow_feed(&client).await;
             }
             while !workload.is_stopped.load(Ordering::Relaxed) {
                 workload.check_snapshot(&mut client).await;
