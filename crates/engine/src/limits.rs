@@ -17,7 +17,7 @@ pub const MEMTABLE_BYTES: u64 = 64 * 1024 * 1024;
 /// Bytes of a memtable for each 64 bits of its Bloom filter. The smallest entries get 16 bits.
 pub const MEMTABLE_BYTES_PER_FILTER_WORD: u64 = 512;
 
-/// Largest Bloom filter of a memtable, in words of 64 bits: 16 MiB.
+/// Largest Bloom filter of a memtable, in words of 64 bits: 32 MiB with its hash index.
 pub const MEMTABLE_FILTER_WORDS_MAX: u64 = 2 * 1024 * 1024;
 
 /// Range tombstones that fill a memtable. Every read compares its key with them.

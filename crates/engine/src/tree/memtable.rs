@@ -1,9 +1,10 @@
-//! Memtable: a skip list with a Bloom filter and range tombstones.
+//! Memtable: a skip list with a Bloom filter, a hash index and range tombstones.
 //!
 //! Most keys are in no memtable. A search of the skip list costs a dozen cache misses, the filter
 //! one. A range tombstone hides all older entries in its range, here and below, until the flush
 //! [excises](super::excise) them. So tables have none.
 
+use std::iter::once;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,13 +30,25 @@ pub(super) struct Memtable {
     /// Starts of ranges as keys, and their ends as values.
     range_tombstones: OnceLock<SkipList>,
     /// Allocated for the first entry.
-    filter: OnceLock<Box<[AtomicU64]>>,
+    filter: OnceLock<Box<[HashBucket]>>,
+    /// Sequence number from which the buckets count.
+    first_seqno: OnceLock<SeqNo>,
     words: usize,
     /// A bit for each family with an entry.
     families: AtomicU8,
     size: AtomicU64,
     separable_bytes: AtomicU64,
     hidden_bytes: AtomicU64,
+}
+
+/// Keys with the same part of their hash.
+#[derive(Default)]
+struct HashBucket {
+    /// Word of the Bloom filter.
+    bits: AtomicU64,
+    /// Entry with the highest sequence number, which is thus the newest of its key: the relative
+    /// number in the upper half, and the node in the lower. Zero there leaves it to a search.
+    newest: AtomicU64,
 }
 
 impl Memtable {
@@ -47,6 +60,7 @@ impl Memtable {
             entries: SkipList::new(),
             range_tombstones: OnceLock::new(),
             filter: OnceLock::new(),
+            first_seqno: OnceLock::new(),
             words: words as usize,
             families: 0.into(),
             size: 0.into(),
@@ -73,27 +87,44 @@ impl Memtable {
         self.separable_bytes.load(Ordering::Relaxed)
     }
 
-    /// Inserts a stored key with a value or a tombstone.
-    pub(super) fn insert(&self, cf: Cf, entry: MemtableEntry) {
+    /// Inserts stored keys with values or tombstones.
+    pub(super) fn insert(&self, entries: impl Iterator<Item = (Cf, MemtableEntry)>) {
+        let mut size = 0;
+        self.entries.insert(entries.map(|(cf, entry)| {
+            size += NODE_SIZE + entry.bytes.len();
+            self.create(cf, entry)
+        }));
+        self.size.fetch_add(size as u64, Ordering::Relaxed);
+    }
+
+    /// Creates the node of an entry, and adds it to the filter and the index.
+    fn create(&self, cf: Cf, entry: MemtableEntry) -> NodeNumber {
         // Reading a shared word is cheaper than writing it.
         if !self.has_family(cf) {
             self.families.fetch_or(1 << cf.index(), Ordering::Relaxed);
         }
         let hash = KeyHash::of_key(entry.key());
-        let filter = self.filter.get_or_init(|| (0..self.words).map(|_| 0.into()).collect());
-        filter[hash.bucket(self.words)].fetch_or(bits(hash), Ordering::Relaxed);
+        let filter =
+            self.filter.get_or_init(|| (0..self.words).map(|_| HashBucket::default()).collect());
+        let bucket = &filter[hash.bucket(self.words)];
+        bucket.bits.fetch_or(bits(hash), Ordering::Relaxed);
         if entry.value().len() >= BLOB_SIZE_MIN {
             self.separable_bytes.fetch_add(entry.value().len() as u64, Ordering::Relaxed);
         }
-        self.size.fetch_add((NODE_SIZE + entry.bytes.len()) as u64, Ordering::Relaxed);
-        self.entries.insert(entry);
+        let relative = entry.seqno.saturating_sub(*self.first_seqno.get_or_init(|| entry.seqno));
+        let (relative, number) = (relative.min(u32::MAX.into()), self.entries.create(entry));
+        // At either bound the order of the entries is lost.
+        let indexed = if (1..u32::MAX.into()).contains(&relative) { number } else { 0 };
+        bucket.newest.fetch_max(relative << 32 | u64::from(indexed), Ordering::Release);
+        number
     }
 
     /// Inserts a range tombstone. Every read checks it, so it counts as a share of the memtable.
     pub(super) fn delete_range(&self, span: &KeySpan, seqno: SeqNo, hidden_bytes: u64) {
         let (bytes, key_len) = ([&*span.start, &span.end].concat().into(), span.start.len() as u32);
         let tombstone = MemtableEntry { bytes, key_len, seqno, is_tombstone: true };
-        self.range_tombstones.get_or_init(SkipList::new).insert(tombstone);
+        let list = self.range_tombstones.get_or_init(SkipList::new);
+        list.insert(once(list.create(tombstone)));
         let share = self.words as u64 * MEMTABLE_BYTES_PER_FILTER_WORD / RANGE_TOMBSTONES_MAX;
         self.size.fetch_add(share, Ordering::Relaxed);
         self.hidden_bytes.fetch_add(hidden_bytes, Ordering::Relaxed);
@@ -132,12 +163,19 @@ impl Memtable {
     /// Returns false if the memtable certainly has no key of the family, or none with the hash.
     pub(super) fn may_contain(&self, cf: Cf, hash: Option<KeyHash>) -> bool {
         let Some(filter) = self.filter.get().filter(|_| self.has_family(cf)) else { return false };
-        let word = |hash: KeyHash| filter[hash.bucket(self.words)].load(Ordering::Relaxed);
+        let word = |hash: KeyHash| filter[hash.bucket(self.words)].bits.load(Ordering::Relaxed);
         hash.is_none_or(|hash| word(hash) & bits(hash) == bits(hash))
     }
 
     /// Looks up the newest entry of a key among some sequence numbers.
-    pub(super) fn get(&self, key: &[u8], seqnos: &Range<SeqNo>) -> Lookup {
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash, seqnos: &Range<SeqNo>) -> Lookup {
+        let newest = self.filter.get()?[hash.bucket(self.words)].newest.load(Ordering::Acquire);
+        if let Some(entry) = self.entries.entry(newest as NodeNumber)
+            && seqnos.contains(&entry.seqno)
+            && entry.key() == key
+        {
+            return Some(entry.shared_value());
+        }
         let found = self.entries.entry(self.entries.seek(key, seqnos.end.checked_sub(1)?).1)?;
         (found.key() == key && found.seqno >= seqnos.start).then(|| found.shared_value())
     }
@@ -243,16 +281,34 @@ mod tests {
     use crate::tree::span::stored_key;
 
     #[test]
+    fn a_get_finds_the_newest_visible_entry_whatever_the_order_of_the_inserts() {
+        let (memtable, key, far) = (Memtable::new(0, 1), stored_key(Cf::Lock, b"k"), 1 << 40);
+        let seqnos = [10, 8, 7, 14, 12, far + 2, far];
+        for (last, seqno) in seqnos.into_iter().enumerate() {
+            let bytes = [&key[..], &SeqNo::to_be_bytes(seqno)].concat().into();
+            memtable.insert(once((
+                Cf::Lock,
+                MemtableEntry { bytes, key_len: 2, seqno, is_tombstone: false },
+            )));
+            for end in (1..16).chain(far..far + 4) {
+                let expected = seqnos[..=last].iter().filter(|it| **it < end).max();
+                let found = memtable.get(&key, KeyHash::of_key(&key), &(0..end)).flatten();
+                assert_eq!(found, expected.map(|it| it.to_be_bytes().to_vec().into()));
+            }
+        }
+    }
+
+    #[test]
     fn a_full_memtable_has_all_its_keys_and_few_others() {
         let key = |number: u32| stored_key(Cf::Lock, &number.to_be_bytes());
         let memtable = Memtable::new(0, 1 << 20);
         let mut count = 0;
         while memtable.size() < 1 << 20 {
             let bytes = key(count).into();
-            memtable.insert(
+            memtable.insert(once((
                 Cf::Lock,
                 MemtableEntry { bytes, key_len: 5, seqno: 1, is_tombstone: true },
-            );
+            )));
             count += 1;
         }
         let has = |it: &u32| memtable.may_contain(Cf::Lock, Some(KeyHash::of_key(&key(*it))));

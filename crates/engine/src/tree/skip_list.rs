@@ -2,14 +2,17 @@
 //!
 //! Nodes lie in an arena and are linked by their numbers, so there is nothing to reclaim and no
 //! pointer to protect. A search spends its time in cache misses: the start of a node's key
-//! therefore shares a cache line with its links.
+//! therefore shares a cache line with its links, and the searches of a batch advance together, so
+//! that their misses overlap.
 
 use std::cmp::Reverse;
+use std::hint::black_box;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
+use smallvec::SmallVec;
 
 /// Number of levels. Each has a quarter of the nodes of the one below: enough for millions.
 const HEIGHT: usize = 10;
@@ -17,6 +20,9 @@ const HEIGHT: usize = 10;
 const CHUNKS_PER_SIZE: u64 = 16;
 /// Nodes in each of the first chunks, as a power of two.
 const FIRST_CHUNK_BITS: u32 = 5;
+
+/// Searches that advance together: about as many cache misses as a core can wait for.
+const SEARCHES_MAX: usize = 16;
 
 /// Number of a node.
 pub(super) type NodeNumber = u32;
@@ -96,8 +102,32 @@ impl<'a> SearchKey<'a> {
                 return *own > other;
             }
         }
-        node.entry.get().is_some_and(|entry| self.full > (entry.key(), Reverse(entry.seqno)))
+        node.entry.get().is_some_and(|entry| {
+            let (own, other) = (self.full.0, entry.key());
+            // With equal starts, a key without a rest is a prefix of the other.
+            let keys = if own.len().min(other.len()) > size_of::<KeyStart>() {
+                own.cmp(other)
+            } else {
+                own.len().cmp(&other.len())
+            };
+            keys.then(self.full.1.cmp(&Reverse(entry.seqno))).is_gt()
+        })
     }
+}
+
+/// Nodes around a position on each level.
+type Neighbours = [(NodeNumber, NodeNumber); HEIGHT];
+
+/// Search for the position of a new node.
+struct InsertSearch<'a> {
+    number: NodeNumber,
+    key: SearchKey<'a>,
+    /// Level that is being searched. Its neighbours are the closest ones so far.
+    level: usize,
+    levels: Neighbours,
+    before: &'a SkipNode,
+    /// Node to compare next; `None` at the end of the search.
+    candidate: Option<(NodeNumber, &'a SkipNode)>,
 }
 
 /// Entries by key, and then newest first.
@@ -112,24 +142,85 @@ impl SkipList {
         Self { chunks, count: AtomicU32::new(0) }
     }
 
-    pub(super) fn insert(&self, entry: MemtableEntry) {
+    /// Inserts [new nodes](Self::create) in any order.
+    pub(super) fn insert(&self, mut nodes: impl Iterator<Item = NodeNumber>) {
+        let mut searches = SmallVec::<[InsertSearch<'_>; SEARCHES_MAX]>::new();
+        loop {
+            searches.extend(nodes.by_ref().take(SEARCHES_MAX).map(|it| self.begin_insert(it)));
+            while prefetch(&searches) {
+                searches.iter_mut().for_each(|search| self.step(search));
+            }
+            // Backwards, so that a key of an ascending batch need not pass the others.
+            searches.iter().rev().for_each(|search| self.link(search));
+            if searches.len() < SEARCHES_MAX {
+                return;
+            }
+            searches.clear();
+        }
+    }
+
+    /// Fills a new node, which is not in the list yet.
+    #[inline]
+    pub(super) fn create(&self, entry: MemtableEntry) -> NodeNumber {
         let number = self.count.fetch_add(1, Ordering::Relaxed).checked_add(1);
         let number = number.expect("a memtable has less than 512 GiB");
+        self.node(number).entry.get_or_init(|| entry);
+        number
+    }
+
+    #[inline]
+    fn begin_insert(&self, number: NodeNumber) -> InsertSearch<'_> {
         let node = self.node(number);
-        let entry = node.entry.get_or_init(|| entry);
+        let entry = node.entry.get().expect("the node was created");
         let key = SearchKey::new(entry.key(), entry.seqno);
         for (word, start) in node.key_start.iter().zip(key.start) {
             word.store(start, Ordering::Relaxed);
         }
+        let (levels, before) = ([(SENTINEL, SENTINEL); HEIGHT], self.node(SENTINEL));
+        let mut search =
+            InsertSearch { number, key, level: HEIGHT - 1, levels, before, candidate: None };
+        search.candidate = self.next_candidate(&mut search);
+        search
+    }
+
+    /// Advances a search by one comparison.
+    #[inline]
+    fn step<'a>(&'a self, search: &mut InsertSearch<'a>) {
+        let Some((number, node)) = search.candidate else { return };
+        if search.key.is_after(node) {
+            (search.levels[search.level].0, search.before) = (number, node);
+        } else {
+            search.levels[search.level].1 = number;
+        }
+        search.candidate = self.next_candidate(search);
+    }
+
+    /// Descends to the first level with a node between the neighbours, and returns that.
+    #[inline]
+    fn next_candidate(&self, search: &mut InsertSearch<'_>) -> Option<(NodeNumber, &SkipNode)> {
+        let around = search.levels[search.level];
+        loop {
+            let next = search.before.next[search.level].load(Ordering::Acquire);
+            if next != around.1 {
+                return Some((next, self.node(next)));
+            }
+            search.level = search.level.checked_sub(1)?;
+            search.levels[search.level] = around;
+        }
+    }
+
+    /// Links a new node. Others may have come between its neighbours since the search.
+    fn link(&self, search: &InsertSearch<'_>) {
+        let (number, node) = (search.number, self.node(search.number));
         let height = 1 + kiva_base::split_mix::mix(number.into()).trailing_zeros() as usize / 2;
         // From the bottom, so that a search which meets the node can go down from it.
-        for (level, (mut before, mut after)) in (0..height).zip(self.search(&key)) {
+        for (level, (mut before, mut after)) in (0..height).zip(search.levels) {
             loop {
                 node.next[level].store(after, Ordering::Release);
                 let link = &self.node(before).next[level];
                 match link.compare_exchange(after, number, Ordering::AcqRel, Ordering::Acquire) {
                     Ok(_) => break,
-                    Err(_) => (before, after) = self.walk(level, (before, after), &key),
+                    Err(_) => (before, after) = self.walk(level, (before, after), &search.key),
                 }
             }
         }
@@ -180,7 +271,7 @@ impl SkipList {
 
     /// Returns the neighbours of a position on each level.
     #[inline]
-    fn search(&self, key: &SearchKey<'_>) -> [(NodeNumber, NodeNumber); HEIGHT] {
+    fn search(&self, key: &SearchKey<'_>) -> Neighbours {
         let mut around = (SENTINEL, SENTINEL);
         let mut levels = [around; HEIGHT];
         for (level, neighbours) in levels.iter_mut().enumerate().rev() {
@@ -223,6 +314,21 @@ impl SkipList {
     }
 }
 
+/// Loads what the next comparisons need, all nodes first. Returns false if there are none.
+#[inline]
+fn prefetch(searches: &[InsertSearch<'_>]) -> bool {
+    let open = || searches.iter().filter_map(|it| Some((&it.key, it.candidate?.1)));
+    let last_word = |node: &SkipNode| node.key_start[3].load(Ordering::Relaxed);
+    let words = open().map(|(_, node)| last_word(node) ^ u64::from(node.entry.get().is_some()));
+    let is_open = black_box(words.reduce(|all, word| all ^ word)).is_some();
+    for (key, node) in open().filter(|(key, _)| key.full.0.len() > size_of::<KeyStart>()) {
+        if (key.start.iter().zip(&node.key_start)).all(|it| *it.0 == it.1.load(Ordering::Relaxed)) {
+            black_box(node.entry.get().and_then(|entry| entry.key().last().copied()));
+        }
+    }
+    is_open
+}
+
 /// Returns the chunk of a node, the length of that chunk, and the node's position in it.
 #[inline]
 fn locate(number: NodeNumber) -> (usize, usize, usize) {
@@ -245,10 +351,14 @@ mod tests {
         // Keys that differ only in their length, or after their first 32 bytes.
         let key = |seqno: u64| vec![0; 1 + seqno as usize / 1000];
         in_parallel(&[(); 4], |()| {
-            while let seqno @ ..COUNT = seqnos.fetch_add(1, Ordering::Relaxed) {
-                let (bytes, key_len) = (key(seqno).into(), key(seqno).len() as u32);
-                list.insert(MemtableEntry { bytes, key_len, seqno, is_tombstone: false });
-                assert_eq!(list.entry(list.seek(&key(seqno), seqno).1).unwrap().seqno, seqno);
+            while let first @ ..COUNT = seqnos.fetch_add(20, Ordering::Relaxed) {
+                list.insert((first..first + 20).map(|seqno| {
+                    let (bytes, key_len) = (key(seqno).into(), key(seqno).len() as u32);
+                    list.create(MemtableEntry { bytes, key_len, seqno, is_tombstone: false })
+                }));
+                for seqno in first..first + 20 {
+                    assert_eq!(list.entry(list.seek(&key(seqno), seqno).1).unwrap().seqno, seqno);
+                }
             }
         });
         assert_eq!(list.level(0).count() as u64, COUNT);

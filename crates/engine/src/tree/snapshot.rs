@@ -95,7 +95,7 @@ impl EngineSnapshot for TreeSnapshot {
         let key = stored_key(cf, key);
         let (hash, visible) = (KeyHash::of_key(&key), self.visible_at(&key));
         let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
-        let found = memtables.find_map(|memtable| memtable.get(&key, &visible));
+        let found = memtables.find_map(|memtable| memtable.get(&key, hash, &visible));
         if found.is_some() || visible.start > 0 {
             return Ok(found.flatten());
         }

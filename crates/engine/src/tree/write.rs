@@ -115,25 +115,32 @@ impl Shared {
             parts.iter().for_each(|part| buffer.put_slice(part));
             buffer.split().freeze()
         };
-        for (op, seqno) in batch.ops().zip(seqnos.clone()) {
-            let insert = |cf, bytes: Bytes, value_len: Option<usize>| {
+        memtable.insert(batch.ops().zip(seqnos.clone()).filter_map(|(op, seqno)| {
+            let entry = |bytes: Bytes, value_len: Option<usize>| {
                 let key_len = (bytes.len() - value_len.unwrap_or(0)) as u32;
-                let is_tombstone = value_len.is_none();
-                memtable.insert(cf, MemtableEntry { bytes, key_len, seqno, is_tombstone });
+                (
+                    op.cf(),
+                    MemtableEntry { bytes, key_len, seqno, is_tombstone: value_len.is_none() },
+                )
             };
             match op {
                 Op::Put { cf, key, value } => {
-                    insert(cf, copy(&[&[cf.byte()], key, value]), Some(value.len()))
+                    Some(entry(copy(&[&[cf.byte()], key, value]), Some(value.len())))
                 }
-                Op::Delete { cf, key } => insert(cf, copy(&[&[cf.byte()], key]), None),
-                Op::DeleteRange { cf, .. } => match covered.next().expect("one per range delete") {
-                    CoveredKeys::Listed(keys) => {
-                        keys.into_iter().for_each(|it| insert(cf, it, None))
+                Op::Delete { cf, key } => Some(entry(copy(&[&[cf.byte()], key]), None)),
+                Op::DeleteRange { .. } => {
+                    match covered.next().expect("one per range delete") {
+                        CoveredKeys::Listed(keys) => {
+                            memtable.insert(keys.into_iter().map(|it| entry(it, None)));
+                        }
+                        CoveredKeys::Span(span, bytes) => {
+                            memtable.delete_range(&span, seqno, bytes)
+                        }
                     }
-                    CoveredKeys::Span(span, bytes) => memtable.delete_range(&span, seqno, bytes),
-                },
+                    None
+                }
             }
-        }
+        }));
         self.publish(seqnos)?;
         Ok(memtable.size())
     }
