@@ -184,7 +184,7 @@ impl MemoryEngine {
         let number = batch(&state);
         *state.snapshots.entry(number).or_default() += 1;
         drop(state);
-        Arc::new(MemorySnapshot(Arc::new(PinnedBatch { shared: Arc::clone(&self.shared), number })))
+        Arc::new(MemorySnapshot(PinnedBatch { shared: Arc::clone(&self.shared), number }))
     }
 }
 
@@ -413,6 +413,13 @@ struct PinnedBatch {
     number: u64,
 }
 
+impl Clone for PinnedBatch {
+    fn clone(&self) -> Self {
+        *self.shared.write().snapshots.entry(self.number).or_default() += 1;
+        Self { shared: self.shared.clone(), number: self.number }
+    }
+}
+
 impl Drop for PinnedBatch {
     fn drop(&mut self) {
         let mut state = self.shared.write();
@@ -426,7 +433,7 @@ impl Drop for PinnedBatch {
     }
 }
 
-struct MemorySnapshot(Arc<PinnedBatch>);
+struct MemorySnapshot(PinnedBatch);
 
 impl EngineSnapshot for MemorySnapshot {
     fn may_contain(&self, cf: Cf) -> bool {
@@ -444,7 +451,7 @@ impl EngineSnapshot for MemorySnapshot {
 
     fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
         Box::new(MemoryIter {
-            pinned: Arc::clone(&self.0),
+            pinned: self.0.clone(),
             cf,
             rest: (!range.is_empty()).then(|| RemainingRange {
                 from: Bound::Included(range.start().clone()),
@@ -462,7 +469,7 @@ const READ_AHEAD_MAX: usize = 64;
 
 /// Iterator that searches its position again for every chunk, so that it holds no lock in between.
 struct MemoryIter {
-    pinned: Arc<PinnedBatch>,
+    pinned: PinnedBatch,
     cf: Cf,
     /// The remaining range; `None` at the end.
     rest: Option<RemainingRange>,

@@ -55,6 +55,7 @@ struct BenchStore {
     executor: Executor,
     regions: u64,
     messages: VecDeque<StoreMsg>,
+    running: Vec<Pin<Box<dyn Future<Output = ()>>>>,
     keys: Vec<Key>,
     value: Bytes,
     next: usize,
@@ -107,6 +108,7 @@ impl BenchStore {
             executor,
             regions,
             messages: VecDeque::new(),
+            running: Vec::new(),
             // Created in advance, because a server gets them from decoding.
             keys: (0..KEYS).map(key).collect(),
             value: Bytes::from(vec![7; 256]),
@@ -166,11 +168,13 @@ impl BenchStore {
 
     /// Runs this number of concurrent jobs.
     fn burst(&mut self, job: &str, size: u64) {
-        let mut running: Vec<_> = (0..size).map(|_| self.start(job)).collect();
+        let mut running = std::mem::take(&mut self.running);
+        running.extend((0..size).map(|_| self.start(job)));
         let mut context = Context::from_waker(Waker::noop());
         loop {
             running.retain_mut(|future| future.as_mut().poll(&mut context) == Poll::Pending);
             if running.is_empty() {
+                self.running = running;
                 return;
             }
             self.run_until_idle();

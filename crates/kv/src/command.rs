@@ -234,7 +234,7 @@ pub trait ReadCommand: Command {
 /// Command that decides on a batch to write.
 pub trait WriteCommand: Command {
     /// Returns the encoded keys to latch from the snapshot until the batch is applied.
-    fn latches(&self, api: ApiVersion) -> Vec<EncodedKey>;
+    fn latches(&self, api: ApiVersion) -> LatchKeys;
 
     /// Returns true if the decision takes too long for the thread of a connection.
     fn is_long(&self) -> bool {
@@ -283,3 +283,6 @@ pub trait MultiEntryWrite: Command<Reply = ()> {
         view: &RegionView<'_>,
     ) -> Result<Option<WriteBatch>, Error>;
 }
+
+/// Keys that a write latches. A single one needs no allocation.
+pub type LatchKeys = smallvec::SmallVec<[EncodedKey; 1]>;

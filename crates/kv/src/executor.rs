@@ -455,7 +455,7 @@ impl Executor {
                     .await?;
                 continue;
             }
-            let keys = command.latches(self.api());
+            let keys = command.latches(self.api()).into_vec();
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
             command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
             let min_commit_ts = registration.min_commit_ts();

@@ -18,11 +18,11 @@ pub(crate) use value::HEADER_SIZE_MAX;
 pub use value::{RawValue, has_expired};
 
 use kiva_api::store::RawPair;
+use kiva_base::Key;
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Key};
 use kiva_engine::Cf;
 
-use crate::command::{ReadStats, RegionView};
+use crate::command::{LatchKeys, ReadStats, RegionView};
 use crate::error::{Error, Refusal};
 
 impl RegionView<'_> {
@@ -42,7 +42,7 @@ fn pair_stats(pairs: &[RawPair]) -> ReadStats {
 }
 
 /// Returns the latches for a write to these keys.
-fn latches<'a>(api: ApiVersion, keys: impl IntoIterator<Item = &'a Key>) -> Vec<EncodedKey> {
+fn latches<'a>(api: ApiVersion, keys: impl IntoIterator<Item = &'a Key>) -> LatchKeys {
     layout::latches(api, keys.into_iter().map(|key| api.stored(KeyMode::Raw, key)).collect())
 }
 

@@ -5,7 +5,7 @@
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
-use kiva_base::{EncodedKey, Feature, Key, KeyRange, LockInfo, Timestamp};
+use kiva_base::{Feature, Key, KeyRange, LockInfo, Timestamp};
 use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::limits::{PAIR_MEMORY, lock_size};
 use kiva_txn::outcome::KeyResult;
@@ -19,7 +19,7 @@ use kiva_txn::{
 
 use crate::admission::AdmissionClass;
 use crate::command::{
-    Command, CommandContext, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView,
+    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, ReadCommand, ReadStats, RegionView,
     WriteCommand,
 };
 use crate::error::{Error, Refusal};
@@ -84,8 +84,8 @@ macro_rules! write_command {
     };
     ($command:ty, |$view:ident, $decided:ident| $decide:expr) => {
         impl WriteCommand for $command {
-            fn latches(&self, _api: ApiVersion) -> Vec<EncodedKey> {
-                self.keys()
+            fn latches(&self, _api: ApiVersion) -> LatchKeys {
+                self.keys().into()
             }
 
             fn class(&self) -> AdmissionClass {
@@ -222,8 +222,8 @@ impl Command for Prewrite {
 }
 
 impl WriteCommand for Prewrite {
-    fn latches(&self, _api: ApiVersion) -> Vec<EncodedKey> {
-        self.keys()
+    fn latches(&self, _api: ApiVersion) -> LatchKeys {
+        self.keys().into()
     }
 
     fn size(&self) -> usize {

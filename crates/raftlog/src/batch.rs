@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kiva_base::{Epoch, PeerId, RegionId};
 use kiva_raft::{Entries, EntryId, HardState, Index, LogWrite, Payload};
+use smallvec::SmallVec;
 
 use crate::format::{self, EntryKind, RegionItem, RunSlot};
 use crate::{Damage, Tombstone, codec};
@@ -17,11 +18,11 @@ pub struct LogBatch {
     /// Encoded items. Sequence numbers are filled in when the batch is appended.
     pub(crate) directory: Vec<u8>,
     /// Decoded form of every region item.
-    pub(crate) items: Vec<BatchItem>,
+    pub(crate) items: SmallVec<[BatchItem; 1]>,
     /// Entries of all items, in the order of the directory.
-    pub(crate) slots: Vec<(Index, RunSlot)>,
+    pub(crate) slots: SmallVec<[(Index, RunSlot); 1]>,
     /// Payloads, in the order of the directory.
-    pub(crate) pieces: Vec<PayloadPart>,
+    pub(crate) pieces: SmallVec<[PayloadPart; 1]>,
     /// Total size of the payloads in bytes.
     pub(crate) payload_size: usize,
     /// True if the batch has items that belong to no region.
@@ -220,6 +221,7 @@ impl LogBatch {
     }
 
     fn push_item(&mut self, region_item: RegionItem, entries: usize, truncations: u32) {
+        self.directory.reserve(ITEM_BYTES);
         let sequence_at = format::encode_item(&region_item, entries > 0, &mut self.directory);
         self.items.push(BatchItem { region_item, entries, sequence_at, truncations });
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, TryLockError};
 
 use kiva_metrics::{SampledGuard, StoreLock};
+use smallvec::SmallVec;
 
 use crate::batch::{BatchItem, LogBatch};
 use crate::disk::DiskFile;
@@ -123,7 +124,7 @@ impl Shared {
         if batch.is_empty() {
             return Ok(AppendOutcome::Written(UnsyncedWrite { end: Position(writer.end()) }));
         }
-        let mut directory = batch.directory.clone();
+        let mut directory = SmallVec::<[u8; 256]>::from_slice(&batch.directory);
         self.ensure_space(writer, size, directory.len())?;
         let payload_at = writer.offset as usize + RECORD_HEADER + directory.len();
         let cursor = PayloadCursor { segment: writer.segment.number, offset: payload_at as u32 };

@@ -73,7 +73,7 @@ pub enum StoreMsg {
     /// Result of sending messages or a snapshot.
     Feedback(Feedback),
     /// A log write is durable.
-    Synced(Vec<AfterSync>),
+    Synced(AfterSyncList),
     /// Results of the apply loop and of background tasks.
     Applied(Vec<ApplyResult>),
     /// A command of the scheduler.
@@ -198,6 +198,9 @@ pub enum AfterSync {
     CreatePeer(CreatePeer),
 }
 
+/// All work that waits for a log write. That of a single region needs no allocation.
+pub type AfterSyncList = smallvec::SmallVec<[AfterSync; 1]>;
+
 /// Output of an iteration. The driver carries it out in this order: the log, the envelopes, the
 /// rest.
 #[derive(Default)]
@@ -205,7 +208,7 @@ pub struct Outbox {
     /// Log write for all regions, with one sync.
     pub log: LogBatch,
     /// Work to send back as [`StoreMsg::Synced`] once `log` is durable. Empty if `log` is.
-    pub after_sync: Vec<AfterSync>,
+    pub after_sync: AfterSyncList,
     /// Messages to other stores, free to leave now.
     pub envelopes: Vec<(StoreId, Envelope)>,
     /// Snapshots to other stores, each on its own connection.
@@ -227,6 +230,10 @@ pub struct Outbox {
 impl Outbox {
     /// Reserves memory for one write of each of `regions` regions.
     pub(crate) fn reserve(&mut self, regions: usize) {
+        // Most iterations of a single region need only one of the three.
+        if regions <= 1 {
+            return;
+        }
         self.log.reserve(regions);
         self.after_sync.reserve(regions);
         self.apply.reserve(regions);

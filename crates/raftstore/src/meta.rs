@@ -40,6 +40,7 @@ use kiva_base::{
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Order, WriteBatch};
 use kiva_raft::{EntryId, Index, Membership, NodeId, Term};
 use kiva_raftlog::codec;
+use smallvec::SmallVec;
 
 use cluster_version::VERSIONED_FORMAT;
 pub use cluster_version::{load_cluster_version, raise_cluster_version};
@@ -372,8 +373,8 @@ pub fn remove_region(region: RegionId, batch: &mut WriteBatch) {
     batch.delete(Cf::Local, &region_key(REGION_PREFIX, region));
 }
 
-fn region_key(prefix: &[u8], region: RegionId) -> Vec<u8> {
-    let mut key = prefix.to_vec();
+fn region_key(prefix: &[u8], region: RegionId) -> SmallVec<[u8; 16]> {
+    let mut key = SmallVec::from_slice(prefix);
     key.extend_from_slice(&region.get().to_be_bytes());
     key
 }
@@ -440,8 +441,8 @@ pub fn decode_region(id: RegionId, bytes: &Bytes) -> Result<RegionRecord, Decode
     Ok(RegionRecord { region: Region { id, range, epoch, peers }, membership, merge, flashback })
 }
 
-fn encode_apply(state: ApplyState) -> Vec<u8> {
-    let mut bytes = vec![FORMAT];
+fn encode_apply(state: ApplyState) -> SmallVec<[u8; 64]> {
+    let mut bytes = SmallVec::from_slice(&[FORMAT]);
     for id in [state.applied, state.truncated] {
         bytes.extend_from_slice(&id.index.0.to_be_bytes());
         bytes.extend_from_slice(&id.term.0.to_be_bytes());

@@ -13,6 +13,11 @@ const RECORDS_MAX: usize = 1024;
 /// Versions of a key after which a seek is cheaper than further steps.
 const VERSIONS_BEFORE_SEEK: usize = 8;
 
+/// Returns the range of the lock and all versions of a stored key.
+pub fn records_of(key: &bytes::Bytes) -> Option<KeyRange> {
+    KeyRange::new(key.clone(), end_of_records(key))
+}
+
 /// Returns true if it is certain that these stored ranges have no lock, and no record above
 /// `start_ts`. Gives up on ranges with many records.
 pub fn are_unchanged(

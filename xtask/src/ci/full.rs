@@ -12,7 +12,7 @@ use super::cargo;
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
-pub(super) const STEPS: [&str; 10] = [
+pub(super) const STEPS: [&str; 11] = [
     "doc",
     "features",
     "packages",
@@ -20,6 +20,7 @@ pub(super) const STEPS: [&str; 10] = [
     "upgrade",
     "drills",
     "limits",
+    "counts",
     "failover",
     "simulations",
     "seeded-bugs",
@@ -54,7 +55,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "compat" => compat::run(root),
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
         "drills" => drills(root),
-        "limits" => run_task(&["limits"]),
+        "limits" | "counts" => run_task(&[step]),
         "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
         "simulations" => {
             // With the features of the next step, so that both share a build.

@@ -57,7 +57,7 @@ impl Executor {
                 _ if left.is_zero() => None,
                 Err(KeyError::Locked(lock)) => Some((lock.key.clone(), lock.holders())),
                 Ok(_) if handle.is_none() => {
-                    let keys = || command.latches(self.api());
+                    let keys = || command.latches(self.api()).into_vec();
                     queues.blocking_waiter(command.start_ts, command.is_shared, keys)
                 }
                 _ => None,

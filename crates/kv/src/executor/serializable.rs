@@ -10,14 +10,14 @@
 
 use kiva_api::store::{Prewrite, SerializablePrewrite};
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Feature, Key, KeyRange, LockInfo, Region, Timestamp};
+use kiva_base::{Feature, Key, KeyRange, LockInfo, Region, Timestamp};
 use kiva_engine::without_disk_reads;
 use kiva_txn::flaw::{self, TxnFlaw};
-use kiva_txn::validate::are_unchanged;
+use kiva_txn::validate::{are_unchanged, records_of};
 use kiva_txn::{Outcome, StoredTs};
 
 use super::{Shared, covers_range};
-use crate::command::{Command, KeyVisitor, RegionView, WriteCommand};
+use crate::command::{Command, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::metrics::CommandKind;
 
@@ -32,6 +32,9 @@ impl Shared {
         let stored = |range: &KeyRange| {
             let [start, end] = [range.start(), range.end()].map(|it| Key(it.clone()));
             let range = self.api.stored_range(KeyMode::Txn, &start, &end)?;
+            // Bloom filters apply only to a range whose bounds have the same key.
+            let is_single = end.0.strip_suffix(&[0]) == Some(&start.0);
+            let range = if is_single { records_of(range.start())? } else { range };
             let is_written = self.concurrency.in_flight().has_others(&range, start_ts)
                 && !flaw::has(TxnFlaw::ValidationIgnoresInFlight);
             (covers_range(region, &range) && !is_written).then_some(range)
@@ -86,7 +89,7 @@ impl Command for SerializablePrewrite {
 }
 
 impl WriteCommand for SerializablePrewrite {
-    fn latches(&self, api: ApiVersion) -> Vec<EncodedKey> {
+    fn latches(&self, api: ApiVersion) -> LatchKeys {
         self.prewrite.latches(api)
     }
 

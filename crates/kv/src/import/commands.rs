@@ -1,11 +1,11 @@
 //! Commands of imports: implementations of the command traits for the requests of `kiva_txn`.
 
 use kiva_base::api_version::{ApiVersion, KeyMode};
-use kiva_base::{EncodedKey, Feature, Key, Timestamp};
+use kiva_base::{Feature, Key, Timestamp};
 use kiva_txn::{Duplicate, FindDuplicates, FoundDuplicates, Outcome, WriteVersions};
 
 use crate::command::{
-    Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView, WriteCommand,
+    Command, KeyAccess, KeyVisitor, LatchKeys, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
 use crate::error::Error;
 
@@ -32,8 +32,8 @@ impl Command for WriteVersions {
 
 impl WriteCommand for WriteVersions {
     /// Takes none: no version depends on what is stored, and all writers would wait for so many.
-    fn latches(&self, _api: ApiVersion) -> Vec<EncodedKey> {
-        Vec::new()
+    fn latches(&self, _api: ApiVersion) -> LatchKeys {
+        LatchKeys::new()
     }
 
     fn is_long(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use kiva_api::store::{RawCompareAndSwap, SwapReply};
-use kiva_base::EncodedKey;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_engine::WriteBatch;
 use kiva_txn::Outcome;
@@ -10,7 +9,7 @@ use kiva_txn::Outcome;
 use super::family::family;
 use super::value::RawValue;
 use super::{check_ttl, latches};
-use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
+use crate::command::{Command, KeyAccess, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::limits::check_value;
 use crate::metrics::CommandKind;
@@ -38,7 +37,7 @@ impl Command for RawCompareAndSwap {
 }
 
 impl WriteCommand for RawCompareAndSwap {
-    fn latches(&self, api: ApiVersion) -> Vec<EncodedKey> {
+    fn latches(&self, api: ApiVersion) -> LatchKeys {
         latches(api, [&self.key])
     }
 

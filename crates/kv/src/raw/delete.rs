@@ -1,14 +1,13 @@
 //! Delete of one or several raw keys.
 
 use kiva_api::store::RawBatchDelete;
-use kiva_base::EncodedKey;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_engine::WriteBatch;
 use kiva_txn::Outcome;
 
 use super::family::family;
 use super::latches;
-use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
+use crate::command::{Command, KeyAccess, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::Error;
 use crate::metrics::CommandKind;
 
@@ -30,7 +29,7 @@ impl Command for RawBatchDelete {
 }
 
 impl WriteCommand for RawBatchDelete {
-    fn latches(&self, api: ApiVersion) -> Vec<EncodedKey> {
+    fn latches(&self, api: ApiVersion) -> LatchKeys {
         latches(api, &self.keys)
     }
 

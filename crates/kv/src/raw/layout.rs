@@ -31,7 +31,7 @@ use kiva_base::{ClusterVersion, EncodedKey, Feature, FeatureDisabled, KeyRange, 
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, WriteBatch};
 use kiva_txn::classify::{PairClassifier, is_txn_record, may_be_txn_key};
 
-use crate::command::RegionView;
+use crate::command::{LatchKeys, RegionView};
 use crate::error::Error;
 
 /// Returns the separate family for raw values of this family.
@@ -51,7 +51,7 @@ fn uses_raw_family(api: ApiVersion, cf: Cf, key: &[u8]) -> bool {
 
 /// Returns the latches for a write to these stored keys. If a transaction could write a version at
 /// the same stored key, its user key is latched too.
-pub(super) fn latches(api: ApiVersion, mut keys: Vec<EncodedKey>) -> Vec<EncodedKey> {
+pub(super) fn latches(api: ApiVersion, mut keys: LatchKeys) -> LatchKeys {
     if api == ApiVersion::V1 {
         let names = keys.iter().filter_map(|key| {
             codec::split_version(key.as_bytes()).map(|(name, _)| EncodedKey(key.0.slice_ref(name)))

@@ -1,7 +1,6 @@
 //! Put of one or several raw values.
 
 use kiva_api::store::{PutPair, RawBatchPut};
-use kiva_base::EncodedKey;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_engine::WriteBatch;
 use kiva_txn::Outcome;
@@ -9,7 +8,7 @@ use kiva_txn::Outcome;
 use super::family::family;
 use super::value::RawValue;
 use super::{check_ttl, latches};
-use crate::command::{Command, KeyAccess, KeyVisitor, RegionView, WriteCommand};
+use crate::command::{Command, KeyAccess, KeyVisitor, LatchKeys, RegionView, WriteCommand};
 use crate::error::{Error, Refusal};
 use crate::limits::check_value;
 use crate::metrics::CommandKind;
@@ -39,7 +38,7 @@ impl Command for RawBatchPut {
 }
 
 impl WriteCommand for RawBatchPut {
-    fn latches(&self, api: ApiVersion) -> Vec<EncodedKey> {
+    fn latches(&self, api: ApiVersion) -> LatchKeys {
         latches(api, self.pairs.iter().map(|pair| &pair.key))
     }
 

@@ -188,7 +188,7 @@ fn a_scan_ends_with_its_region() {
 #[test]
 fn every_write_is_covered_by_a_latch() {
     fn check<C: WriteCommand>(store: &Store, command: C) {
-        let latched: Vec<_> = command.latches(ApiVersion::V1);
+        let latched = command.latches(ApiVersion::V1).into_vec();
         let snapshot = kiva_engine::Engine::snapshot(&store.engine);
         let range = KeyRange::ALL;
         let view = kiva_kv::RegionView {

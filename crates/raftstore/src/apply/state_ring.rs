@@ -40,7 +40,7 @@ impl ApplyStateRing {
     ) {
         let is_alone = dirty.len() == 1;
         let next = self.count + 1;
-        let mut together = Vec::with_capacity(dirty.len());
+        let mut together = Vec::with_capacity(if is_alone { 0 } else { dirty.len() });
         for region in dirty {
             let delegate = regions.get_mut(region).expect("a dirty region is registered");
             delegate.is_dirty = false;

@@ -42,7 +42,11 @@ impl PeerFsm {
         let mut messages = Vec::new();
         while let Some(ready) = self.node.ready() {
             let Ready { messages: free, committed, write, reads, change } = ready;
-            messages.extend(free);
+            if messages.is_empty() {
+                messages = free;
+            } else {
+                messages.extend(free);
+            }
             has_events |= change.is_some() || !reads.is_empty();
             if change.is_some() {
                 self.clock.ticks_until_report = 0;

@@ -29,7 +29,7 @@ use kiva_raftlog::LogBatch;
 use super::inline;
 use crate::limits::{GROUP_SYNC_DELAY_DIVISOR, GROUP_SYNC_LATENCY_MIN};
 use crate::mailbox::MailboxWaker;
-use crate::message::AfterSync;
+use crate::message::AfterSyncList;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// Role of a loop's thread.
@@ -54,7 +54,7 @@ pub(super) enum NextWork {
 /// Log write of one iteration, and the work that is due once it is durable.
 pub(super) struct LogWriteJob {
     pub(super) batch: LogBatch,
-    pub(super) after_sync: Vec<AfterSync>,
+    pub(super) after_sync: AfterSyncList,
 }
 
 /// Result of an iteration.

@@ -20,7 +20,7 @@ fn at(ms: u64) -> ManualClock {
 }
 
 fn job() -> LogWriteJob {
-    LogWriteJob { batch: LogBatch::default(), after_sync: Vec::new() }
+    LogWriteJob { batch: LogBatch::default(), after_sync: Default::default() }
 }
 
 fn end(next_tick: u64, has_more: bool) -> IterationEnd {
@@ -239,7 +239,8 @@ impl Loop {
         counts.in_sync = 2;
         drop(counts);
         self.changed.notify_all();
-        (0..jobs).for_each(|_| self.mailbox.send_without_wake(StoreMsg::Synced(Vec::new())));
+        (0..jobs)
+            .for_each(|_| self.mailbox.send_without_wake(StoreMsg::Synced(Default::default())));
         self.workers.synced(moment(0), moment(0));
     }
 

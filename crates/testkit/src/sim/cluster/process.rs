@@ -30,7 +30,7 @@ use kiva_raftstore::command::LogCommand;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
-    AfterSync, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
+    AfterSyncList, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
 };
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open::{self, OpenedStore};
@@ -112,7 +112,7 @@ pub(super) struct StoreProcess {
 
 struct LogJob {
     batch: LogBatch,
-    after_sync: Vec<AfterSync>,
+    after_sync: AfterSyncList,
 }
 
 struct PendingSync {
