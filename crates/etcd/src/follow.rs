@@ -154,7 +154,7 @@ impl EtcdMember {
         // Catches up first, so that the writers pause only for the last few revisions.
         let current = async { self.reach(self.copy_leases_and_users(source).await?).await };
         let late = |_| EtcdError::other("this cluster has not caught up yet");
-        self.with_timeout(current).await.map_err(late)??;
+        self.with_timeout(Box::pin(current)).await.map_err(late)??;
         let (fenced, revision) = (self.clock.now(), source.fence().await?);
         try_join(self.copy_leases_and_users(source), self.reach(revision)).await?;
         let is_ahead = self.local_view()?.state.revision > revision;

@@ -32,7 +32,7 @@ pub const FORWARDS_MAX: usize = 2;
 /// Longest wait for the callers of the last batch, so that they share the next one as well.
 pub const GATHER_DELAY: Duration = Duration::from_millis(1);
 /// Commands from which a batch waits for no more: beyond them it would only leave cores idle.
-pub const GATHERED_MAX: usize = 24;
+pub const GATHERED_MAX: usize = 128;
 /// Time without a write after which followers get the last commit in a message of its own.
 pub const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 /// Size of the parts of an encoded list, which stay in the processor's cache until they are sent.

@@ -262,7 +262,7 @@ impl EtcdMember {
                 self.clock.sleep(RETRY_INTERVAL).await;
             }
         };
-        self.with_timeout(attempts).await?
+        self.with_timeout(pin!(attempts)).await?
     }
 
     /// Returns the users and roles of a view.
@@ -382,7 +382,7 @@ impl EtcdMember {
                 }
             }
         };
-        let result = self.with_timeout(attempts).await.flatten();
+        let result = self.with_timeout(pin!(attempts)).await.flatten();
         if result.as_ref().is_err_and(EtcdError::is_unknown) {
             self.failed_commands.fetch_add(1, Ordering::Relaxed);
         }
@@ -497,8 +497,11 @@ impl EtcdMember {
     }
 
     /// Limits the time of a request. One that is ready at once starts no timer.
-    pub(crate) async fn with_timeout<T>(&self, work: impl Future<Output = T>) -> EtcdResult<T> {
-        match select(pin!(work), pin!(async { self.clock.sleep(REQUEST_TIMEOUT).await })).await {
+    pub(crate) async fn with_timeout<T>(
+        &self,
+        work: impl Future<Output = T> + Unpin,
+    ) -> EtcdResult<T> {
+        match select(work, pin!(async { self.clock.sleep(REQUEST_TIMEOUT).await })).await {
             Either::Left((output, _)) => Ok(output),
             Either::Right(_) => Err(EtcdError::TIMEOUT),
         }

@@ -78,7 +78,7 @@ impl RunningCall {
     }
 
     fn read_status(&mut self, headers: &HeaderMap) {
-        if let Some(status) = headers.get("grpc-status") {
+        if let Some(status) = headers.get(tonic::Status::GRPC_STATUS) {
             self.code = Code::from_bytes(status.as_bytes());
         }
     }

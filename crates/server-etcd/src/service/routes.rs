@@ -86,8 +86,8 @@ impl EtcdApi {
             Some(routes) => Some(routes),
             None => Box::pin(timeout(REQUEST_TIMEOUT, self.routes())).await.ok(),
         };
-        let lacks_leader = request.headers().get(REQUIRES_LEADER).is_some_and(|it| it == "true")
-            && self.host.phase.borrow().is_leaderless;
+        let lacks_leader = self.host.phase.borrow().is_leaderless
+            && request.headers().get(REQUIRES_LEADER).is_some_and(|it| it == "true");
         let Some(routes) = routes.filter(|_| !lacks_leader) else {
             return status(EtcdError::NO_LEADER).into_http();
         };
