@@ -16,6 +16,7 @@ mod flood;
 mod licenses;
 mod limits;
 mod package;
+mod plot;
 mod scale;
 mod servers;
 mod sustained;

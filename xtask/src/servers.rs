@@ -1,6 +1,6 @@
 //! Servers that are measured, each a process of its own.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -114,6 +114,12 @@ impl RunningBench {
         let mut command = Command::new(binary);
         command.args(["bench", "--json"]).args(arguments).stdout(Stdio::piped());
         Ok(Self(Process::spawn(&mut command)?, arguments.join(" ")))
+    }
+
+    /// Waits for the report of the next second.
+    pub(crate) fn next_report(&mut self) -> Result<Value> {
+        let line = self.0.stdout().lines().next();
+        Ok(serde_json::from_str(&line.with_context(|| format!("kiva bench {}", self.1))??)?)
     }
 
     /// Waits for its end, and returns the report of each second, then the final one.

@@ -5,7 +5,6 @@
 //! journal included, so nothing else may write to it. `db_bench` is the bare engine: no network, no
 //! Raft, and a log that is not synced.
 
-mod plot;
 mod rocksdb;
 mod runtime;
 
@@ -148,7 +147,10 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
             }
         }
         let path = plan.plots.join(format!("sustained-{size}.svg"));
-        fs::write(&path, plot::svg(&format!("Overwrites of {size} bytes per second"), &curves))?;
+        let by_second = |(name, rates)| (name, (1..).map(f64::from).zip(rates).collect());
+        let curves = Vec::from_iter(curves.into_iter().map(by_second));
+        let title = format!("Overwrites of {size} bytes per second");
+        fs::write(&path, crate::plot::svg(&title, " s", &curves))?;
         println!("\nplot: {}", path.display());
     }
     Ok(has_passed)

@@ -134,6 +134,9 @@ pub struct BenchArgs {
     /// Regions per transaction, for txn-commit; splits regions first if necessary
     #[arg(long, value_name = "N", default_value_t = 1)]
     spread: usize,
+    /// Regions into which the keys are split first
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "spread")]
+    regions: u16,
     /// Commit protocol of transactions
     #[arg(long, value_enum, value_name = "HOW", default_value = "auto")]
     commit: CommitArg,
@@ -244,6 +247,7 @@ pub(crate) struct BenchPlan {
     txn_reads: usize,
     isolation: IsolationLevel,
     spread: usize,
+    regions: u64,
     commit: CommitArg,
     locking: Locking,
     scan_limit: usize,
@@ -305,6 +309,7 @@ impl BenchPlan {
                 IsolationLevel::Snapshot
             },
             spread: args.spread,
+            regions: u64::from(args.regions).max(args.spread as u64),
             commit: args.commit,
             locking: if args.pessimistic { Locking::Pessimistic } else { Locking::Optimistic },
             scan_limit: args.scan_limit,
@@ -386,6 +391,10 @@ impl BenchPlan {
             (
                 self.spread == 1 || self.commit != CommitArg::OnePhase,
                 "--commit one-phase needs all keys in one region, without --spread",
+            ),
+            (
+                self.regions == 1 || (self.target == TargetName::Kiva && self.regions <= self.keys),
+                "several regions need --target kiva, and at least as many --keys",
             ),
             (
                 !self.workload.has_private_keys() || own >= taken,

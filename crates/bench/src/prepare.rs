@@ -21,7 +21,7 @@ const TASKS: usize = 16;
 
 /// Prepares the data for a workload.
 pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
-    if plan.spread > 1 {
+    if plan.regions > 1 {
         let (cut, ()) = runtime::on_threads(1, |_| split_regions(plan), async {})?;
         cut.into_iter().collect::<Result<(), CliError>>()?;
     }
@@ -50,15 +50,17 @@ pub(crate) fn run(plan: &BenchPlan) -> Result<(), CliError> {
 /// Splits regions at the start of each share of the keys.
 async fn split_regions(plan: &BenchPlan) -> Result<(), CliError> {
     let client = plan.connection.connect(plan.connection.options()).await?;
-    let first = |share| value::key(plan.workload.family(), plan.seed, plan.share(share).start);
-    let keys: Vec<_> = (1..plan.spread).map(|share| Key(first(share))).collect();
-    let count = client.scheduler().split(&keys, KeyMode::Txn).await?.len();
+    let family = plan.workload.family();
+    let first = |share| value::key(family, plan.seed, plan.keys * share / plan.regions);
+    let mode = if matches!(family, value::KeyFamily::Raw) { KeyMode::Raw } else { KeyMode::Txn };
+    let keys: Vec<_> = (1..plan.regions).map(|share| Key(first(share))).collect();
+    let count = client.scheduler().split(&keys, mode).await?.len();
     if count == keys.len() {
         Ok(())
     } else {
         let all = keys.len();
         Err(CliError::refused(format!("only {count} of {all} splits are finished"))
-            .with_hint("--spread needs these regions; see `kiva ctl region list`"))
+            .with_hint("the workload needs these regions; see `kiva ctl region list`"))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Figures of etcd's API: beside etcd, with much data, and its effect on the scheduler.
 
 use std::path::Path;
-use std::thread;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,19 +9,28 @@ use kiva_launcher::Process;
 use serde_json::Value;
 
 use super::heartbeats;
-use super::{Plan, median, spread, time};
+use super::sample::{RunFigures, cpu, cpu_us, last, ratio};
+use super::{Plan, in_turn, median, spread, time};
 use crate::servers::{self, RunningBench};
 
 /// Name and flags of the rows with a closed loop. Each seed has keys of its own. Reads come first,
 /// before the writes have left work in the background.
-const ROWS: [(&str, &str); 6] = [
+const ROWS: [(&str, &str); 8] = [
     ("get, 64 clients", "--workload raw-get --clients 64 --keys 10000"),
     ("list of 10,000 keys of 1 KiB", LIST),
     ("put, 1 client", "--workload raw-put --seed 3 --clients 1 --keys 10000"),
     ("put, 64 clients", "--workload raw-put --seed 3 --clients 64 --keys 10000"),
     ("put, 256 clients", "--workload raw-put --seed 3 --clients 256 --keys 10000"),
     ("Kubernetes' update, 64 clients", "--workload update --seed 4 --clients 64 --keys 1024"),
+    ("`benchmark put`, 256 clients", BENCHMARK),
+    ("events of 1,000 watches", WATCH),
 ];
+/// Arguments of etcd's own load generator.
+const BENCHMARK: &str =
+    "put --clients 256 --conns 4 --key-space-size 10000 --val-size 256 --precise";
+const WATCH: &str = "--workload watch --seed 5 --clients 1000";
+/// Puts per second at which the latency is measured.
+const RATES: [u32; 3] = [500, 1500, 3000];
 const LIST: &str = "--workload list --seed 2 --clients 3 --keys 10000 --value-size 1024";
 /// Values of 16 KiB that make 10 GiB.
 const LARGE: &str = "--keys 655360 --value-size 16384";
@@ -31,13 +40,6 @@ struct Members<'a> {
     client: &'a Path,
     servers: Vec<Process>,
     endpoints: String,
-}
-
-/// Rate, and processor time of all members for an operation in microseconds.
-#[derive(Clone, Copy)]
-struct Cost {
-    per_second: f64,
-    processor_us: f64,
 }
 
 impl<'a> Members<'a> {
@@ -72,25 +74,38 @@ impl<'a> Members<'a> {
         Ok(reports)
     }
 
-    fn rate(&self, flags: &str, seconds: u32) -> Result<f64> {
-        last(&self.bench(&format!("--warmup 1 {flags}"), seconds)?, "per_second")
+    fn measure(&self, flags: &str, plan: &Plan) -> Result<RunFigures> {
+        let servers = Vec::from_iter(&self.servers);
+        if let (BENCHMARK, Some(program)) = (flags, &plan.benchmark) {
+            // It takes a count instead of a time, so the warm-up also finds the rate.
+            let rate = self.benchmark(program, 5000.0, &servers)?.per_second;
+            return self.benchmark(program, rate * f64::from(plan.seconds), &servers);
+        }
+        let writes = "--workload raw-put --seed 5 --keys 1000 --rate 1000 --warmup 0";
+        let writer =
+            (flags == WATCH).then(|| self.start_bench(writes, plan.seconds + 2)).transpose()?;
+        let bench = self.start_bench(&format!("--warmup 0 {flags}"), plan.seconds + 1)?;
+        let rate = if flags == WATCH { "pairs_per_second" } else { "per_second" };
+        let figures = RunFigures::take(bench, plan.seconds, rate, &servers)?;
+        writer.map(RunningBench::reports).transpose()?;
+        Ok(figures)
     }
 
-    /// Runs 1,000 watches on the keys of 1,000 writes a second. An operation is an event.
-    #[expect(clippy::disallowed_methods, reason = "what is measured takes that long")]
-    fn watch(&self, seconds: u32) -> Result<Cost> {
-        let used = || self.servers.iter().map(Process::processor_time).sum::<Result<Duration>>();
-        let writes = "--workload raw-put --seed 5 --keys 1000 --rate 1000 --warmup 0";
-        let writer = self.start_bench(writes, seconds + 4)?;
-        let watchers = self.start_bench("--workload watch --seed 5 --clients 1000", seconds)?;
-        // The time of their warm-up.
-        thread::sleep(Duration::from_secs(2));
-        let before = used()?;
-        thread::sleep(Duration::from_secs(seconds.into()));
-        let cores = (used()? - before).as_secs_f64() / f64::from(seconds);
-        let per_second = last(&watchers.reports()?, "pairs_per_second")?;
-        writer.reports()?;
-        Ok(Cost { per_second, processor_us: cores * 1e6 / per_second })
+    fn benchmark(&self, program: &Path, total: f64, servers: &[&Process]) -> Result<RunFigures> {
+        let line = format!("{BENCHMARK} --total {total:.0} --endpoints {}", self.endpoints);
+        let before = cpu_us(servers)?;
+        let report = kiva_launcher::output(Command::new(program).args(line.split(' ')))?;
+        ensure!(!report.contains("Error distribution"), "{report}");
+        let after = |label: &str| {
+            let word = report.split_once(label).and_then(|it| it.1.split_whitespace().next());
+            word.and_then(|it| it.parse::<f64>().ok()).with_context(|| format!("no `{label}`"))
+        };
+        Ok(RunFigures {
+            per_second: after("Requests/sec:")?,
+            p50_us: 1e6 * after("50% in")?,
+            p99_us: 1e6 * after("99% in")?,
+            cpu_us: (cpu_us(servers)? - before) / total,
+        })
     }
 }
 
@@ -100,45 +115,79 @@ fn is_leader(address: &str) -> Result<bool> {
         .any(|line| line == "etcd_server_is_leader 1"))
 }
 
-fn last(reports: &[Value], name: &str) -> Result<f64> {
-    reports.last().and_then(|it| it[name].as_f64()).with_context(|| format!("no `{name}`"))
+/// Returns the names of the compared systems.
+fn names(plan: &Plan) -> Result<Vec<String>> {
+    let etcds = plan.etcd.iter().map(|etcd| {
+        let versions = kiva_launcher::output(Command::new(etcd).arg("--version"))?;
+        Ok(versions.lines().next().unwrap_or_default().replace(" Version:", ""))
+    });
+    [Ok("Kiva".to_owned())].into_iter().chain(etcds).collect()
 }
 
-/// Times `kiva etcd` and etcd, in alternating order. Every round has new clusters.
-pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    let etcd = plan.etcd.as_deref().context("--table etcd needs --etcd BINARY")?;
-    let (mut rates, mut watches) = (vec![Vec::new(); ROWS.len()], Vec::new());
+/// Returns figures by workload, round and system. Every round has new clusters.
+fn measure_all(
+    binary: &Path,
+    plan: &Plan,
+    data_dir: &Path,
+    workloads: &[impl AsRef<str>],
+) -> Result<Vec<Vec<Vec<RunFigures>>>> {
+    let mut figures = vec![Vec::new(); workloads.len()];
     for round in 0..plan.rounds {
         servers::in_folder(data_dir, "round", |at| {
-            let both = [
-                Members::start(binary, binary, "etcd", plan.replicas, &at.join("kiva"))?,
-                Members::start(binary, etcd, "", plan.replicas, &at.join("etcd"))?,
-            ];
-            for ((name, flags), rates) in ROWS.iter().zip(&mut rates) {
-                println!("round {}: {name}", round + 1);
-                rates.push(in_turn(round, &both, |it| it.rate(flags, plan.seconds))?);
+            let mut all = vec![Members::start(binary, binary, "etcd", plan.replicas, at)?];
+            for etcd in &plan.etcd {
+                let at = at.join(all.len().to_string());
+                all.push(Members::start(binary, etcd, "", plan.replicas, &at)?);
             }
-            watches.push(in_turn(round, &both, |it| it.watch(plan.seconds))?);
+            for (flags, rounds) in workloads.iter().map(AsRef::as_ref).zip(&mut figures) {
+                let runs = in_turn(round, &all, |it| it.measure(flags, plan))?;
+                let rates = Vec::from_iter(runs.iter().map(|it| it.per_second));
+                println!("round {}: {flags}: {rates:.0?}", round + 1);
+                rounds.push(runs);
+            }
             Ok(())
         })?;
     }
-    println!("\nmedian of {} rounds of {} s; ratios with their range\n", plan.rounds, plan.seconds);
-    println!("| workload | Kiva | etcd | ratio |\n|---|---:|---:|---:|");
-    for ((name, _), rates) in ROWS.iter().zip(&rates) {
-        print_row(name, rates, |rate| format!("{rate:.0}/s"));
+    Ok(figures)
+}
+
+/// Times `kiva etcd` and etcd at full speed.
+pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+    let rows = ROWS.into_iter().filter(|it| it.1 != BENCHMARK || plan.benchmark.is_some());
+    let (rows, flags): (Vec<_>, Vec<_>) = rows.filter(|it| plan.has_row(it.0)).unzip();
+    let (names, figures) = (names(plan)?, measure_all(binary, plan, data_dir, &flags)?);
+    let others = names[1..].iter().flat_map(|name| [name, "ratio"]);
+    plan.print_head(&Vec::from_iter(["workload", "Kiva"].into_iter().chain(others)));
+    for (row, rounds) in rows.iter().zip(&figures) {
+        let cell = |at: usize| {
+            format!("{:.0}/s, {}", median(rounds, |it| it[at].per_second), cpu(rounds, at))
+        };
+        let others =
+            (1..names.len()).map(|at| format!(" {} | {} |", cell(at), ratio(rounds, 0, at)));
+        println!("| {row} | {} |{}", cell(0), String::from_iter(others));
     }
-    let of_watches = |of: fn(Cost) -> f64| Vec::from_iter(watches.iter().map(|it| it.map(of)));
-    print_row("1,000 watches: events", &of_watches(|it| it.per_second), |it| format!("{it:.0}/s"));
-    let processor = of_watches(|it| it.processor_us);
-    print_row("1,000 watches: processor time for an event", &processor, |it| format!("{it:.2} µs"));
     Ok(())
 }
 
-/// Measures two systems; odd rounds begin with the second.
-fn in_turn<S, T>(round: usize, both: &[S; 2], of: impl Fn(&S) -> Result<T>) -> Result<[T; 2]> {
-    let mut results = [of(&both[round % 2])?, of(&both[1 - round % 2])?];
-    results.rotate_left(round % 2);
-    Ok(results)
+/// Times puts at fixed rates, and plots their percentiles.
+pub(super) fn latency(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+    let flags = RATES.map(|rate| format!("--clients 256 --keys 1000 --rate {rate}"));
+    let (names, figures) = (names(plan)?, measure_all(binary, plan, data_dir, &flags)?);
+    let rates = RATES.map(|rate| format!("{rate}/s"));
+    plan.print_head(&Vec::from_iter(["puts"].into_iter().chain(rates.iter().map(String::as_str))));
+    let mut curves = Vec::new();
+    for (at, name) in names.iter().enumerate() {
+        for (which, percentile) in ["p50", "p99"].iter().enumerate() {
+            let times =
+                figures.iter().map(|it| median(it, |it| [it[at].p50_us, it[at].p99_us][which]));
+            let name = format!("{name}, {percentile}");
+            println!("| {name} | {} |", Vec::from_iter(times.clone().map(time)).join(" | "));
+            let points = RATES.into_iter().zip(times).map(|(rate, us)| (rate.into(), us / 1000.0));
+            curves.push((name, points.collect()));
+        }
+    }
+    let plot = crate::plot::svg("Latency of puts at a fixed rate, in ms", "/s", &curves);
+    std::fs::write(&plan.plot, plot).with_context(|| format!("write {}", plan.plot.display()))
 }
 
 fn print_row(name: &str, pairs: &[[f64; 2]], unit: impl Fn(f64) -> String) {
@@ -197,8 +246,8 @@ pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<
     println!("|---|---:|---:|---:|");
     for (at, client) in ["timestamps", "heartbeats"].into_iter().enumerate() {
         let of = |name| {
-            let pair = |[one, other]: &[[[Value; 1]; 2]; 2]| {
-                Ok([last(&one[at], name)?, last(&other[at], name)?])
+            let pair = |both: &Vec<[[Value; 1]; 2]>| {
+                Ok([last(&both[0][at], name)?, last(&both[1][at], name)?])
             };
             rounds.iter().map(pair).collect::<Result<Vec<_>>>()
         };

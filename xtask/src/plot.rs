@@ -1,12 +1,16 @@
-//! Line chart of rates over seconds, as SVG.
+//! Line chart, as SVG.
 
 /// Okabe and Ito's colours, which readers with a colour deficiency can tell apart.
 const COLOURS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
-/// Draws named curves with a value per second.
-pub(super) fn svg(title: &str, curves: &[(String, Vec<f64>)]) -> String {
-    let (x_step, x_max) = scale(curves.iter().map(|(_, rates)| rates.len() as f64));
-    let (y_step, y_max) = scale(curves.iter().flat_map(|(_, rates)| rates).copied());
+/// Name and points of a curve.
+pub(crate) type Curve = (String, Vec<(f64, f64)>);
+
+/// Draws curves. `unit` follows the numbers of the horizontal axis.
+pub(crate) fn svg(title: &str, unit: &str, curves: &[Curve]) -> String {
+    let all = || curves.iter().flat_map(|(_, points)| points);
+    let (x_step, x_max) = scale(all().map(|point| point.0));
+    let (y_step, y_max) = scale(all().map(|point| point.1));
     let (x, y) = (|at: f64| 70.0 + 600.0 * at / x_max, |at: f64| 330.0 - 290.0 * at / y_max);
     let ticks = |step: f64, max: f64| (0..=(max / step) as u32).map(move |it| f64::from(it) * step);
     let mut body = text(70.0, 22.0, "font-weight='bold'", title);
@@ -15,12 +19,12 @@ pub(super) fn svg(title: &str, curves: &[(String, Vec<f64>)]) -> String {
         body += &text(62.0, y(tick) + 4.0, "text-anchor='end'", &tick.to_string());
     }
     for tick in ticks(x_step, x_max) {
-        body += &text(x(tick), 348.0, "text-anchor='middle'", &format!("{tick} s"));
+        body += &text(x(tick), 348.0, "text-anchor='middle'", &format!("{tick}{unit}"));
     }
-    for (number, ((name, rates), colour)) in curves.iter().zip(COLOURS.iter().cycle()).enumerate() {
-        let point =
-            |(second, rate): (u32, &f64)| format!("{:.0},{:.0} ", x(second.into()), y(*rate));
-        let points: String = (1..).zip(rates).map(point).collect();
+    for (number, ((name, points), colour)) in curves.iter().zip(COLOURS.iter().cycle()).enumerate()
+    {
+        let points: String =
+            points.iter().map(|it| format!("{:.0},{:.0} ", x(it.0), y(it.1))).collect();
         body += &format!("<polyline points='{points}' fill='none' stroke='{colour}'/>\n");
         body += &text(684.0, 44.0 + 20.0 * number as f64, &format!("fill='{colour}'"), name);
     }

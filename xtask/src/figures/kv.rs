@@ -1,0 +1,96 @@
+//! Figures of stores: each workload beside a simpler one that bounds it.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use kiva_launcher::LaunchedNode::{Member, Store};
+use kiva_launcher::{Process, READY, START_TIMEOUT};
+
+use super::sample::{RunFigures, cpu, ratio};
+use super::{Plan, in_turn, median, time};
+use crate::servers::{self, RunningBench};
+
+/// Groups of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
+/// name. Rows are compared with the first of their group.
+const GROUPS: [(&str, &[(&str, &str)]); 7] = [
+    (
+        "--workload raw-get --clients 64",
+        &[("tonic echo, 64 clients", ECHO), ("raw get", "--wire unary"), ("in batches", "")],
+    ),
+    ("--wire unary --clients 1", &[("raw put, 1 client", ""), COMMIT]),
+    ("--wire unary --clients 64", &[("raw put, 64 clients", ""), COMMIT]),
+    (
+        "--wire unary --clients 256",
+        &[("raw put, 256 clients", ""), COMMIT, ("raw put to 256 regions", "--regions 256")],
+    ),
+    ("--workload txn-commit --txn-reads 4", &[("four reads and a write", ""), SERIALIZABLE]),
+    (
+        "--workload txn-commit --txn-reads 4 --txn-size 2 --spread 2",
+        &[("four reads and two writes in two regions", ""), SERIALIZABLE],
+    ),
+    (
+        "--workload bank --pessimistic --accounts 10000",
+        &[("transfer with locks in memory", ""), (REPLICATED_LOCKS, "")],
+    ),
+];
+const ECHO: &str = "--target echo";
+const COMMIT: (&str, &str) = ("one-key commit", "--workload txn-commit");
+const SERIALIZABLE: (&str, &str) = ("serializable", "--serializable");
+const REPLICATED_LOCKS: &str = "with replicated locks";
+
+/// Times every row, each time on a new cluster.
+pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+    let binaries = Vec::from_iter([binary].into_iter().chain(plan.baseline.as_deref()));
+    plan.print_head(&["workload", "rate", "p50", "p99", "servers' CPU", "ratio"]);
+    for (common, rows) in GROUPS.iter().filter(|it| it.1.iter().any(|row| plan.has_row(row.0))) {
+        let runs =
+            Vec::from_iter(binaries.iter().flat_map(|it| rows.iter().map(move |row| (it, row))));
+        let round = |round| {
+            in_turn(round, &runs, |(server, (name, flags))| {
+                let config =
+                    format!("[store]\nreplicate-pessimistic-locks = {}", *name == REPLICATED_LOCKS);
+                measure([binary, server], plan, data_dir, &config, &format!("{common} {flags}"))
+            })
+        };
+        let rounds = (0..plan.rounds).map(round).collect::<Result<Vec<_>>>()?;
+        for (at, (name, _)) in rows.iter().enumerate() {
+            let other = if plan.baseline.is_some() { at + rows.len() } else { 0 };
+            println!(
+                "| {}{name} | {:.0}/s | {} | {} | {} | {} |",
+                if at == 0 { "" } else { "↳ " },
+                median(&rounds, |it| it[at].per_second),
+                time(median(&rounds, |it| it[at].p50_us)),
+                time(median(&rounds, |it| it[at].p99_us)),
+                cpu(&rounds, at),
+                if at == other { String::new() } else { ratio(&rounds, at, other) },
+            );
+        }
+    }
+    Ok(())
+}
+
+fn measure(
+    [client, server]: [&Path; 2],
+    plan: &Plan,
+    data_dir: &Path,
+    config: &str,
+    flags: &str,
+) -> Result<RunFigures> {
+    let run = |address: String, servers: &[&Process]| {
+        let line =
+            format!("{address} {flags} --keys 10000 --warmup 0 --seconds {}", plan.seconds + 1);
+        let bench = RunningBench::start(client, &Vec::from_iter(line.split_whitespace()))?;
+        RunFigures::take(bench, plan.seconds, "per_second", servers)
+    };
+    if flags.ends_with(ECHO) {
+        let mut echo = Command::new(server);
+        echo.args(["echo", "--addr", "127.0.0.1:0"]);
+        let echo = Process::start(&mut echo, READY, START_TIMEOUT, None)?;
+        return run(format!("--endpoints {}", echo.address), &[&echo]);
+    }
+    let cluster = servers::cluster(server, plan.replicas, data_dir, config)?;
+    let nodes = (0..plan.replicas).map(Store).chain([Member(0)]);
+    let processes = Vec::from_iter(nodes.map(|node| cluster.process(node)));
+    run(format!("--schedulers {}", cluster.schedulers()), &processes)
+}
