@@ -39,9 +39,7 @@ async fn main() -> Outcome<()> {
     for doctor in DOCTORS {
         let client = client.clone();
         requests.spawn(async move {
-            client
-                .run(IsolationLevel::Serializable, async move |txn| leave(txn, doctor).await)
-                .await
+            client.run(IsolationLevel::Serializable, async |txn| leave(txn, doctor).await).await
         });
     }
     requests.join_all().await.into_iter().collect::<Result<(), _>>()?;

@@ -201,9 +201,10 @@ impl TxnReadError {
 /// Error of a commit, or of a pessimistic lock.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
-    /// Write conflict: another transaction has written one of the keys since the start of this one.
-    /// Not committed: restart the transaction, including its reads.
-    #[error("write conflict, restart the transaction: {0}")]
+    /// Write conflict: another transaction has written one of the keys since the start of this one,
+    /// or changed what a serializable one has read. Not committed: restart the transaction,
+    /// including its reads.
+    #[error("write conflict, restart the transaction: {}", conflict_cause(.0))]
     Conflict(KeyError),
     /// Inserted key that already exists. Not committed.
     #[error("an inserted key already exists")]
@@ -326,3 +327,12 @@ pub enum ConnectError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the transaction has already written this key")]
 pub struct AlreadyWritten;
+
+fn conflict_cause(error: &KeyError) -> &dyn std::fmt::Display {
+    match error {
+        KeyError::Conflict { reason: kiva_base::error::ConflictReason::RcCheckTs, .. } => {
+            &"a key or range that it has read has changed, or is being changed"
+        }
+        other => other,
+    }
+}

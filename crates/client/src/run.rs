@@ -51,12 +51,13 @@ impl Client {
     pub async fn run<T>(
         &self,
         isolation: IsolationLevel,
-        mut body: impl AsyncFnMut(&mut Transaction) -> Result<T, Box<dyn Error + Send + Sync>>,
+        // With `AsyncFnMut`, a body that borrows anything could not be spawned.
+        body: impl Clone + AsyncFnOnce(&mut Transaction) -> Result<T, Box<dyn Error + Send + Sync>>,
     ) -> Result<T, RunError> {
         let mut retry = self.core.retry_state(self.core.timeout);
         loop {
             let mut txn = self.begin_with(isolation).await?;
-            let error = match body(&mut txn).await {
+            let error = match body.clone()(&mut txn).await {
                 Ok(result) => match txn.commit().await {
                     Ok(_) => return Ok(result),
                     Err(error) => error,

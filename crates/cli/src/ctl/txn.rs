@@ -9,6 +9,7 @@ use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
+use kiva_server::runtime::blocking;
 use serde_json::json;
 
 use super::scan::{self, PlainArgs, ScanArgs, Style};
@@ -98,6 +99,8 @@ pub(crate) async fn run(
             {
                 commit(txn, out).await?;
             }
+            out.flush()?;
+            blocking(run::check_end).await?;
         }
         TxnCommand::Get { key, at, plain } => {
             let key = Key(encoding.parse(&key).map_err(CliError::usage)?);

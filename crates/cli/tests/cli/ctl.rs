@@ -79,6 +79,37 @@ fn transactions_write_all_their_keys_and_read_old_versions() {
 }
 
 #[test]
+fn a_script_is_one_transaction_and_a_serializable_one_notices_a_phantom() {
+    let server = Server::playground(&["--stores", "1"]);
+    let command = ["ctl", "--schedulers", &server.address, "txn", "run", "--serializable"];
+    let run = |script: &str| {
+        kiva_with_input(&command, |input| input.write_all(script.as_bytes()).unwrap())
+    };
+    let shown = run("\u{feff}PUT a 'x y' b -1\r\n\n# note\nscan\ncommit").done();
+    assert!(shown.starts_with("a\tx y\nb\t-1\n"), "{shown}");
+    for (script, cause) in [
+        ("delete a\n", "without `commit`"),
+        ("delete a\npot b 2\ncommit\n", "line 2"),
+        ("delete a\nput b 'open\ncommit\n", "quote"),
+        ("commit\ndelete a\ncommit\n", "were not executed"),
+    ] {
+        let refused = run(script);
+        assert!(refused.code == Some(2) && refused.stderr.contains(cause), "{refused:?}");
+    }
+    for (flags, phantom, code) in [(&command[..], "c", 1), (&command[..5], "d", 0)] {
+        assert_eq!(server.ctl(&["txn", "get", "a"]).done(), "x y\n");
+        let result = kiva_with_input(flags, |input| {
+            // The comment is longer than a pipe holds, so the scan is over when it is written.
+            writeln!(input, "scan\n{}", "#".repeat(2 << 20)).unwrap();
+            server.ctl(&["txn", "put", phantom, "1"]).done();
+            writeln!(input, "delete a\ncommit").unwrap();
+        });
+        assert_eq!(result.code, Some(code), "{result:?}");
+        assert_eq!(result.stderr.contains("has changed"), code == 1, "{result:?}");
+    }
+}
+
+#[test]
 fn a_missing_key_exits_with_one_and_an_unreachable_cluster_with_three() {
     let server = Server::playground(&["--stores", "1"]);
     let missing = server.ctl(&["raw", "get", "nothing", "--json"]);

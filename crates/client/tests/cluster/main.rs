@@ -15,6 +15,7 @@ mod raw;
 mod replicas;
 mod resolver;
 mod routing;
+mod serializable;
 mod sockets;
 mod tracing_spans;
 mod transaction;

@@ -83,6 +83,19 @@ pub(super) async fn statements(
     Ok(None)
 }
 
+/// Fails if a script continues after the end of its transaction.
+pub(super) fn check_end() -> Result<(), CliError> {
+    while !io::stdin().is_terminal()
+        && let Some(line) = read_line()?
+    {
+        if !matches!(parse(&line), Ok(None)) {
+            let reason = "the first transaction is done, but later statements were not executed";
+            return Err(CliError::usage(reason).with_hint("run the command once per transaction"));
+        }
+    }
+    Ok(())
+}
+
 fn read_line() -> Result<Option<String>, CliError> {
     let mut line = Vec::new();
     match io::stdin().lock().take(LINE_SIZE_MAX as u64).read_until(b'\n', &mut line)? {

@@ -191,6 +191,22 @@ mod tests {
         )*};
     }
 
+    #[test]
+    fn validated_ranges_must_be_readable() {
+        let request = |end: &'static str| {
+            let ranges =
+                vec![kiva_proto::kvrpcpb::KeyRange { start_key: b(), end_key: end.into() }];
+            let condition = kiva_proto::kvrpcpb::ReadValidation { ranges, min_commit_ts: 1 };
+            PrewriteRequest {
+                primary_lock: b(),
+                one_pc_if_unchanged: Some(condition.into()),
+                ..Default::default()
+            }
+        };
+        assert_eq!(allowed_by(&request("d")), [(GrantedKeys::Txn, ReadWrite)]);
+        assert_eq!(allowed_by(&request("e")), []);
+    }
+
     fn b() -> Bytes {
         "b".into()
     }

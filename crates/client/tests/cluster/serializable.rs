@@ -1,0 +1,80 @@
+//! Serializable transactions, on stores that leave the validation to the client.
+
+use kiva_client::IsolationLevel::{Serializable, Snapshot};
+use kiva_client::{CommitError, KeyRange, RunError, Transaction};
+
+use crate::world::{Fault, World, commit_puts};
+
+/// Returns the keys whose write, by a snapshot transaction, fails a transaction with these reads.
+/// `b`, `d` and `f` exist.
+fn conflicts(read: impl AsyncFn(&mut Transaction)) -> String {
+    let fails = |isolation, key| {
+        let world = World::txn(&["c"]);
+        let client = world.fast_client();
+        let committed = world.run(async {
+            commit_puts(&client, &["b", "d", "f"], "old").await.expect("no contention");
+            let mut txn = client.begin_with(isolation).await.expect("a timestamp");
+            read(&mut txn).await;
+            commit_puts(&client, &[key], "new").await.expect("readers block nobody");
+            txn.put("z", "result");
+            txn.commit().await
+        });
+        world.run_ready_tasks();
+        assert_eq!(world.locks(), [""; 0]);
+        assert_eq!(world.pairs(9).iter().any(|pair| pair.value == "result"), committed.is_ok());
+        assert!(matches!(committed, Ok(_) | Err(CommitError::Conflict(_))), "{committed:?}");
+        committed.is_err()
+    };
+    let keys = ["a", "b", "c", "d", "e", "f", "g"].into_iter();
+    assert!(!keys.clone().any(|key| fails(Snapshot, key)));
+    keys.filter(|key| fails(Serializable, key)).collect()
+}
+
+#[test]
+fn exactly_the_keys_and_gaps_that_were_read_conflict() {
+    let all = || KeyRange::prefix("");
+    assert_eq!(conflicts(async |txn| drop(txn.get("b").await)), "b");
+    assert_eq!(conflicts(async |txn| drop(txn.get("c").await)), "c");
+    let keys = || vec!["e".into(), "b".into()];
+    assert_eq!(conflicts(async |txn| drop(txn.batch_get(keys()).await)), "be");
+    assert_eq!(conflicts(async |txn| drop(txn.scan(all(), 9).await)), "abcdefg");
+    assert_eq!(conflicts(async |txn| drop(txn.scan(all(), 2).await)), "abcd");
+    assert_eq!(conflicts(async |txn| drop(txn.scan_reverse(all(), 2).await)), "defg");
+    assert_eq!(conflicts(async |txn| drop(txn.scan(KeyRange::prefix("e"), 1).await)), "e");
+    let beside_a_lock = async |txn: &mut Transaction| {
+        txn.get_for_update("y").await.unwrap();
+        txn.get("d").await.unwrap();
+    };
+    assert_eq!(conflicts(beside_a_lock), "d");
+}
+
+#[test]
+fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
+    let world = World::txn(&[]);
+    let (client, attempts) = (world.client(), std::cell::Cell::new(0));
+    let seen = world.run(client.run(Serializable, async |txn| {
+        attempts.update(|it| it + 1);
+        let seen = txn.get("a").await?;
+        if seen.is_none() {
+            commit_puts(&client, &["a"], "new").await?;
+        }
+        txn.put("b", "copy");
+        Ok(seen)
+    }));
+    assert_eq!((seen.unwrap(), attempts.get()), (Some("new".into()), 2));
+
+    let failed = world.run(client.run::<()>(Serializable, async |txn| {
+        txn.delete("a");
+        Err("no funds".into())
+    }));
+    assert!(matches!(failed, Err(RunError::Body(_))));
+    assert_eq!(world.pairs(9).len(), 2);
+
+    (0..1000).for_each(|_| world.fault("KvCommit", Fault::LoseAfter));
+    let unknown = world.run(client.run(Serializable, async |txn| {
+        attempts.update(|it| it + 1);
+        txn.delete("a");
+        Ok(())
+    }));
+    assert_eq!((unknown.unwrap_err().is_unknown(), attempts.get()), (true, 3));
+}
