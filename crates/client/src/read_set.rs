@@ -6,7 +6,7 @@
 //! whatever client it comes from.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
@@ -18,13 +18,13 @@ use crate::error::{CommitError, TxnReadError};
 use crate::keyspace::KeyCodec;
 use crate::limits::REGION_CONCURRENCY;
 use crate::raw::KvPair;
+use crate::runtime::SecretHasher;
 use crate::snapshot::Snapshot;
 
 /// Keys and ranges that were read, with hashes of the results.
 #[derive(Default)]
 pub(crate) struct ReadSet {
-    /// Keyed at random, so that no writer can choose a value with the same hash.
-    hasher: RandomState,
+    hasher: SecretHasher,
     keys: BTreeMap<Key, u64>,
     scans: Vec<ScannedRange>,
 }

@@ -203,3 +203,7 @@ impl Clock for TokioClock {
         Box::pin(tokio::time::sleep(duration))
     }
 }
+
+/// Hasher with a random key, so that no writer can choose two values with the same hash. Its hashes
+/// may only be compared for equality: then they do not change a seeded run.
+pub(crate) type SecretHasher = std::hash::RandomState;

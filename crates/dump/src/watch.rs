@@ -26,7 +26,7 @@ const RESOLVED_INTERVAL_MS: u64 = 1_000;
   kiva ctl watch --release search-index
   kiva ctl watch --prefix flags/ --raw-interval 5s
 
-To resume a feed of transactions, pass the last `resolved` timestamp of the JSON output to --after.")]
+To resume a feed of transactions, pass the last `resolved` timestamp of its JSON to --after.")]
 pub struct WatchArgs {
     #[command(flatten)]
     range: RangeArgs,

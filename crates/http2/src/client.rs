@@ -16,8 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::connection::{ConnectionRole, Http2Connection, unsent};
-use crate::driver::{SocketDriver, yield_round};
 use crate::incoming::{IncomingBody, SharedStream};
+use crate::runtime::{SocketDriver, spawn, yield_round};
 use crate::settings::Http2Settings;
 use crate::wakeups::{ConnectionWakeups, NO_STREAM, lock};
 
@@ -84,7 +84,7 @@ impl Http2Channel {
     }
 
     /// Starts a call.
-    pub fn send(&self, request: Request<Body>) -> PendingResponse {
+    pub fn send(&self, request: Request<Body>) -> ChannelFuture {
         let ChannelState { authority, settings, connect, runtime, current } = &*self.0;
         let mut current = lock(current);
         if let Some(connection) = &*current
@@ -101,7 +101,7 @@ impl Http2Channel {
         });
         let response = connection.enqueue(&mut lock(&connection.queue), request);
         *current = Some(connection.clone());
-        runtime.spawn(ConnectionTask(connection).run(connect(), *settings));
+        spawn(runtime, ConnectionTask(connection).run(connect(), *settings));
         response
     }
 
@@ -126,13 +126,13 @@ impl Http2Channel {
 impl tower::Service<Request<Body>> for Http2Channel {
     type Response = Response<Body>;
     type Error = Status;
-    type Future = PendingResponse;
+    type Future = ChannelFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> PendingResponse {
+    fn call(&mut self, request: Request<Body>) -> ChannelFuture {
         self.send(request)
     }
 }
@@ -153,7 +153,7 @@ impl Drop for ChannelState {
 }
 
 impl ClientConnection {
-    fn enqueue(&self, queue: &mut CallQueue, request: Request<Body>) -> PendingResponse {
+    fn enqueue(&self, queue: &mut CallQueue, request: Request<Body>) -> ChannelFuture {
         let (stream, body) = SharedStream::new(&self.wakeups);
         // Calls that have timed out must not pile up before a server that accepts none.
         if queue.calls.len() == queue.calls.capacity() {
@@ -163,7 +163,7 @@ impl ClientConnection {
         if queue.calls.len() == 1 {
             self.wakeups.wake(NO_STREAM);
         }
-        PendingResponse(Some(body))
+        ChannelFuture(Some(body))
     }
 
     /// Fails the calls without a stream, and leaves later ones to another connection.
@@ -232,9 +232,9 @@ impl Drop for ConnectionTask {
 }
 
 /// Future of a response. Dropping it cancels the call.
-pub struct PendingResponse(Option<IncomingBody>);
+pub struct ChannelFuture(Option<IncomingBody>);
 
-impl Future for PendingResponse {
+impl Future for ChannelFuture {
     type Output = Result<Response<Body>, Status>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {

@@ -16,7 +16,7 @@ use crate::frame::{DEFAULT_WINDOW, ErrorCode, FrameHead, NUMBER_MAX, PREFACE, ki
 use crate::hpack::HpackDecoder;
 use crate::incoming::{IncomingBody, SharedStream};
 use crate::limits::{INITIAL_STREAMS_MAX, OUTPUT_SIZE};
-use crate::output::FrameWriter;
+use crate::output::OutputBuffer;
 use crate::settings::Http2Settings;
 use crate::stream::{HandlerFuture, OpenStream, Receiving, SendStop, Sending};
 use crate::wakeups::ConnectionWakeups;
@@ -46,7 +46,7 @@ enum ConnectionStage {
 pub(crate) struct Http2Connection<B> {
     pub(crate) role: ConnectionRole,
     pub(crate) settings: Http2Settings,
-    pub(crate) output: FrameWriter,
+    pub(crate) output: OutputBuffer,
     pub(crate) wakeups: Arc<ConnectionWakeups>,
     stage: ConnectionStage,
     streams: BTreeMap<u32, Box<OpenStream<B>>>,
@@ -99,7 +99,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         ];
         let encode =
             |(id, value): (u16, u32)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat();
-        let mut output = FrameWriter::new(preface);
+        let mut output = OutputBuffer::new(preface);
         output.frame(kind::SETTINGS, 0, 0, &announced.map(encode).concat());
         output.window_update(0, settings.connection_window - DEFAULT_WINDOW);
         Self {

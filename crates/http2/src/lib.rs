@@ -19,7 +19,6 @@
 
 mod client;
 mod connection;
-mod driver;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -28,12 +27,13 @@ mod hpack;
 mod incoming;
 mod limits;
 mod output;
+mod runtime;
 mod server;
 mod settings;
 mod stream;
 mod wakeups;
 
-pub use client::{ClientSocket, Http2Channel, PendingResponse};
+pub use client::{ChannelFuture, ClientSocket, Http2Channel};
 pub use frame::PREFACE;
 pub use incoming::IncomingBody;
 pub use server::ServerConnection;

@@ -15,7 +15,7 @@ use crate::hpack::HpackEncoder;
 use crate::limits::{COPIED_SIZE_MAX, KEPT_SIZE, OUTPUT_SIZE};
 
 /// Sending side of a connection.
-pub(crate) struct FrameWriter {
+pub(crate) struct OutputBuffer {
     /// Unsent bytes, which continue in `tail`.
     chunks: VecDeque<Bytes>,
     chunks_size: usize,
@@ -30,7 +30,7 @@ pub(crate) struct FrameWriter {
     pub(crate) stream_window: i64,
 }
 
-impl FrameWriter {
+impl OutputBuffer {
     pub(crate) fn new(preface: &[u8]) -> Self {
         Self {
             chunks: VecDeque::new(),

@@ -11,8 +11,8 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::connection::{ConnectionRole, Http2Connection};
-use crate::driver::{SocketDriver, yield_round};
 use crate::incoming::IncomingBody;
+use crate::runtime::{SocketDriver, yield_round};
 use crate::settings::Http2Settings;
 use crate::stream::HandlerFuture;
 use crate::wakeups::ConnectionWakeups;

@@ -15,7 +15,7 @@ use tonic::Status;
 use crate::frame::{ErrorCode, FrameHead, ensure, flag};
 use crate::head::MessageHead;
 use crate::incoming::SharedStream;
-use crate::output::FrameWriter;
+use crate::output::OutputBuffer;
 
 /// Future of a handler.
 pub(crate) type HandlerFuture<B> = BoxFuture<'static, Result<Response<B>, Infallible>>;
@@ -121,7 +121,7 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
     }
 
     /// Polls the handler and the body, and writes all frames that are due and allowed.
-    pub(crate) fn send(&mut self, id: u32, output: &mut FrameWriter) -> SendStop {
+    pub(crate) fn send(&mut self, id: u32, output: &mut OutputBuffer) -> SendStop {
         self.shared.is_woken.swap(false, Ordering::AcqRel);
         if self.receiving != Receiving::Done
             && let Some(size) = self.shared.take_released()

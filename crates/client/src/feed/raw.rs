@@ -1,7 +1,7 @@
 //! Feed of raw keys. They have no versions, so it compares one snapshot with the last.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use kiva_base::{Key, KeyRange, successor};
 use super::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange};
 use crate::Client;
 use crate::raw_snapshot::{ExpiringPair, RawSnapshot};
+use crate::runtime::SecretHasher;
 
 impl Client {
     /// Returns a feed of the raw keys of a range in a column family; `""` is the default one.
@@ -26,7 +27,7 @@ impl Client {
             range,
             interval,
             pause: Duration::ZERO,
-            hasher: RandomState::new(),
+            hasher: SecretHasher::new(),
             delivered: BTreeMap::new(),
             round: None,
         };
@@ -42,7 +43,7 @@ struct RawFeedReader {
     interval: Duration,
     /// Time before the next round.
     pause: Duration,
-    hasher: RandomState,
+    hasher: SecretHasher,
     /// Hashes of the values that the consumer has. So a failed round is simply begun again.
     delivered: BTreeMap<Key, u64>,
     /// Snapshot in progress, and its unread part.

@@ -18,11 +18,15 @@ use crate::incoming::SharedStream;
 use crate::limits::{ERROR_RESETS_MAX, HEADER_BLOCK_FACTOR, OUTPUT_SIZE};
 use crate::stream::{OpenStream, Receiving, Sending};
 
-type Checked = Result<(), ErrorCode>;
+type FrameOutcome = Result<(), ErrorCode>;
 
 impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
     /// Processes the next bytes after the preface, which may end anywhere.
-    pub(crate) fn receive(&mut self, mut input: &[u8], handler: RequestHandler<'_, B>) -> Checked {
+    pub(crate) fn receive(
+        &mut self,
+        mut input: &[u8],
+        handler: RequestHandler<'_, B>,
+    ) -> FrameOutcome {
         while !input.is_empty() {
             if self.partial.is_empty()
                 && let Some(frame) = input.split_off(..self.frame_size(input)?)
@@ -50,7 +54,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         Ok(HEADER_SIZE + size)
     }
 
-    fn on_frame(&mut self, bytes: &[u8], handler: RequestHandler<'_, B>) -> Checked {
+    fn on_frame(&mut self, bytes: &[u8], handler: RequestHandler<'_, B>) -> FrameOutcome {
         let frame = FrameHead::parse(bytes).ok_or(FrameSize)?;
         let payload = &bytes[HEADER_SIZE..];
         ensure(self.peer_streams_max.is_some() || frame.kind == kind::SETTINGS, Protocol)?;
@@ -86,7 +90,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         }
     }
 
-    fn on_data(&mut self, frame: FrameHead, payload: &[u8]) -> Checked {
+    fn on_data(&mut self, frame: FrameHead, payload: &[u8]) -> FrameOutcome {
         let (id, data) = (frame.stream, frame.unpadded(payload)?);
         self.window = self.window.checked_sub(frame.size as u32).ok_or(FlowControl)?;
         let error = match self.streams.get_mut(&id).map(|stream| stream.on_data(frame, data)) {
@@ -114,7 +118,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         }
     }
 
-    fn stream_error(&mut self, id: u32, code: ErrorCode) -> Checked {
+    fn stream_error(&mut self, id: u32, code: ErrorCode) -> FrameOutcome {
         self.reset(id, code);
         self.error_resets += 1;
         ensure(self.error_resets <= ERROR_RESETS_MAX, ErrorCode::EnhanceYourCalm)
@@ -125,7 +129,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         frame: FrameHead,
         payload: &[u8],
         handler: RequestHandler<'_, B>,
-    ) -> Checked {
+    ) -> FrameOutcome {
         let begun = self.block.take().filter(|(first, _)| first.stream == frame.stream);
         let (mut first, mut block) = begun.ok_or(Protocol)?;
         first.size += HEADER_SIZE + frame.size;
@@ -144,7 +148,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         frame: FrameHead,
         mut block: &[u8],
         handler: RequestHandler<'_, B>,
-    ) -> Checked {
+    ) -> FrameOutcome {
         let (id, is_last) = (frame.stream, frame.has(flag::END_STREAM));
         let mut head = MessageHead::default();
         ensure(id % 2 == 1, Protocol)?;
@@ -170,7 +174,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         head: MessageHead,
         is_last: bool,
         handler: RequestHandler<'_, B>,
-    ) -> Checked {
+    ) -> FrameOutcome {
         let handler = handler.ok_or(Protocol)?;
         let is_full = self.streams.len() >= self.settings.streams_max as usize;
         let is_refused = is_full || self.is_draining();
@@ -213,7 +217,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         );
     }
 
-    fn on_settings(&mut self, payload: &[u8]) -> Checked {
+    fn on_settings(&mut self, payload: &[u8]) -> FrameOutcome {
         let (settings, []) = payload.as_chunks::<6>() else { return Err(FrameSize) };
         self.peer_streams_max.get_or_insert(u32::MAX);
         for &[high, low, value @ ..] in settings {
@@ -245,7 +249,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         }
     }
 
-    fn on_go_away(&mut self, payload: &[u8]) -> Checked {
+    fn on_go_away(&mut self, payload: &[u8]) -> FrameOutcome {
         let [last @ .., _, _, _, _] = *payload.first_chunk::<8>().ok_or(FrameSize)?;
         // A client that goes away closes the connection itself.
         if self.role == ConnectionRole::Client {
@@ -255,7 +259,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         Ok(())
     }
 
-    fn on_window_update(&mut self, id: u32, size: i64) -> Checked {
+    fn on_window_update(&mut self, id: u32, size: i64) -> FrameOutcome {
         let check = |window: i64| {
             ensure(size > 0, Protocol).and(ensure(window <= NUMBER_MAX.into(), FlowControl))
         };

@@ -1,4 +1,4 @@
-//! Socket and keepalive timer of a connection.
+//! Task, socket and keepalive timer of a connection.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -157,6 +157,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         ready!(self.poll_write(context))?;
         Pin::new(&mut self.socket).poll_shutdown(context)
     }
+}
+
+/// Starts the task of a client's connection.
+pub(crate) fn spawn(on: &tokio::runtime::Handle, task: impl Future<Output = ()> + Send + 'static) {
+    on.spawn(task);
 }
 
 /// Schedules the next round behind other tasks, and behind the runtime's look at other sockets.
