@@ -190,6 +190,9 @@ final class Client {
         TiConfiguration rawKeys = TiConfiguration.createRawDefault(address);
         rawKeys.setEnableAtomicForCAS(true);
         // Test machines are slow.
+        rawKeys.setTimeout(5_000);
+        rawKeys.setRawKVBatchWriteTimeoutInMS(20_000);
+        rawKeys.setRawKVBatchReadTimeoutInMS(20_000);
         rawKeys.setRawKVWriteTimeoutInMS(20_000);
         rawKeys.setRawKVReadTimeoutInMS(20_000);
         TiConfiguration transactions = TiConfiguration.createDefault(address);
