@@ -15,8 +15,8 @@ use http::Request;
 use kiva_http2::{ClientSocket, Http2Channel, Http2Settings, PREFACE, ServerConnection};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> io::Result<()> {
@@ -44,8 +44,14 @@ async fn serve(mut socket: TcpStream, channel: Http2Channel) -> io::Result<()> {
     }
     socket.set_nodelay(true)?;
     let forward = |request: Request<_>| {
+        let has_deadline = request.headers().contains_key("grpc-timeout");
+        let refuse = move |status: Status| match status.code() {
+            // A server resets the stream at the deadline.
+            Code::Cancelled if has_deadline => Status::deadline_exceeded("").into_http(),
+            _ => status.into_http(),
+        };
         let response = channel.send(request.map(Body::new));
-        response.map(|it| Ok(it.unwrap_or_else(Status::into_http))).boxed()
+        response.map(move |it| Ok(it.unwrap_or_else(refuse))).boxed()
     };
     ServerConnection::new(socket, Http2Settings::MINIMAL, forward).await
 }
