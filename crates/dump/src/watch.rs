@@ -147,7 +147,9 @@ async fn run(
     };
     while let Some(event) = next_event(&mut feed).await? {
         // A raw feed begins with all pairs.
-        let is_initial = printer.resolved.is_zero() && matches!(event, FeedEvent::Commit(_));
+        let is_initial = args.raw_interval.is_some()
+            && printer.resolved.is_zero()
+            && matches!(event, FeedEvent::Commit(_));
         if args.snapshot || !is_initial {
             printer.print(&event, out)?;
         }

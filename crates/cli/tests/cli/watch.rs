@@ -126,3 +126,11 @@ fn a_raw_watch_shows_what_has_changed_in_its_range() {
         assert_eq!(next_commit(&mut watch)["changes"], json!([{ "key": key, "value": null }]));
     }
 }
+
+#[test]
+fn a_watch_after_zero_shows_the_first_commit() {
+    let server = Server::playground(&["--stores", "1"]);
+    server.ctl(&["txn", "put", "first", "1"]).done();
+    let shown = server.ctl(&["watch", "--after", "0", "--until", "now"]).done();
+    assert!(shown.contains("first"), "{shown}");
+}
