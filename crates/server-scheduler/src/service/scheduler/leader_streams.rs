@@ -124,13 +124,11 @@ impl LeaderStreams {
         StreamRegistration { leaders: self.clone(), stream, instructions }
     }
 
-    /// Sends an instruction to the store of its leader. It is dropped if the store has no stream or
-    /// does not read it, and repeated if no heartbeat shows its result.
-    pub(crate) fn send_instruction(&self, instruction: Instruction) {
+    /// Sends an instruction to the store of its leader. Returns false if the store has no stream or
+    /// does not read it. Callers repeat an instruction if no heartbeat shows its result.
+    pub(crate) fn send_instruction(&self, instruction: Instruction) -> bool {
         let stream = self.streams().get(&instruction.leader.store).cloned();
-        if let Some(stream) = stream {
-            let _ = stream.instructions.try_send(instruction);
-        }
+        stream.is_some_and(|stream| stream.instructions.try_send(instruction).is_ok())
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<StoreId, StreamSender>> {

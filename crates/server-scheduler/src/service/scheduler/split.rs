@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kiva_base::{Epoch, Peer, RegionId};
 use kiva_proto::pdpb::{
     AskBatchSplitRequest, AskBatchSplitResponse, SplitId, SplitRegionsResponse,
 };
@@ -59,9 +60,10 @@ pub(super) async fn split_regions(
     let mut missing: Vec<_> = keys.iter().filter(|key| begins_at(key).is_none()).collect();
     let all_split = async {
         while !missing.is_empty() {
-            send_instructions(service, &missing);
+            let mut instructed = BTreeMap::new();
             let progress = async {
                 while !missing.is_empty() {
+                    send_instructions(service, &missing, &mut instructed);
                     // The sender lives as long as the service.
                     let _ = reports.changed().await;
                     missing.retain(|key| begins_at(key).is_none());
@@ -82,8 +84,13 @@ pub(super) async fn split_regions(
     }
 }
 
-/// Sends each leader the keys at which to split its region.
-fn send_instructions(service: &SchedulerService, keys: &[&Bytes]) {
+/// Sends each leader the keys at which to split its region, unless it is among `instructed` with
+/// the same epoch.
+fn send_instructions(
+    service: &SchedulerService,
+    keys: &[&Bytes],
+    instructed: &mut BTreeMap<RegionId, (Epoch, Peer)>,
+) {
     let mut splits = BTreeMap::new();
     for key in keys {
         let Ok(Some(report)) = service.scheduler.region_by_key(key) else { continue };
@@ -94,11 +101,11 @@ fn send_instructions(service: &SchedulerService, keys: &[&Bytes]) {
         keys.push(Bytes::clone(key));
     }
     for (region, (epoch, leader, keys)) in splits {
-        service.leader_streams.send_instruction(Instruction {
-            region,
-            epoch,
-            leader,
-            action: Action::Split(keys),
-        });
+        let instruction = Instruction { region, epoch, leader, action: Action::Split(keys) };
+        if instructed.get(&region) != Some(&(epoch, leader))
+            && service.leader_streams.send_instruction(instruction)
+        {
+            instructed.insert(region, (epoch, leader));
+        }
     }
 }

@@ -315,34 +315,40 @@ async fn of_concurrent_heartbeats_the_newest_wins() {
 async fn a_request_for_several_splits_waits_for_the_last_one() {
     let mut world = TestScheduler::with_region().await;
     let mut stream = world.stream().await;
-    stream.reports.send(world.report(region(1, 1, &[(5, 1)]))).await.unwrap();
     let wanted = SplitRegionsRequest {
         header: world.header(),
         split_keys: vec!["m".into(), "t".into()],
         ..SplitRegionsRequest::default()
     };
     let mut pd = world.pd.clone();
-    let cut = tokio::spawn(async move { pd.split_regions(wanted).await.unwrap().into_inner() });
-    let requested_keys =
-        |instruction: RegionHeartbeatResponse| instruction.split_region.map(|split| split.keys);
-    assert_eq!(requested_keys(stream.next().await), Some(vec!["m".into(), "t".into()]));
-
     let piece = |id, peer, start: &'static str, end: &'static str, version| metapb::Region {
         id,
         start_key: start.into(),
         end_key: end.into(),
         ..region(1, version, &[(peer, 1)])
     };
-    for piece in [piece(4, 5, "", "m", 2), piece(6, 7, "m", "", 2)] {
-        stream.reports.send(world.report(piece)).await.unwrap();
-    }
-    // Repeated, with the remaining key only.
-    while requested_keys(stream.next().await) != Some(vec!["t".into()]) {}
-    assert_eq!(world.epoch().await.version, 2);
-    for piece in [piece(6, 7, "m", "t", 3), piece(8, 9, "t", "", 3)] {
-        stream.reports.send(world.report(piece)).await.unwrap();
-    }
-    let answer = cut.await.unwrap();
+    let keys = |instruction: RegionHeartbeatResponse| instruction.split_region.unwrap().keys;
+    let store = async {
+        // A round trip lets the request arrive before the leader's first heartbeat.
+        world.epoch().await;
+        stream.reports.send(world.report(region(1, 1, &[(5, 1)]))).await.unwrap();
+        assert_eq!(keys(stream.next().await), ["m", "t"]);
+        for piece in [piece(4, 5, "", "m", 2), piece(6, 7, "m", "", 2)] {
+            stream.reports.send(world.report(piece)).await.unwrap();
+        }
+        // Repeated, with the remaining key only.
+        while keys(stream.next().await) != ["t"] {}
+        assert_eq!(world.epoch().await.version, 2);
+        for piece in [piece(6, 7, "m", "t", 3), piece(8, 9, "t", "", 3)] {
+            stream.reports.send(world.report(piece)).await.unwrap();
+        }
+        std::future::pending().await
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = pd.split_regions(wanted) => answer.unwrap().into_inner(),
+        never = store => never,
+    };
     assert_eq!((answer.finished_percentage, answer.regions_id), (100, vec![6, 8]));
     drop(stream);
     world.stop().await;
