@@ -123,7 +123,7 @@ impl Dialer {
 
     /// Returns an address of the cluster as a URL for clients: with `https` if TLS is required.
     pub fn url(&self, address: &str) -> String {
-        let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
+        let bare = without_scheme(address);
         match self {
             Self::Tls(tls) if tls.mode() == TlsMode::Required => format!("https://{bare}"),
             _ => format!("http://{bare}"),
@@ -147,4 +147,9 @@ pub(crate) async fn connect_tcp(address: &str) -> io::Result<ByteStream> {
     let socket = TcpStream::connect(address).await?;
     socket.set_nodelay(true)?;
     Ok(ByteStream::Tcp(socket))
+}
+
+/// Returns an address or a URL as host and port.
+pub fn without_scheme(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, bare)| bare).trim_end_matches('/')
 }

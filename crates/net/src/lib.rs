@@ -28,7 +28,7 @@ mod tls;
 pub use causes::{root_cause, with_causes};
 pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use deadlines::ConnectionDeadlines;
-pub use dialer::Dialer;
+pub use dialer::{Dialer, without_scheme};
 pub use kiva_http2::Http2Channel;
 pub use listener::{Acceptor, BoundSocket, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};

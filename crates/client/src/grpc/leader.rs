@@ -217,11 +217,7 @@ async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result
 
 /// True if two addresses differ only in notation.
 fn is_same_address(one: &str, other: &str) -> bool {
-    let bare = |address: &str| {
-        let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
-        bare.trim_end_matches('/').to_owned()
-    };
-    bare(one) == bare(other)
+    kiva_net::without_scheme(one) == kiva_net::without_scheme(other)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

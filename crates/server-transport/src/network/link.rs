@@ -182,6 +182,5 @@ async fn run_stream(
 
 /// Returns a new channel to a store.
 pub fn connect(dialer: &Dialer, address: &str) -> Http2Channel {
-    let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
-    dialer.channel(bare.trim_end_matches('/'), ConnectionDeadlines::PEER)
+    dialer.channel(kiva_net::without_scheme(address), ConnectionDeadlines::PEER)
 }
