@@ -10,7 +10,7 @@ mod sample;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::builder::RangedU64ValueParser;
 
 use crate::{dist, servers};
@@ -85,6 +85,8 @@ fn parse_replicas(value: &str) -> Result<usize> {
 
 /// Builds the binary, times everything and prints the table.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
+    let takes_etcd = matches!(plan.table, Table::Etcd | Table::EtcdLatency);
+    ensure!(takes_etcd || plan.etcd.is_empty(), "--etcd needs --table etcd or etcd-latency");
     let binary = plan.binary.or_built(root)?;
     servers::in_folder(&plan.data.data_dir, "figures", |folder| match plan.table {
         Table::Kv => kv::compare(&binary, plan, folder),

@@ -26,7 +26,7 @@ mod value;
 mod verify;
 mod workload;
 
-pub use grpc::echo::echo_service;
+pub use grpc::echo::start_echo;
 
 use std::num::NonZeroU32;
 use std::ops::Range;

@@ -45,6 +45,14 @@ where
     })
 }
 
+/// Starts a thread.
+pub(crate) fn spawn_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<thread::JoinHandle<T>> {
+    thread::Builder::new().name(name.to_owned()).spawn(work)
+}
+
 /// Runs tasks concurrently and returns all results.
 pub(crate) async fn run_tasks<F>(tasks: impl IntoIterator<Item = F>) -> Vec<F::Output>
 where

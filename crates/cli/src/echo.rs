@@ -1,13 +1,15 @@
 //! `kiva echo`: a server without storage, as a baseline for benchmarks.
 
+use std::io;
 use std::net::SocketAddr;
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_server::runtime::{self, RunningServer};
+use kiva_server::runtime;
 
 use crate::serve::{self, ServerHandle};
 
@@ -32,19 +34,22 @@ pub(crate) struct EchoArgs {
 pub(crate) fn run(args: &EchoArgs) -> Result<ExitStatus, CliError> {
     let listener = serve::bind(&args.addr, "--addr")?;
     let value = Bytes::from(vec![b'e'; args.value_size]);
-    let make = move || kiva_bench::echo_service(value.clone());
+    let address = listener.local_addr()?;
     let threads = args.threads.unwrap_or_else(runtime::cores);
     serve::until_signal(move |shutdown| {
-        Ok(Server(runtime::serve("echo", listener, threads, make, shutdown)?))
+        Ok(Server { address, thread: kiva_bench::start_echo(listener, threads, value, shutdown)? })
     })
 }
 
 /// Running server.
-struct Server(RunningServer);
+struct Server {
+    address: SocketAddr,
+    thread: JoinHandle<io::Result<()>>,
+}
 
 impl ServerHandle for Server {
     fn addresses(&self) -> Vec<SocketAddr> {
-        vec![self.0.address()]
+        vec![self.address]
     }
 
     fn failed(&self) -> BoxFuture<'static, ()> {
@@ -53,7 +58,6 @@ impl ServerHandle for Server {
     }
 
     fn join(self) -> Result<(), CliError> {
-        self.0.join();
-        Ok(())
+        Ok(self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
     }
 }

@@ -17,7 +17,6 @@
 //! process.
 
 mod causes;
-mod coalesce;
 mod deadlines;
 mod dialer;
 mod listener;
@@ -26,7 +25,6 @@ mod runtime;
 mod tls;
 
 pub use causes::{root_cause, with_causes};
-pub use coalesce::{CoalescedStream, Flusher, coalesce_writes};
 pub use deadlines::ConnectionDeadlines;
 pub use dialer::{Dialer, without_scheme};
 pub use kiva_http2::Http2Channel;

@@ -133,7 +133,6 @@ pub struct PortService {
     front: Option<Arc<dyn FrontService>>,
     /// Runtimes that take over the connections of `front`.
     front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
-    uses_hyper: bool,
 }
 
 /// Service that takes its requests before the routes of a port see them.
@@ -165,11 +164,6 @@ impl PortService {
         Self { users, ..self }
     }
 
-    /// Serves HTTP/2 by hyper, as tonic does, to give benchmarks their baseline.
-    pub fn with_hyper(self) -> Self {
-        Self { uses_hyper: true, ..self }
-    }
-
     /// Puts a service in front of the routes.
     pub fn with_front(self, front: Arc<dyn FrontService>) -> Self {
         Self { front: Some(front), ..self }
@@ -198,7 +192,6 @@ impl PortService {
             users: None,
             front: None,
             front_runtimes: None,
-            uses_hyper: false,
         }
     }
 

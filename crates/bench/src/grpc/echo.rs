@@ -1,20 +1,26 @@
 //! Server without storage, and its client. They measure the cost of a unary call to tonic and
-//! hyper, on the runtimes that stores use.
+//! hyper, with a single-threaded runtime per core as in a store.
 
+use std::io;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use axum::Router;
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::poll_fn;
 use kiva_console::exit::CliError;
 use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::echopb::echo_client::EchoClient;
 use kiva_proto::echopb::echo_server::{Echo as EchoService, EchoServer};
 use kiva_proto::echopb::{GetRequest, GetResponse};
-use kiva_server::runtime::PortService;
-use tonic::service::Routes;
+use kiva_server::runtime::Shutdown;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, mpsc};
+use tonic::transport::Server;
 use tonic::{Request, Response, Status as GrpcStatus};
 
 use super::read_failed;
+use crate::runtime;
 
 /// Service that returns the same value for every key.
 struct EchoReply {
@@ -29,9 +35,39 @@ impl EchoService for EchoReply {
     }
 }
 
-/// Returns the service of one server thread, which answers every request with `value`.
-pub fn echo_service(value: Bytes) -> PortService {
-    PortService::new(Routes::new(EchoServer::new(EchoReply { value })), Router::new()).with_hyper()
+/// Starts a server that answers every request with `value`. Its threads take connections in turn.
+pub fn start_echo(
+    listener: std::net::TcpListener,
+    threads: usize,
+    value: Bytes,
+    mut shutdown: Shutdown,
+) -> io::Result<JoinHandle<io::Result<()>>> {
+    listener.set_nonblocking(true)?;
+    runtime::spawn_thread("echo", move || {
+        let queues = (0..threads.max(1)).map(|_| mpsc::channel(1));
+        let (senders, receivers): (Vec<_>, Vec<_>) =
+            queues.map(|(sender, receiver)| (sender, Mutex::new(receiver))).unzip();
+        let serve = async |thread: usize| {
+            let mut sockets = receivers[thread].lock().await;
+            let sockets = poll_fn(|context| sockets.poll_recv(context)).map(TcpStream::from_std);
+            let service = EchoServer::new(EchoReply { value: value.clone() });
+            Server::builder().serve_with_incoming(service, sockets).await.map_err(io::Error::other)
+        };
+        let accept = async move {
+            let listener = TcpListener::from_std(listener)?;
+            for sender in senders.iter().cycle() {
+                let (socket, _) = tokio::select! {
+                    accepted = listener.accept() => accepted?,
+                    () = shutdown.requested() => break,
+                };
+                socket.set_nodelay(true)?;
+                sender.send(socket.into_std()?).await.map_err(io::Error::other)?;
+            }
+            Ok(())
+        };
+        let (served, accepted) = runtime::on_threads(receivers.len(), serve, accept)?;
+        served.into_iter().chain([accepted]).collect()
+    })
 }
 
 /// Connection to the server, shared by its clones.

@@ -12,11 +12,11 @@ use axum::http::{Request, Response};
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use kiva_http2::{Http2Settings, Keepalive, PREFACE, ServerConnection};
-use kiva_net::{MaybeTlsStream, coalesce_writes};
+use kiva_net::MaybeTlsStream;
 use tokio::io::AsyncReadExt;
 use tracing::{debug, warn};
 
@@ -138,10 +138,10 @@ pub(super) async fn handle_connection(
             });
         }
         is_http2.store(first == PREFACE, Ordering::Relaxed);
-        if first == PREFACE && !open.port_service.uses_hyper {
+        if first == PREFACE {
             Ok(open.serve_http2(stream, shutdown).await?)
         } else {
-            Box::pin(open.serve_by_hyper(&first, stream, shutdown)).await
+            Box::pin(open.serve_http1(&first, stream, shutdown)).await
         }
     };
     if let Either::Left((Err(error), _)) = select(pin!(served), rarely_woken(interrupted)).await {
@@ -181,31 +181,25 @@ impl OpenConnection {
         connection.await
     }
 
-    /// Serves HTTP/1.1, and the HTTP/2 of a [baseline](PortService::with_hyper).
-    async fn serve_by_hyper(
+    async fn serve_http1(
         &self,
         first: &[u8],
         stream: SecuredSocket,
         mut shutdown: Shutdown,
     ) -> Result<(), BoxError> {
-        let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
         if self.memory.is_anonymous() {
-            http.http1().max_buf_size(HEADERS_SIZE_MAX as usize);
+            http.max_buf_size(HEADERS_SIZE_MAX as usize);
         }
-        http.http2().max_concurrent_streams(STREAMS_MAX);
-        let (stream, flusher) = coalesce_writes(stream);
         let (rest, writer) = tokio::io::split(stream);
         let socket = TokioIo::new(tokio::io::join(Cursor::new(first.to_vec()).chain(rest), writer));
         let mut connection = pin!(http.serve_connection(socket, service_fn(|it| self.serve(it))));
-        let served = async {
-            tokio::select! {
-                ended = connection.as_mut() => return ended,
-                () = shutdown.requested() => connection.as_mut().graceful_shutdown(),
-            }
-            connection.await
-        };
-        flusher.drive(served).await?
+        tokio::select! {
+            ended = connection.as_mut() => return Ok(ended?),
+            () = shutdown.requested() => connection.as_mut().graceful_shutdown(),
+        }
+        Ok(connection.await?)
     }
 
     /// Checks a request and serves it, with its memory counted in both directions.
