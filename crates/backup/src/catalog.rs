@@ -148,8 +148,11 @@ impl BackupCatalog {
         at: Timestamp,
         cluster: Option<u64>,
     ) -> Result<&BackupSummary, BackupError> {
-        let is_chosen =
-            |it: &&BackupSummary| self.series.as_ref().is_none_or(|only| *only == it.series);
+        let series = match self.series.as_deref() {
+            Some("latest") => self.backups.last().map(|backup| backup.series.as_str()),
+            named => named,
+        };
+        let is_chosen = |it: &&BackupSummary| series.is_none_or(|only| only == it.series);
         let chosen = || self.backups.iter().filter(is_chosen);
         let found = chosen().rfind(|backup| backup.timestamp <= at.0);
         let candidates = chosen().filter(|it| {
@@ -167,7 +170,7 @@ impl BackupCatalog {
         if let Some((_, error)) = self.damaged.iter().rfind(|(name, _)| is_later(name)) {
             return Err(error.clone());
         }
-        found.ok_or_else(|| match (chosen().next(), &self.series) {
+        found.ok_or_else(|| match (chosen().next(), series) {
             (Some(oldest), _) => BackupError::TooEarly { at, backup: oldest.name() },
             (None, Some(series)) => BackupError::NoBackup(format!("series {series}")),
             (None, None) => BackupError::NoBackup(self.location.clone()),

@@ -123,7 +123,7 @@ impl BackupLocation {
         }
     }
 
-    /// Chooses one of several series.
+    /// Chooses one of several series; `latest` is that of the newest backup.
     #[must_use]
     pub fn with_series(self, series: Option<String>) -> Self {
         Self { series, ..self }
@@ -145,7 +145,8 @@ impl BackupLocation {
         }
     }
 
-    pub(crate) fn is_folder(&self) -> bool {
+    /// Returns true for a folder, false for S3.
+    pub fn is_folder(&self) -> bool {
         self.folder.is_some()
     }
 

@@ -198,6 +198,9 @@ async fn create(
         BackupError::Unavailable(_) if !args.no_raw_snapshot => CliError::from(error).with_hint(
             "see `kiva ctl status`; with --no-raw-snapshot only the selected keys are needed",
         ),
+        BackupError::Storage { action: "write", .. } if location.is_folder() => {
+            CliError::from(error).with_hint("check the folder's free space and permissions")
+        }
         BackupError::Storage { action: "write", .. } => CliError::from(error)
             .with_hint("remove the cause, and repeat the command with --resume"),
         error => error.into(),

@@ -43,7 +43,7 @@ pub(crate) struct RestoreArgs {
     /// File with the key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Series of the latest backup, if the location has several; `backup list` shows them
+    /// Series, if the location has several: one from `backup list`, or `latest`
     #[arg(long, value_name = "ID")]
     series: Option<String>,
     /// Replace the --prefix of the keys with this one; without --prefix, put it before all keys

@@ -66,7 +66,7 @@ spec:
           {{- $key := empty $backup.keySecret | ternary list (list "--key-file=/etc/kiva/key/backup.key") }}
           # Old backups expire only after the new one was read back.
           initContainers:
-            {{- range list (list "create" "--resume" (include "kiva.schedulers" .)) (list "verify") }}
+            {{- range list (list "create" "--resume" (include "kiva.schedulers" .)) (list "verify" "--series=latest") }}
             - name: {{ first . }}
               image: {{ include "kiva.image" $ | quote }}
               args: {{ concat (list "ctl" "backup") . $key (list $location) | toJson }}

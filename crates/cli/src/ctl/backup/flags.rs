@@ -31,7 +31,7 @@ pub(crate) struct LocationArgs {
     /// File with the encryption key: 64 hexadecimal digits, as from `openssl rand -hex 32`
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Series of the latest backup, if the location has several; `backup list` shows them
+    /// Series, if the location has several: one from `backup list`, or `latest`
     #[arg(long, value_name = "ID")]
     pub(crate) series: Option<String>,
 }

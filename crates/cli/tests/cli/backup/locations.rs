@@ -23,6 +23,7 @@ async fn a_partial_backup_does_not_take_over_a_location() {
     for command in ["backup create --incremental", "backup log", "backup verify", "restore"] {
         site.fails(&format!("{command} {url}"), 1, &format!("series {series} has cluster"));
     }
+    assert_eq!(site.json(&format!("backup verify {url} --series latest"))["records"], 1);
     site.fails(&format!("restore {url} --series other"), 1, "no complete backup in series other");
     let next = site.json(&format!("backup create {url} --incremental --series {series}"));
     assert_eq!(next["base"], nightly["name"]);
