@@ -228,7 +228,8 @@ impl SkipList {
 
     /// Returns the last node before a version of a key, and the first one from it on.
     pub(super) fn seek(&self, key: &[u8], seqno: SeqNo) -> (NodeNumber, NodeNumber) {
-        self.search(&SearchKey::new(key, seqno))[0]
+        let key = SearchKey::new(key, seqno);
+        (0..HEIGHT).rfold((SENTINEL, SENTINEL), |around, level| self.walk(level, around, &key))
     }
 
     #[inline]
@@ -267,18 +268,6 @@ impl SkipList {
             node.entry.get()
         })
         .fuse()
-    }
-
-    /// Returns the neighbours of a position on each level.
-    #[inline]
-    fn search(&self, key: &SearchKey<'_>) -> Neighbours {
-        let mut around = (SENTINEL, SENTINEL);
-        let mut levels = [around; HEIGHT];
-        for (level, neighbours) in levels.iter_mut().enumerate().rev() {
-            around = self.walk(level, around, key);
-            *neighbours = around;
-        }
-        levels
     }
 
     /// Returns the neighbours of a position on a level, given two nodes around it.
