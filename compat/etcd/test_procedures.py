@@ -23,6 +23,7 @@ BIN = Path(sys.argv.pop(1)).resolve()
 HOST = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}.251"
 # An operator's pause between two steps: longer than an election, and than etcd's commit interval.
 PAUSE_S = 2
+TLS_FILES = "--cert-file node.pem --key-file node.key --trusted-ca-file ca.pem --client-cert-auth=true"
 
 
 def run(line, check=True):
@@ -64,6 +65,16 @@ def openssl(line):
     subprocess.run(["openssl", *line.split()], capture_output=True, check=True)
 
 
+def certificates():
+    """Creates a CA on the curve P-521, and with it the certificates of a node and a client."""
+    new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:{1} -nodes -keyout {0}.key -out {0}.pem -subj /CN={0}"
+    signed = f" -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{HOST},IP:127.0.0.1"
+    openssl(new.format("ca", "P-521"))
+    openssl(new.format("node", "P-256") + signed)
+    openssl(new.format("client", "P-521") + signed)
+    return "--cacert ca.pem --cert client.pem --key client.key"
+
+
 def peer(member):
     return f"http://{HOST}:{13000 + member}"
 
@@ -98,9 +109,9 @@ class OnEtcd(unittest.TestCase):
         for member in started:
             self.launch(member, command(server or self.server, member, of or started, flags))
 
-    def launch(self, member, line):
+    def launch(self, member, line, env=None):
         program, *words = line.split()
-        self.running[member] = subprocess.Popen([BIN / program, *words, "--log-level=fatal"])
+        self.running[member] = subprocess.Popen([BIN / program, *words, "--log-level=fatal"], env=env)
         time.sleep(PAUSE_S)
 
     def join(self, member, of):
@@ -275,6 +286,51 @@ class OnEtcd(unittest.TestCase):
             self.stop(0, kill=True)
         self.assertIn("ready to serve client requests", Path("etcd.log").read_text())
 
+    def test_flags_like_those_of_talos_and_a_file_like_that_of_rke2(self):
+        tls, url, peer_url = certificates(), f"https://{HOST}:12001", f"https://{HOST}:13001"
+        flags = f"""{TLS_FILES} {TLS_FILES.replace("--", "--peer-")} --auto-tls=false --peer-auto-tls=false
+            --feature-gates=InitialCorruptCheck=true,CompactHashCheck=true
+            --watch-progress-notify-interval=5s --tls-min-version=TLS1.3"""
+        self.launch(0, command(self.server, 0, [0], flags).replace("http:", "https:"))
+        ctl(0, f"{tls} put k1 value")
+        added = ctl(0, f"{tls} member add m1 --learner --peer-urls {peer_url}").split()[1]
+        security = "{cert-file: node.pem, key-file: node.key, trusted-ca-file: ca.pem, client-cert-auth: true}"
+        Path("config").write_text(f"""
+            name: m1
+            data-dir: m1
+            listen-client-urls: {url}
+            listen-client-http-urls: https://{HOST}:12002
+            advertise-client-urls: {url}
+            listen-peer-urls: {peer_url}
+            initial-advertise-peer-urls: {peer_url}
+            initial-cluster: m0=https://{HOST}:13000,m1={peer_url}
+            initial-cluster-state: existing
+            client-transport-security: {security}
+            peer-transport-security: {security}
+            snapshot-count: 10000
+            experimental-watch-progress-notify-interval: 5000000000
+            socket-options: {{reuse-address: true, reuse-port: true}}
+            log-outputs: [etcd.log]""")
+        time.sleep(PAUSE_S)
+        self.launch(1, f"{self.server} --config-file config")
+        ctl(0, f"{tls} member promote {added}")
+        self.assertIn("value", ctl(1, f"{tls} get k1"))
+
+    def test_variables_like_those_of_bitnami_with_automatic_certificates(self):
+        url = f"https://{HOST}:12000"
+        variables = dict(
+            NAME="m0", DATA_DIR="m0", LISTEN_CLIENT_URLS=url, ADVERTISE_CLIENT_URLS=url,
+            LISTEN_PEER_URLS=peer(0), INITIAL_ADVERTISE_PEER_URLS=peer(0), AUTO_TLS="true",
+            CLIENT_CERT_AUTH="false", INITIAL_CLUSTER="", CERT_FILE="", TRUSTED_CA_FILE="",
+            ON_K8S="yes", DISASTER_RECOVERY="no", CONF_FILE="etcd.yaml", ROOT_PASSWORD="secret")
+        fixtures = "--cert m0/fixtures/client/cert.pem --key m0/fixtures/client/key.pem"
+        for version in 1, 2:
+            self.launch(0, self.server, {f"ETCD_{name}": value for name, value in variables.items()})
+            ctl(0, f"{fixtures} --insecure-skip-tls-verify put k1 value")
+            found = json.loads(ctl(0, f"{fixtures} --insecure-skip-tls-verify get k1 -w json"))
+            self.assertEqual(found["kvs"][0]["version"], version)
+            self.stop(0)
+
     def test_client_certificates_of_openssl(self):
         new = "req -newkey rsa:2048 -nodes -keyout {0}.key -out {0}.pem -subj /CN={1} "
         signed = new + "-x509 -CA ca.pem -CAkey ca.key -addext "
@@ -293,8 +349,7 @@ class OnEtcd(unittest.TestCase):
         for action in "-revoke revoked.pem", "-gencrl -crldays 1 -out crl.pem":
             openssl(f"ca -config ca.cnf -md sha256 -cert ca.pem -keyfile ca.key {action}")
         openssl("crl -in crl.pem -outform der -out crl.der")
-        files = "--cert-file node.pem --key-file node.key --trusted-ca-file ca.pem"
-        self.start(0, flags=f"--listen-client-urls https://{HOST}:12000 {files} --client-crl-file crl.der")
+        self.start(0, flags=f"--listen-client-urls https://{HOST}:12000 {TLS_FILES} --client-crl-file crl.der")
 
         def version(name, protocol):
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -375,6 +430,17 @@ class OnKiva(OnEtcd):
         self.assert_state(0, ["k1"], [0])
         self.stop(0)
         self.assert_refused("has changed since")
+
+    def test_etcd_is_followed_over_tls(self):
+        tls, url = certificates(), f"https://{HOST}:12000"
+        self.start(0, server="original", flags=f"--listen-client-urls {url} {TLS_FILES}")
+        ctl(0, f"{tls} put k1 early")
+        follow = f"--follow {url} --follow-cacert ca.pem"
+        self.assertIn("certificate", run(command(self.server, 1, [1], follow), check=False).stderr)
+        self.start(1, flags=f"{follow} --follow-cert node.pem --follow-key node.key")
+        ctl(0, f"{tls} put k2 late")
+        ctl(1, "put /kiva/takeover now")
+        self.assert_state(1, ["k1", "k2"], [1])
 
     def test_a_running_etcd_is_followed_and_taken_over_under_writes(self):
         self.start(0, 1, 2, server="original", flags="--bcrypt-cost 4")

@@ -252,6 +252,7 @@ fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliEr
         restore_from: Some(flags.text("restore-from"))
             .filter(|it| !it.is_empty())
             .map(PathBuf::from),
+        cors_origins: flags.list("cors").map(str::to_owned).collect(),
         learners_max: flags.number("max-learners")?,
         ..default
     })

@@ -19,6 +19,7 @@ mod identity;
 mod issue;
 mod lenient;
 mod material;
+mod p521;
 mod server;
 mod stream;
 #[cfg(test)]
@@ -59,6 +60,6 @@ impl fmt::Display for TlsMode {
 #[allow(deprecated, reason = "the successor with post-quantum key exchange needs cmake")]
 fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-        LazyLock::new(|| Arc::new(ring::default_provider()));
+        LazyLock::new(|| Arc::new(p521::with_p521(ring::default_provider())));
     PROVIDER.clone()
 }

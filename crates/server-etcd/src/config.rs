@@ -46,6 +46,9 @@ pub struct EtcdConfig {
     /// True if no flag names the peer URL, so that a stored one stays.
     #[serde(skip)]
     pub keeps_peer_url: bool,
+    /// Origins of other sites whose pages may use such a member; `*` for all.
+    #[serde(skip)]
+    pub cors_origins: Vec<String>,
     /// Most learners; `None` for no limit.
     #[serde(skip)]
     pub learners_max: Option<usize>,
@@ -84,6 +87,7 @@ impl Default for EtcdConfig {
             standalone_urls: Vec::new(),
             cluster_token: String::new(),
             keeps_peer_url: false,
+            cors_origins: Vec::new(),
             learners_max: None,
             follow: None,
             restore_from: None,

@@ -59,6 +59,10 @@ impl FrontService for ClientFront {
         self.host.config.is_standalone() || PATHS.iter().any(|start| path.starts_with(start))
     }
 
+    fn cors_origins(&self) -> &[String] {
+        &self.host.config.cors_origins
+    }
+
     fn serve(
         self: Arc<Self>,
         request: Request<Body>,

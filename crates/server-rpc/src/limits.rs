@@ -187,3 +187,9 @@ pub const ETCD_REQUEST_SIZE_MAX: usize = 32 * 1024 * 1024;
 
 const _: () = assert!(STREAM_WINDOW <= CONNECTION_WINDOW);
 const _: () = assert!(REQUEST_SIZE_MAX <= RESPONSE_SIZE_MAX);
+
+/// Largest message of a client on a WebSocket. It is buffered before it counts as a request.
+pub const WEBSOCKET_MESSAGE_SIZE_MAX: usize = 128 << 10;
+
+/// Size of the frames in which a message is sent on a WebSocket.
+pub const WEBSOCKET_FRAME_SIZE: usize = 16 << 10;

@@ -30,9 +30,11 @@
 mod background;
 mod connection;
 mod connections;
+mod cors;
 mod front;
 mod security;
 mod supervisor;
+mod websocket;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -139,6 +141,10 @@ pub struct PortService {
 pub trait FrontService: Send + Sync {
     /// Returns true for a request of this service.
     fn claims(&self, path: &str, headers: &HeaderMap) -> bool;
+    /// Returns the origins of other sites whose pages may use the port.
+    fn cors_origins(&self) -> &[String] {
+        &[]
+    }
     /// Serves a request.
     fn serve(
         self: Arc<Self>,

@@ -60,6 +60,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("bcrypt-cost", "N", "", "Cost of password hashes [default: 10]"),
     ("cache-bytes", "BYTES", "", "Size of the block cache [default: 256 MiB at most]"),
     ("snapshot-catchup-entries", "N", "", "Log entries kept for a slow member [default: 128000]"),
+    ("cors", "ORIGINS", "", "Other sites whose pages may use the JSON gateway; `*` for all"),
     ("cert-file", "FILE", "", "Certificate for client URLs with https"),
     ("key-file", "FILE", "", "Key of that certificate"),
     ("trusted-ca-file", "FILE", "", "CA of the certificates that clients then need"),
@@ -91,7 +92,7 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
 const IGNORED: &str = "\
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
     bootstrap-defrag-threshold-megabytes cipher-suites compact-hash-check-time \
-    compaction-batch-limit compaction-sleep-interval corrupt-check-time cors discovery-fallback \
+    compaction-batch-limit compaction-sleep-interval corrupt-check-time discovery-fallback \
     downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
     feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
     heartbeat-interval initial-election-tick-advance \

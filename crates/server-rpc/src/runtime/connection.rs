@@ -5,13 +5,15 @@ use std::future::{pending, ready};
 use std::io::{self, Cursor};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 
 use axum::BoxError;
-use axum::http::{Request, Response};
+use axum::body::Body;
+use axum::http::{Method, Request, Response};
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -23,7 +25,7 @@ use tracing::{debug, warn};
 use super::connections::{ConnectionSlot, evicted};
 use super::front::{Affinity, MovableSocket};
 use super::security::{self, RequestGuard, SecuredConnection};
-use super::{AcceptedConnection, PortLimits, PortService, Shutdown};
+use super::{AcceptedConnection, PortLimits, PortService, Shutdown, cors, websocket};
 use crate::access::AccessDenied;
 use crate::call_memory::CallMemory;
 use crate::connection_memory::{ConnectionKind, ConnectionMemory};
@@ -194,12 +196,30 @@ impl OpenConnection {
         }
         let (rest, writer) = tokio::io::split(stream);
         let socket = TokioIo::new(tokio::io::join(Cursor::new(first.to_vec()).chain(rest), writer));
-        let mut connection = pin!(http.serve_connection(socket, service_fn(|it| self.serve(it))));
+        let serve = |request: Request<Body>| self.serve(request).map_ok(|it| it.map(Body::new));
+        let upgraded = OnceLock::new();
+        let service = service_fn(|request: Request<Incoming>| {
+            match websocket::accept(&request).filter(|_| !self.memory.is_anonymous()) {
+                Some(response) => {
+                    upgraded.get_or_init(|| request.map(drop));
+                    ready(Ok(response)).left_future()
+                }
+                None => serve(request.map(Body::new)).right_future(),
+            }
+        });
+        let mut connection = pin!(http.serve_connection(socket, service).with_upgrades());
         tokio::select! {
-            ended = connection.as_mut() => return Ok(ended?),
-            () = shutdown.requested() => connection.as_mut().graceful_shutdown(),
+            ended = connection.as_mut() => ended?,
+            () = shutdown.requested() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await?;
+            }
         }
-        Ok(connection.await?)
+        let Some(request) = upgraded.get().cloned() else { return Ok(()) };
+        tokio::select! {
+            ended = websocket::relay(request, serve) => ended,
+            () = shutdown.requested() => Ok(()),
+        }
     }
 
     /// Checks a request and serves it, with its memory counted in both directions.
@@ -210,10 +230,19 @@ impl OpenConnection {
         self.has_request.store(true, Ordering::Relaxed);
         let call = CallMemory::open(self.memory.clone(), &mut request);
         let mut request = request.map(|body| CountedRequest::new(body, call.clone()));
+        let front = self.port_service.front.as_ref();
+        let origin =
+            front.and_then(|it| cors::take_origin(it.cors_origins(), request.headers_mut()));
         let mut served = match self.admit(&mut request) {
+            Ok(()) if origin.is_some() && request.method() == Method::OPTIONS => {
+                ready(Ok(Response::default())).boxed()
+            }
             Ok(()) => self.affinity.service(&self.port_service, &request).serve(request),
             Err(denied) => ready(Ok(denied.into_response(request.headers()))).boxed(),
         };
+        if let Some(origin) = origin {
+            served = served.map_ok(|response| cors::allow(origin, response)).boxed();
+        }
         if let Some(wait) = backpressure(&call) {
             served = wait.then(|()| served).boxed();
         }

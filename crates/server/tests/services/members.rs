@@ -76,6 +76,8 @@ fn try_start(
 impl TestCluster {
     /// Starts members that create a cluster together.
     fn found(names: &[&'static str]) -> Self {
+        // A failed member names the cause only in its log.
+        let _ = tracing_subscriber::fmt().with_env_filter("error").with_test_writer().try_init();
         let dir = tempfile::tempdir().unwrap();
         let peers: Vec<_> = names.iter().map(|_| listen()).collect();
         let all = names.iter().zip(&peers);
@@ -301,7 +303,7 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
             cluster.members.insert("c", process);
         }
         Err(SchedulerStartError::JoinRefused { reason }) => {
-            assert!(reason.contains("has no member 3"), "{reason}");
+            assert!(reason.contains(&format!("has no member {}", before["c"])), "{reason}");
         }
         Err(error) => panic!("{error}"),
     }

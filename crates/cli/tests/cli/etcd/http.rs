@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, WebSocket};
 
 use super::members::Members;
 use crate::process::{Server, kiva};
@@ -53,6 +54,57 @@ fn a_playground_has_the_json_gateway() {
     }
     assert_eq!(call(&server.address, "GET /v3/kv/range", "").0, 405);
     assert_eq!(call(&server.address, "GET /version", "").1["etcdcluster"], "3.6.0");
+}
+
+/// Opens a WebSocket as a page of an origin does, and sends a message.
+fn websocket(address: &str, path: &str, origin: &str, first: &str) -> WebSocket<TcpStream> {
+    let request = ClientRequestBuilder::new(format!("ws://{address}{path}").parse().unwrap());
+    let socket = TcpStream::connect(address).unwrap();
+    let (mut socket, _) =
+        tungstenite::client(request.with_header("origin", origin), socket).unwrap();
+    // A refusal may have closed the socket already.
+    let _ = socket.send(first.into());
+    socket
+}
+
+fn receive(socket: &mut WebSocket<TcpStream>) -> Option<Value> {
+    serde_json::from_slice(&socket.read().ok()?.into_data()).ok()
+}
+
+#[test]
+fn a_websocket_carries_streams_and_single_calls() {
+    let server = Server::playground(&["--stores", "1"]);
+    let own = format!("http://{}", server.address);
+    let open = |path, first: &str| websocket(&server.address, path, &own, first);
+    let mut watch = open("/v3/watch", r#"{"create_request": {"key": "YQ=="}}"#);
+    assert_eq!(receive(&mut watch).unwrap()["result"]["created"], true);
+
+    let value = |size| "A".repeat(size);
+    let put =
+        |size| open("/v3/kv/put", &json!({ "key": "YQ==", "value": value(size) }).to_string());
+    assert_eq!(receive(&mut put(200_000)), None);
+    assert!(receive(&mut put(100_000)).unwrap()["header"]["revision"].is_string());
+    assert_eq!(receive(&mut watch).unwrap()["result"]["events"][0]["kv"]["value"], value(100_000));
+    watch.send(r#"{"cancel_request": {}}"#.into()).unwrap();
+    assert_eq!(receive(&mut watch).unwrap()["result"]["canceled"], true);
+}
+
+#[test]
+fn only_pages_of_the_named_origins_use_the_gateway() {
+    let members = Members::start(1, "--cors https://app.example/");
+    let (address, key) = (members.address(0), r#"{"key":"YQ=="}"#);
+    for (origin, is_named) in [("https://app.example", true), ("https://app.example.org", false)] {
+        for (method, body) in [("OPTIONS", ""), ("POST", key)] {
+            let (mut socket, mut text) = (TcpStream::connect(&address).unwrap(), String::new());
+            let headers = format!("origin: {origin}\r\ncontent-length: {}", body.len());
+            let request = format!("{method} /v3/kv/range HTTP/1.0\r\n{headers}\r\n\r\n{body}");
+            socket.write_all(request.as_bytes()).and(socket.read_to_string(&mut text)).unwrap();
+            assert_eq!(&text[9..12], if is_named { "200" } else { "403" }, "{text}");
+            assert_eq!(text.contains(&format!("allow-origin: {origin}")), is_named, "{text}");
+        }
+        let answer = receive(&mut websocket(&address, "/v3/kv/range", origin, key));
+        assert_eq!(answer.is_some_and(|it| it["header"].is_object()), is_named);
+    }
 }
 
 #[test]
