@@ -1,13 +1,16 @@
 """Restores a database of TiDB into a new cluster, as of the moment before a table was dropped.
 
-The restore needs a full backup, an incremental one and the log. Needs the client `mysql`.
+The restore needs a full backup, an incremental one and the log, under which random DDL runs. Needs
+the client `mysql`.
 """
 
+import itertools
 import json
 import subprocess
 import sys
 import tempfile
 
+import random_ddl
 from cluster import Cluster, argument_parser, running_cluster
 
 CONTENTS = """
@@ -28,7 +31,15 @@ def ctl(cluster, *arguments):
     return [cluster.kiva, "ctl", "--schedulers", cluster.address(2), *arguments]
 
 
-def back_up(cluster, location):
+def checked_contents(cluster: Cluster) -> str:
+    """Checks the indexes of all tables, and returns their definitions and checksums."""
+    checks = "".join(f"{check} TABLE churn.{table};"
+                     for table in sql(cluster, "SHOW TABLES FROM churn").split()
+                     for check in ["SHOW CREATE", "ADMIN CHECK", "ADMIN CHECKSUM"])
+    return sql(cluster, CONTENTS + checks)
+
+
+def back_up(cluster, location, changes):
     """Returns the timestamp before the loss, and the contents at that time."""
     double = "INSERT INTO shop.orders (total, note) SELECT id, MD5(id) FROM shop.orders;"
     sql(cluster, f"""
@@ -48,9 +59,12 @@ def back_up(cluster, location):
         INSERT INTO shop.customers VALUES (1, 'Ann'), (2, 'Bob');
         UPDATE shop.orders SET total = total + 7 WHERE id % 3 = 0;
         DELETE FROM shop.orders WHERE id % 5 = 0;""")
-    contents = sql(cluster, CONTENTS)
+    sql(cluster, "CREATE DATABASE churn")
+    for change in changes[:-5]:
+        sql(cluster, f"USE churn; {change}")
+    contents = checked_contents(cluster)
     before = json.loads(subprocess.check_output(ctl(cluster, "tso", "--json")))["timestamp"]
-    sql(cluster, "DROP TABLE shop.orders")
+    sql(cluster, "DROP TABLE shop.orders; USE churn;" + "".join(changes[-5:]))
     cluster.processes.pop("log").terminate()
     if log.wait() != 0:
         sys.exit("the log backup has failed")
@@ -58,10 +72,13 @@ def back_up(cluster, location):
 
 
 def main():
-    arguments = argument_parser(__doc__).parse_args()
+    parser = argument_parser(__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="seed of the DDL")
+    arguments = parser.parse_args()
+    changes = list(itertools.islice(random_ddl.statements(arguments.seed), 50))
     with tempfile.TemporaryDirectory(prefix="kiva-sql-backup-") as location:
         with running_cluster(arguments) as source:
-            before, expected = back_up(source, location)
+            before, expected = back_up(source, location, changes)
 
         class RestoredCluster(Cluster):
             def start_sql_server(self, *options):
@@ -69,7 +86,7 @@ def main():
                 super().start_sql_server(*options)
 
         with running_cluster(arguments, kind=RestoredCluster) as target:
-            if (found := sql(target, CONTENTS)) != expected:
+            if (found := checked_contents(target)) != expected:
                 sys.exit(f"expected:\n{expected}found:\n{found}")
             sql(target, """
                 INSERT INTO shop.orders (total, note) VALUES (1, 'new');
