@@ -121,6 +121,9 @@ pub const ACCEPT_QUEUE_MAX: usize = 64;
 /// Time for requests in progress to complete after a shutdown was requested.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
+/// Longest wait for the threads of a runtime at a shutdown. A lookup of a name cannot be cancelled.
+pub const RUNTIME_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Interval of pings to a silent HTTP/2 peer, which detect machines that have disappeared.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 

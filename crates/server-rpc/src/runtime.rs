@@ -72,7 +72,7 @@ use connection::handle_connection;
 use connections::{ConnectionSlot, ConnectionTable};
 use front::{Affinity, FrontRuntime};
 
-pub use background::BackgroundRuntime;
+pub use background::{BackgroundRuntime, join_runtime};
 pub use front::FrontRuntimes;
 pub(crate) use security::PortSecurity;
 pub use supervisor::{ServerFailure, Supervisor};

@@ -1,11 +1,13 @@
 //! Thread for work that belongs to no connection.
 
 use std::future::Future;
-use std::io;
 use std::sync::mpsc::sync_channel;
+use std::{io, thread};
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
+
+use crate::limits::RUNTIME_JOIN_TIMEOUT;
 
 /// Background thread of a server or a client, for work that belongs to no connection. A store talks
 /// to the scheduler on it, from before it serves until it has stopped.
@@ -45,12 +47,13 @@ impl BackgroundRuntime {
         self.task = Some(self.runtime().spawn(task));
     }
 
-    /// Waits until the background task has ended.
+    /// Waits until the background task has ended, and all others are dropped.
     pub fn join(mut self) {
         if let Some(task) = self.task.take() {
             // The supervisor of the task has reported a panic.
             let _ = self.block_on(task);
         }
+        self.runtime.take().into_iter().for_each(join_runtime);
     }
 }
 
@@ -58,6 +61,38 @@ impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
+        }
+    }
+}
+
+/// Drops the tasks of a runtime, and waits for that: one that outlives its server keeps the engine
+/// at work in a directory that its owner may open again, or move.
+pub fn join_runtime(runtime: Runtime) {
+    let mut left = Some(runtime);
+    // Tokio refuses to wait on a thread of another runtime, and the caller may be on one.
+    thread::scope(|scope| {
+        let wait = || left.take().map(|it| it.shutdown_timeout(RUNTIME_JOIN_TIMEOUT));
+        let _ = thread::Builder::new().spawn_scoped(scope, wait);
+    });
+    left.into_iter().for_each(Runtime::shutdown_background);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_task_outlives_the_join() {
+        for _ in 0..100 {
+            let (background, engine) = (BackgroundRuntime::start("test").unwrap(), Arc::new(()));
+            let held = engine.clone();
+            background.runtime().spawn(std::future::pending().map(|()| held));
+            background.join();
+            assert_eq!(Arc::strong_count(&engine), 1);
         }
     }
 }

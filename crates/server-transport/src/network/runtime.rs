@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::io;
 
-use kiva_server_rpc::runtime::Supervisor;
+use kiva_server_rpc::runtime::{Supervisor, join_runtime};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Single-threaded runtime of the transport. Dropping it ends its tasks.
@@ -41,9 +41,6 @@ impl TaskSpawner {
 
 impl Drop for TransportRuntime {
     fn drop(&mut self) {
-        // Does not wait: the caller may be a task of another runtime.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.runtime.take().into_iter().for_each(join_runtime);
     }
 }

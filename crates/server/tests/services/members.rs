@@ -113,6 +113,8 @@ impl TestCluster {
         let Process { running, trigger } = self.members.remove(name).unwrap();
         trigger.request();
         tokio::task::spawn_blocking(|| running.join()).await.unwrap().unwrap();
+        let lock = std::fs::File::open(self.dir.path().join(name).join("data/lock")).unwrap();
+        lock.try_lock().expect("a stopped member has closed its engine");
     }
 
     async fn stop_all(mut self) {
