@@ -436,7 +436,7 @@ class OnKiva(OnEtcd):
         self.start(0, server="original", flags=f"--listen-client-urls {url} {TLS_FILES}")
         ctl(0, f"{tls} put k1 early")
         follow = f"--follow {url} --follow-cacert ca.pem"
-        self.assertIn("certificate", run(command(self.server, 1, [1], follow), check=False).stderr)
+        self.assertIn("--follow-cert", run(command(self.server, 1, [1], follow), check=False).stderr)
         self.start(1, flags=f"{follow} --follow-cert node.pem --follow-key node.key")
         ctl(0, f"{tls} put k2 late")
         ctl(1, "put /kiva/takeover now")
