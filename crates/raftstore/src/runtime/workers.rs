@@ -148,15 +148,16 @@ impl LoopWorkers {
             let leave_to_ticker = is_write_due && state.idle == 0 && state.is_ticker_waiting;
             if is_iteration_due && !leave_to_ticker {
                 state.begin_iteration();
-                self.notify_writer(&state);
+                self.notify_writer(state);
                 return NextWork::Iteration;
             }
             if is_write_due {
                 state.in_write = true;
+                let writes = mem::take(&mut state.writes);
                 if is_iteration_due {
-                    self.ticker_wakeup.notify_one();
+                    unlock_and_notify(state, &self.ticker_wakeup);
                 }
-                return NextWork::Write(mem::take(&mut state.writes));
+                return NextWork::Write(writes);
             }
             if state.is_over {
                 return NextWork::Stop;
@@ -174,7 +175,9 @@ impl LoopWorkers {
                     state
                 }
                 WorkerRole::Ticker => {
-                    self.notify_writer(&state);
+                    if state.needs_writer() {
+                        self.work_available.notify_one();
+                    }
                     let pause = state.next_tick.since(now).max(LATE_ITERATION_WAIT);
                     state.is_ticker_waiting = true;
                     let (mut state, _) = self
@@ -198,7 +201,7 @@ impl LoopWorkers {
         }
         state.writes.push(job);
         if is_urgent {
-            self.notify_writer(&state);
+            self.notify_writer(state);
         }
     }
 
@@ -232,8 +235,9 @@ impl LoopWorkers {
     pub(super) fn end_inline(&self, end: IterationEnd) -> bool {
         self.end_iteration(end);
         let state = self.lock();
-        self.notify_writer(&state);
-        state.has_messages && !state.in_iteration
+        let is_due = state.has_messages && !state.in_iteration;
+        self.notify_writer(state);
+        is_due
     }
 
     /// Notes that the batches are written and their sync begins: the next write may start.
@@ -242,7 +246,7 @@ impl LoopWorkers {
         state.in_write = false;
         state.syncs += 1;
         state.last_sync = now;
-        self.notify_writer(&state);
+        self.notify_writer(state);
     }
 
     /// Notes that a sync has finished and its message is in the mailbox. The caller asks for work
@@ -263,15 +267,21 @@ impl LoopWorkers {
         self.ticker_wakeup.notify_all();
     }
 
-    fn notify_writer(&self, state: &WorkerState) {
-        if state.is_write_due() && state.idle > 0 {
-            self.work_available.notify_one();
+    fn notify_writer(&self, state: MutexGuard<'_, WorkerState>) {
+        if state.needs_writer() {
+            unlock_and_notify(state, &self.work_available);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Wakes a thread. Under the lock, it would preempt this one only to wait again.
+fn unlock_and_notify(state: MutexGuard<'_, WorkerState>, wakeup: &Condvar) {
+    drop(state);
+    wakeup.notify_one();
 }
 
 impl WorkerState {
@@ -282,6 +292,10 @@ impl WorkerState {
 
     fn is_write_due(&self) -> bool {
         !self.in_write && !self.writes.is_empty()
+    }
+
+    fn needs_writer(&self) -> bool {
+        self.is_write_due() && self.idle > 0
     }
 
     /// Returns the time for which a write gathers more batches, while another sync is in progress.
@@ -307,9 +321,9 @@ impl MailboxWaker for LoopWorkers {
             return;
         }
         if state.idle > 0 {
-            self.work_available.notify_one();
+            unlock_and_notify(state, &self.work_available);
         } else if state.is_ticker_waiting {
-            self.ticker_wakeup.notify_one();
+            unlock_and_notify(state, &self.ticker_wakeup);
         }
     }
 }
