@@ -9,7 +9,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// Prefix of the line that a server prints when it serves.
 pub const READY: &str = "ready ";
@@ -133,9 +134,14 @@ impl Process {
         self.stdout.as_mut().expect("piped output")
     }
 
-    /// Sends a signal. The exit must not have been awaited.
+    /// Sends a signal, and waits for the effect of `STOP`. The exit must not have been awaited.
     pub fn send(&self, signal: Signal) {
         kill_process(self.id(), signal).expect("a child process");
+        // Other threads keep serving until the one that got the signal is scheduled.
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            retry_on_intr(|| waitid(WaitId::Pid(self.id()), options)).expect("a child process");
+        }
     }
 
     /// Returns true until the process exits.
