@@ -93,7 +93,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let test =
         ["test", "--package", "kiva-raftstore", "--locked", "--test", "stores", "message_count::"];
     let passed = ci::cargo(root, &[&test[..], &["--", "--nocapture"]].concat(), &[])?;
-    println!("\n{:<44}{:>10}{:>10}  ", "count", "is", "at most");
+    println!("\n{:<52}{:>10}{:>10}  ", "count", "is", "at most");
     rows.iter().for_each(|row| println!("{row}"));
     Ok(passed && !rows.iter().any(Row::is_missed))
 }
@@ -315,7 +315,7 @@ impl fmt::Display for Row {
         let figure = |of: Option<f64>| of.map_or("-".to_owned(), figure);
         let word = if self.is_missed() { "MISSED" } else { &self.note };
         let (count, target) = (figure(self.count), figure(self.target));
-        let line = format!("{:<44}{count:>10}{target:>10}  {word}", self.what);
+        let line = format!("{:<52}{count:>10}{target:>10}  {word}", self.what);
         f.write_str(line.trim_end())
     }
 }

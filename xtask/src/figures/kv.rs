@@ -13,11 +13,12 @@ use crate::servers::{self, RunningBench};
 
 /// Groups of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
 /// name. Rows are compared with the first of their group.
-const GROUPS: [(&str, &[(&str, &str)]); 7] = [
+const GROUPS: [(&str, &[(&str, &str)]); 8] = [
     (
         "--workload raw-get --clients 64",
         &[("tonic echo, 64 clients", ECHO), ("raw get", "--wire unary"), ("in batches", "")],
     ),
+    ("", &[("raw scan", "--workload scan"), ("snapshot scan", "--workload snapshot-scan")]),
     ("--wire unary --clients 1", &[("raw put, 1 client", ""), COMMIT]),
     ("--wire unary --clients 64", &[("raw put, 64 clients", ""), COMMIT]),
     (
