@@ -37,8 +37,12 @@ use crate::transport::{Envelope, Feedback, OutgoingSnapshot, Transport};
 /// Key of the counter. A split moves it to the new region.
 const KEY: &str = "x";
 
-/// Number of schedules of each test.
-const SEEDS: u64 = 20;
+/// Fewest and most schedules of each test. Any new lock operation changes all of them.
+const SEEDS_MIN: u64 = 20;
+const SEEDS_MAX: u64 = 80;
+
+/// Served reads of each kind that a test needs.
+const READS_MIN: u64 = 10;
 
 const OPTIONS: Options = Options {
     heartbeat_ticks: 1,
@@ -91,7 +95,8 @@ fn reads_race_with_a_snapshot_of_a_smaller_range() {
 /// under test is the learner's if there is one, and otherwise the leader's.
 fn check(role: PeerRole, change: fn(&World, &Store)) {
     let served = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
-    for seed in 0..SEEDS {
+    let has_enough = || served.iter().all(|count| count.load(SeqCst) >= READS_MIN);
+    for seed in (0..SEEDS_MAX).take_while(|&seed| seed < SEEDS_MIN || !has_enough()) {
         let mut config = shuttle::Config::new();
         config.stack_size = 1 << 20;
         config.failure_persistence = shuttle::FailurePersistence::None;
@@ -105,10 +110,7 @@ fn check(role: PeerRole, change: fn(&World, &Store)) {
             }
         });
     }
-    assert!(
-        served.iter().all(|count| count.load(SeqCst) >= SEEDS / 3),
-        "too few reads: {served:?}"
-    );
+    assert!(has_enough(), "too few reads: {served:?}");
 }
 
 /// Runs the change beside a writer and two readers. Returns the reads that were served.
