@@ -15,6 +15,7 @@ pub(crate) fn check(repo: &Repo) -> Vec<Finding> {
     let mut findings = explained(repo);
     findings.extend(inherited(repo));
     findings.extend(patched(repo));
+    findings.extend(unoptimised_dist(repo));
     findings.extend(filled(repo));
     findings.extend(repo.files().iter().filter(|f| f.size > FILE_SIZE_MAX).map(|f| {
         let wrong = format!("{} bytes, the limit is {FILE_SIZE_MAX}", f.size);
@@ -69,6 +70,19 @@ fn patched(repo: &Repo) -> Vec<Finding> {
         Finding::new("Cargo.toml", position + 1, wrong, "name a version that works by itself")
     };
     patches.map(found).collect()
+}
+
+/// Link-time optimisation compiles all crates at the level of the binary's. If `dist` inherits a
+/// lower one from `release`, the packages run at half the speed, and no test fails.
+fn unoptimised_dist(repo: &Repo) -> Option<Finding> {
+    let manifest: toml::Table = repo.text("Cargo.toml")?.parse().ok()?;
+    let level = ["dist", "release"].into_iter().find_map(|profile| {
+        manifest.get("profile")?.get(profile)?.get("package")?.get("kiva-cli")?.get("opt-level")
+    })?;
+    (level.as_integer() != Some(3)).then(|| {
+        let wrong = "the profile `dist` does not fully optimise `kiva-cli`".to_owned();
+        Finding::new("Cargo.toml", 1, wrong, "set its `opt-level` to 3 in [profile.dist.package]")
+    })
 }
 
 fn uses(manifest: &File, dependency: &str) -> bool {
@@ -167,6 +181,14 @@ mod tests {
         let root = "[workspace]\n\n[patch.crates-io]\na = { path = \"a\" }\n";
         assert_eq!(patched(&Repo::of(&[("Cargo.toml", root)])).len(), 1);
         assert_eq!(patched(&Repo::of(&[("Cargo.toml", "[workspace]\n")])), []);
+    }
+
+    #[test]
+    fn an_unoptimised_binary_in_dist_is_found() {
+        let inherited = "[profile.release.package]\nkiva-cli.opt-level = 0\n";
+        assert_eq!(check(&Repo::of(&[("Cargo.toml", inherited)])).len(), 1);
+        let raised = format!("{inherited}[profile.dist.package]\nkiva-cli.opt-level = 3\n");
+        assert_eq!(check(&Repo::of(&[("Cargo.toml", &raised)])), []);
     }
 
     #[test]
