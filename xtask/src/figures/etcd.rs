@@ -74,6 +74,18 @@ impl<'a> Members<'a> {
         Ok(reports)
     }
 
+    /// Returns what the leader's compactions and garbage collection have written so far.
+    fn compacted_mib(&self) -> Result<f64> {
+        let leader = self.endpoints.split(',').next().unwrap_or_default();
+        let metrics = servers::http_get(leader, "/metrics")?;
+        let of_job = |job| {
+            let name = format!("kiva_engine_written_bytes_total{{type=\"{job}\"}} ");
+            let bytes = metrics.lines().find_map(|it| it.strip_prefix(&name)?.parse::<f64>().ok());
+            bytes.with_context(|| format!("no metric {name}"))
+        };
+        Ok((of_job("compaction")? + of_job("gc")?) / f64::from(1 << 20))
+    }
+
     fn measure(&self, flags: &str, plan: &Plan) -> Result<RunFigures> {
         let servers = Vec::from_iter(&self.servers);
         if let (BENCHMARK, Some(program)) = (flags, &plan.benchmark) {
@@ -195,21 +207,28 @@ fn print_row(name: &str, pairs: &[[f64; 2]], unit: impl Fn(f64) -> String) {
     println!("| {name} | {one} | {other} | {} |", spread(pairs.iter().map(|it| it[0] / it[1])));
 }
 
-/// Loads 10 GiB, then overwrites them at a steady rate with five minutes of history.
+/// Loads 10 GiB, then overwrites them with five minutes of history, at a steady rate that makes
+/// blob files due for garbage collection within the run.
 pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+    const MINUTES: u32 = 12;
     let flags = "etcd --auto-compaction-retention 5m";
     let members = Members::start(binary, binary, flags, plan.replicas, data_dir)?;
     members.bench(&format!("--workload raw-get --warmup 0 {LARGE}"), 1)?;
-    let mut seconds = members.bench(&format!("--workload raw-put --rate 200 {LARGE}"), 720)?;
-    seconds.pop();
-    println!("| minute | puts | p50 | p99 | slowest |\n|---:|---:|---:|---:|---:|");
-    for (minute, seconds) in seconds.chunks(60).enumerate() {
+    let puts = format!("--workload raw-put --warmup 0 --rate 600 {LARGE}");
+    let mut bench = members.start_bench(&puts, 60 * MINUTES)?;
+    println!("| minute | puts | p50 | p99 | slowest | compacted |\n|{}", "---:|".repeat(6));
+    for minute in 1..=MINUTES {
+        let before = members.compacted_mib()?;
+        let seconds = &(0..60).map(|_| bench.next_report()).collect::<Result<Vec<_>>>()?;
+        let compacted = members.compacted_mib()? - before;
         let of = |name: &'static str| move |it: &Value| it[name].as_f64().unwrap_or(f64::NAN);
         let [rate, p50, p99] = ["per_second", "p50_us", "p99_us"].map(|it| median(seconds, of(it)));
         let slowest = seconds.iter().map(of("max_us")).fold(0.0, f64::max);
         let [p50, p99, slowest] = [p50, p99, slowest].map(time);
-        println!("| {} | {rate:.0}/s | {p50} | {p99} | {slowest} |", minute + 1);
+        println!("| {minute} | {rate:.0}/s | {p50} | {p99} | {slowest} | {compacted:.0} MiB |");
     }
+    let end = bench.reports()?;
+    ensure!(last(&end, "errors")? == 0.0, "{puts}: {:?}", end.last());
     println!("\npercentiles: median of the seconds; most memory of a member:");
     for server in &members.servers {
         println!("{:.0} MiB", server.memory("VmHWM")?);
