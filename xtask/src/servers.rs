@@ -159,3 +159,10 @@ pub(crate) fn http_get(address: &str, path: &str) -> Result<String> {
     socket.read_to_string(&mut response)?;
     Ok(response.split_once("\r\n\r\n").context("no HTTP response")?.1.to_owned())
 }
+
+/// Returns the sum of the samples that begin with `name`; `None` if there is none.
+pub(crate) fn metric_sum(metrics: &str, name: &str) -> Option<f64> {
+    let samples = metrics.lines().filter(|line| line.starts_with(name));
+    let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|sum, value| sum + value)
+}

@@ -246,9 +246,7 @@ fn add_lock_times(
 fn counters(cluster: &ProcessCluster) -> Result<String> {
     let metrics = scrape(cluster)?;
     let sum = |(label, name)| {
-        let samples = metrics.lines().filter(|line| line.starts_with(name));
-        let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-        values.reduce(|sum, value| sum + value).map(|sum| format!(", {sum:.1} {label}"))
+        servers::metric_sum(&metrics, name).map(|sum| format!(", {sum:.1} {label}"))
     };
     let names = [
         ("election timeouts", "kiva_raft_election_timeouts_total"),

@@ -9,7 +9,7 @@ use kiva_launcher::Process;
 use serde_json::Value;
 
 use super::heartbeats;
-use super::sample::{RunFigures, cpu, cpu_us, last, ratio};
+use super::sample::{RunFigures, cpu, cpu_us, finish, last, ratio};
 use super::{Plan, in_turn, median, spread, time};
 use crate::servers::{self, RunningBench};
 
@@ -69,9 +69,7 @@ impl<'a> Members<'a> {
 
     /// Runs a workload, and returns its seconds and its summary.
     fn bench(&self, flags: &str, seconds: u32) -> Result<Vec<Value>> {
-        let reports = self.start_bench(flags, seconds)?.reports()?;
-        ensure!(last(&reports, "errors")? == 0.0, "{flags}: {:?}", reports.last());
-        Ok(reports)
+        finish(self.start_bench(flags, seconds)?).with_context(|| flags.to_owned())
     }
 
     /// Returns what the leader's compactions and garbage collection have written so far.
@@ -80,8 +78,7 @@ impl<'a> Members<'a> {
         let metrics = servers::http_get(leader, "/metrics")?;
         let of_job = |job| {
             let name = format!("kiva_engine_written_bytes_total{{type=\"{job}\"}} ");
-            let bytes = metrics.lines().find_map(|it| it.strip_prefix(&name)?.parse::<f64>().ok());
-            bytes.with_context(|| format!("no metric {name}"))
+            servers::metric_sum(&metrics, &name).with_context(|| format!("no metric {name}"))
         };
         Ok((of_job("compaction")? + of_job("gc")?) / f64::from(1 << 20))
     }
@@ -227,8 +224,7 @@ pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
         let [p50, p99, slowest] = [p50, p99, slowest].map(time);
         println!("| {minute} | {rate:.0}/s | {p50} | {p99} | {slowest} | {compacted:.0} MiB |");
     }
-    let end = bench.reports()?;
-    ensure!(last(&end, "errors")? == 0.0, "{puts}: {:?}", end.last());
+    finish(bench).context(puts)?;
     println!("\npercentiles: median of the seconds; most memory of a member:");
     for server in &members.servers {
         println!("{:.0} MiB", server.memory("VmHWM")?);

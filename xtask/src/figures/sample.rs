@@ -33,11 +33,17 @@ impl RunFigures {
         let count: f64 =
             (0..seconds).map(|_| last(&[bench.next_report()?], rate)).sum::<Result<_>>()?;
         let cpu_us = (cpu_us(servers)? - before) / count;
-        let end = bench.reports()?;
-        ensure!(last(&end, "errors")? == 0.0, "{:?}", end.last());
+        let end = finish(bench)?;
         let (p50_us, p99_us) = (last(&end, "p50_us")?, last(&end, "p99_us")?);
         Ok(Self { per_second: count / f64::from(seconds), p50_us, p99_us, cpu_us })
     }
+}
+
+/// Waits for the end of a run, and returns its remaining reports. Fails if a request has failed.
+pub(super) fn finish(bench: RunningBench) -> Result<Vec<Value>> {
+    let reports = bench.reports()?;
+    ensure!(last(&reports, "errors")? == 0.0, "{:?}", reports.last());
+    Ok(reports)
 }
 
 /// Returns the CPU time of processes so far, in microseconds.
