@@ -166,3 +166,9 @@ pub(crate) fn metric_sum(metrics: &str, name: &str) -> Option<f64> {
     let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     values.reduce(|sum, value| sum + value)
 }
+
+/// Returns the output of compactions, garbage collection included.
+pub(crate) fn compacted_bytes(metrics: &str) -> Option<f64> {
+    let name = |job| format!("kiva_engine_written_bytes_total{{type=\"{job}\"}} ");
+    ["compaction", "gc"].into_iter().map(|job| metric_sum(metrics, &name(job))).sum()
+}

@@ -9,6 +9,7 @@ mod rocksdb;
 mod runtime;
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -59,6 +60,9 @@ pub(crate) struct Plan {
     /// Add a store at the end, unless there are three, and count what it writes
     #[arg(long)]
     add_store: bool,
+    /// Repeat the overwrites with the third store in this cgroup, such as one that limits its disk
+    #[arg(long)]
+    slow_cgroup: Option<PathBuf>,
     /// Directory for the plots, one for each size of values
     #[arg(long, default_value = "target")]
     plots: PathBuf,
@@ -78,6 +82,8 @@ enum SustainedMode {
 struct SustainedRun {
     /// Overwrites in each second.
     rates: Vec<f64>,
+    /// The same beside a slow store.
+    slowed_rates: Vec<f64>,
     longest_ms: f64,
     errors: f64,
     load_bytes: f64,
@@ -116,6 +122,9 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
                 Ok(run) => {
                     print_row(&name, run.cells(plan, size));
                     run.notes.iter().for_each(|note| println!("    {note}"));
+                    if !run.slowed_rates.is_empty() {
+                        curves.push((format!("{name}, one slow"), run.slowed_rates));
+                    }
                     curves.push((name, run.rates));
                 }
                 Err(error) => println!("{name}: {error:#}"),
@@ -180,38 +189,79 @@ fn measure_kiva(
     let overwrite = || bench(&format!("{overwrite} {}{rate}", plan.batch), plan.seconds);
     let mut locks = runtime::CpuTimes::new();
     add_lock_times(&cluster, -1.0, &mut locks)?;
+    let compacted = compacted_gib(&cluster)?;
     let (seconds, threads) =
         runtime::cpu_by_thread(cluster.process(Store(0)), plan.seconds, overwrite);
-    let mut seconds = seconds?;
+    let (mut seconds, compacted) = (seconds?, compacted_gib(&cluster)? - compacted);
     add_lock_times(&cluster, 1.0, &mut locks)?;
     let total = seconds.pop().context("no figures")?;
-    let number = |report: &Value, name: &str| report[name].as_f64().context("a figure is missing");
-    let peaks =
-        (0..cluster.store_count()).flat_map(|it| cluster.process(Store(it)).memory("VmHWM"));
     let keys = |report: &Value| number(report, "operations").map(|it| it * plan.batch as f64);
     let p99_ms = number(&total, "p99_us")? / 1e3;
     let mut run = SustainedRun {
         rates: seconds.iter().map(keys).collect::<Result<_>>()?,
+        slowed_rates: Vec::new(),
         longest_ms: number(&total, "max_us")? / 1e3,
         errors: number(&total, "errors")?,
         load_bytes: loaded - empty,
         overwrite_bytes: settle(&cluster)? - loaded,
         disk_bytes: size_on_disk(&cluster.data_dir(Store(0))),
-        memory_mib: peaks.reduce(f64::max),
+        memory_mib: peak_memory(&cluster).into_iter().reduce(f64::max),
         notes: vec![
             format!("CPU of a store per key: {}", runtime::describe(&threads, keys(&total)?)),
             format!("p99 {p99_ms:.1} ms{}", counters(&cluster)?),
         ],
     };
+    if compacted > 0.0 {
+        run.notes.push(describe_compactions(runtime::compaction_seconds(&threads), compacted));
+    }
     if !locks.is_empty() {
         run.notes.push(format!("under locks: {}", runtime::describe(&locks, keys(&total)?)));
         run.notes.push(runtime::describe_ceiling(&threads, &locks, keys(&total)?));
+    }
+    if let Some(cgroup) = plan.slow_cgroup.as_ref().filter(|_| cluster.store_count() == 3) {
+        let id = cluster.process(Store(2)).id().as_raw_nonzero().to_string();
+        let procs = fs::File::options().write(true).open(cgroup.join("cgroup.procs"));
+        let moved = procs.and_then(|mut procs| procs.write_all(id.as_bytes()));
+        moved.context("--slow-cgroup must be a cgroup that this user may change")?;
+        let mut seconds = overwrite()?;
+        let slowed = seconds.pop().context("no figures")?;
+        run.errors += number(&slowed, "errors")?;
+        run.slowed_rates = seconds.iter().map(keys).collect::<Result<_>>()?;
+        let disk_mib = |it| size_on_disk(&cluster.data_dir(Store(it))) / f64::from(1 << 20);
+        run.notes.push(format!(
+            "with a slow store: {:.2} of the rate, max {:.0} ms, MiB of memory {:.0?}, \
+             of disk {:.0?}{}",
+            keys(&slowed)? / keys(&total)?,
+            number(&slowed, "max_us")? / 1e3,
+            peak_memory(&cluster),
+            [0, 1, 2].map(disk_mib),
+            counters(&cluster)?
+        ));
     }
     if plan.add_store && cluster.store_count() < 3 {
         let moved = add_store(&mut cluster)? / (plan.data_mib << 20) as f64;
         run.notes.push(format!("bytes written per byte moved to a new store: {moved:.2}"));
     }
     Ok(run)
+}
+
+fn number(report: &Value, name: &str) -> Result<f64> {
+    report[name].as_f64().context("a figure is missing")
+}
+
+/// Returns the highest memory use of each store in MiB.
+fn peak_memory(cluster: &ProcessCluster) -> Vec<f64> {
+    (0..cluster.store_count()).flat_map(|it| cluster.process(Store(it)).memory("VmHWM")).collect()
+}
+
+/// Returns the output of compactions per store; zero if their binary does not count it.
+fn compacted_gib(cluster: &ProcessCluster) -> Result<f64> {
+    let bytes = servers::compacted_bytes(&scrape(cluster)?).unwrap_or(0.0);
+    Ok(bytes / (cluster.store_count() << 30) as f64)
+}
+
+fn describe_compactions(cpu_seconds: f64, gib: f64) -> String {
+    format!("compactions: {gib:.1} GiB written, {:.1} s of CPU per GiB", cpu_seconds / gib)
 }
 
 /// Returns the metrics of all stores.

@@ -76,11 +76,8 @@ impl<'a> Members<'a> {
     fn compacted_mib(&self) -> Result<f64> {
         let leader = self.endpoints.split(',').next().unwrap_or_default();
         let metrics = servers::http_get(leader, "/metrics")?;
-        let of_job = |job| {
-            let name = format!("kiva_engine_written_bytes_total{{type=\"{job}\"}} ");
-            servers::metric_sum(&metrics, &name).with_context(|| format!("no metric {name}"))
-        };
-        Ok((of_job("compaction")? + of_job("gc")?) / f64::from(1 << 20))
+        Ok(servers::compacted_bytes(&metrics).context("no metrics of the engine")?
+            / f64::from(1 << 20))
     }
 
     fn measure(&self, flags: &str, plan: &Plan) -> Result<RunFigures> {

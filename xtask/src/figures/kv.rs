@@ -93,5 +93,8 @@ fn measure(
     let cluster = servers::cluster(server, plan.replicas, data_dir, config)?;
     let nodes = (0..plan.replicas).map(Store).chain([Member(0)]);
     let processes = Vec::from_iter(nodes.map(|node| cluster.process(node)));
-    run(format!("--schedulers {}", cluster.schedulers()), &processes)
+    let figures = run(format!("--schedulers {}", cluster.schedulers()), &processes);
+    // Otherwise the last ones to be killed warn of the first ones.
+    processes.iter().for_each(|process| process.send(kiva_launcher::Signal::STOP));
+    figures
 }

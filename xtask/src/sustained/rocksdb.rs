@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{KEY_SIZE, Plan, SustainedRun, size_on_disk, written_bytes};
+use super::{KEY_SIZE, Plan, SustainedRun, describe_compactions, size_on_disk, written_bytes};
 
 const FLAGS: &str = "--write_buffer_size=67108864 --max_write_buffer_number=4 \
     --max_background_jobs=3 --level_compaction_dynamic_level_bytes=1 --bytes_per_sync=1048576 \
@@ -34,7 +34,7 @@ pub(super) fn measure(
     };
     let (_, load_bytes) = run("--benchmarks=fillseq,waitforcompaction --batch_size=64")?;
     let (report, overwrite_bytes) = run(&format!(
-        "--benchmarks=overwrite,waitforcompaction --use_existing_db=1 --duration={} \
+        "--benchmarks=overwrite,waitforcompaction,stats --use_existing_db=1 --duration={} \
          --report_interval_seconds=1 --report_file=rates.csv --batch_size={}",
         plan.seconds, plan.batch
     ))?;
@@ -42,12 +42,23 @@ pub(super) fn measure(
     let longest = report.split_whitespace().skip_while(|word| *word != "Max:").nth(1);
     Ok(SustainedRun {
         rates: rates.lines().filter_map(|line| line.split_once(',')?.1.parse().ok()).collect(),
+        slowed_rates: Vec::new(),
         longest_ms: longest.context("db_bench has printed no histogram")?.parse::<f64>()? / 1e3,
         errors: 0.0,
         load_bytes,
         overwrite_bytes,
         disk_bytes: size_on_disk(folder),
         memory_mib: None,
-        notes: Vec::new(),
+        notes: Vec::from_iter(compactions(&report)),
     })
+}
+
+/// Describes the row of compactions in the statistics by priority.
+fn compactions(report: &str) -> Option<String> {
+    let row = |name| report.lines().find(|line| line.trim_start().starts_with(name));
+    let [names, cells] = [row("Priority ")?, row("Low ")?].map(str::split_whitespace);
+    // From the right, because the size has a space in it.
+    let columns = Vec::from_iter(names.rev().zip(cells.rev()));
+    let cell = |name| columns.iter().find(|it| it.0 == name)?.1.parse::<f64>().ok();
+    Some(describe_compactions(cell("CompMergeCPU(sec)")?, cell("Write(GB)")? + cell("Wblob(GB)")?))
 }

@@ -9,6 +9,9 @@ use kiva_launcher::Process;
 /// Microseconds by the name of locks, or of threads without their numbers.
 pub(super) type CpuTimes = BTreeMap<String, f64>;
 
+/// Name for the threads that have ended: subcompactions, and parts of flushes.
+const ENDED: &str = "ended";
+
 /// Runs `work`, and returns the CPU time that a process uses in its first seconds.
 #[expect(clippy::disallowed_methods, reason = "samples a real process")]
 pub(super) fn cpu_by_thread<T>(
@@ -20,9 +23,12 @@ pub(super) fn cpu_by_thread<T>(
     let sample = || {
         let mut times = CpuTimes::new();
         let mut add = |sign: f64| {
+            let mut rest = process.processor_time().unwrap_or_default().as_micros() as f64;
             for (name, micros) in read_threads(&tasks) {
                 *times.entry(name).or_default() += sign * micros;
+                rest -= micros;
             }
+            *times.entry(ENDED.into()).or_default() += sign * rest;
         };
         add(-1.0);
         thread::sleep(Duration::from_secs(seconds));
@@ -35,7 +41,12 @@ pub(super) fn cpu_by_thread<T>(
     })
 }
 
-/// Reads the threads that exist now. Those of subcompactions come and go, and are mostly missed.
+/// Returns an upper bound of the time of compactions.
+pub(super) fn compaction_seconds(threads: &CpuTimes) -> f64 {
+    ["kiva-compact", ENDED].iter().filter_map(|name| threads.get(*name)).sum::<f64>() / 1e6
+}
+
+/// Reads the threads that exist now.
 fn read_threads(tasks: &str) -> impl Iterator<Item = (String, f64)> {
     fs::read_dir(tasks).into_iter().flatten().flatten().filter_map(|task| {
         let read = |file| fs::read_to_string(task.path().join(file)).ok();
