@@ -18,9 +18,6 @@ use crate::stream::HandlerFuture;
 use crate::wakeups::ConnectionWakeups;
 
 /// Future that serves a connection, and polls its handlers. It fails if the client disconnects.
-///
-/// It yields between creating the first handler and polling it, so that its owner can move it to
-/// the runtime that this request calls for.
 pub struct ServerConnection<S, B, H> {
     driver: SocketDriver<S, B>,
     handler: H,
@@ -43,21 +40,17 @@ where
     pub fn graceful_shutdown(&mut self) {
         self.driver.connection.shut_down();
     }
-}
 
-impl<S, B, H> Future for ServerConnection<S, B, H>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    B: Body<Data = Bytes> + Unpin,
-    H: Fn(Request<IncomingBody>) -> HandlerFuture<B> + Unpin,
-{
-    type Output = io::Result<()>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { driver, handler } = self.get_mut();
-        let is_new = driver.connection.last_stream == 0;
+    /// Polls the future. Asks `yields` between creating handlers and polling them, so that its
+    /// owner can move it to the runtime that a request calls for.
+    pub fn poll_serve(
+        &mut self,
+        context: &mut Context<'_>,
+        yields: impl FnOnce() -> bool,
+    ) -> Poll<io::Result<()>> {
+        let Self { driver, handler } = self;
         let received = driver.receive(context, Some(handler));
-        if is_new && driver.connection.last_stream > 0 && received.is_ok() {
+        if received.is_ok() && yields() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -71,5 +64,18 @@ where
             yield_round(context);
         }
         Poll::Pending
+    }
+}
+
+impl<S, B, H> Future for ServerConnection<S, B, H>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    B: Body<Data = Bytes> + Unpin,
+    H: Fn(Request<IncomingBody>) -> HandlerFuture<B> + Unpin,
+{
+    type Output = io::Result<()>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().poll_serve(context, || false)
     }
 }

@@ -174,9 +174,11 @@ impl OpenConnection {
         let settings = if self.memory.is_anonymous() { ANONYMOUS_SETTINGS } else { SETTINGS };
         let handler = |request| self.serve(request).boxed();
         let mut connection = ServerConnection::new(stream, settings, handler);
-        if let Either::Left((ended, _)) =
-            select(&mut connection, rarely_woken(shutdown.requested())).await
-        {
+        let served = std::future::poll_fn(|context| {
+            let was_here = self.affinity.moved_to().is_none();
+            connection.poll_serve(context, || was_here && self.affinity.moved_to().is_some())
+        });
+        if let Either::Left((ended, _)) = select(served, rarely_woken(shutdown.requested())).await {
             return ended;
         }
         connection.graceful_shutdown();

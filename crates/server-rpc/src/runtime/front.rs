@@ -3,7 +3,8 @@
 //!
 //! A gRPC client sends its first request only after the server's greeting. So every connection
 //! starts on a runtime of the port. If the front service claims its first request, it moves, with
-//! its socket and all its requests, that one included.
+//! its socket and all its requests, that one included. Health checks do not count: any client may
+//! begin with one.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -93,6 +94,12 @@ impl Affinity {
         port: &'a PortService,
         request: &Request<B>,
     ) -> &'a PortService {
+        if self.0.get().is_none()
+            && request.uri().path().starts_with("/grpc.health.")
+            && !port.is_claimed(request)
+        {
+            return port;
+        }
         let chosen = self.0.get_or_init(|| {
             let runtimes = port.front_runtimes.as_ref().filter(|_| port.is_claimed(request))?;
             let runtime = runtimes.iter().min_by_key(|it| it.load.load(Ordering::Relaxed))?;
@@ -120,7 +127,7 @@ impl Affinity {
         MovableSocket { stream: Some(stream), affinity: self.clone(), has_moved: false }
     }
 
-    fn moved_to(&self) -> Option<&Handle> {
+    pub(super) fn moved_to(&self) -> Option<&Handle> {
         self.0.get()?.as_ref().map(|(runtime, _)| &runtime.handle)
     }
 }
@@ -250,6 +257,9 @@ mod tests {
             }
             channels.push(channel);
         }
+        let checked = endpoint.connect().await.unwrap();
+        assert_eq!(served_by(&checked, "/grpc.health.v1.Health/Check").await, "port-0");
+        assert_eq!(served_by(&checked, "/front").await, "front-0");
 
         let meet = || {
             let meeting = meeting.clone();
