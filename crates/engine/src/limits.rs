@@ -63,7 +63,7 @@ pub const LAST_LEVEL_TABLES: u64 = 200;
 /// Tables of the next level that a new table may overlap. Bounds the size of its compaction.
 pub const OVERLAPPING_TABLES_MAX: usize = 10;
 
-/// Smallest value in a blob file. For smaller ones a read per value costs scans too much.
+/// Default for the smallest value in a blob file. Below it a read per value costs scans too much.
 pub const BLOB_SIZE_MIN: usize = 1024;
 
 /// Large values stay inline while a job has less of them than 1/256 of a table.

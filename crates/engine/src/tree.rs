@@ -13,7 +13,7 @@
 //! | `run`, `version`, `version_set`, `file_usage`, `excise` | the set of tables and its edits |
 //! | `super_version`, `snapshot`, `merging_iter`, `cursor` | the read path |
 //! | `write`, `memtable`, `skip_list`, `flush`, `gaps`, `ingest` | the write path |
-//! | `compaction`, `background`, `runtime` | background work, pacing and write stalls |
+//! | `compaction`, `background`, `runtime`, `stepped` | background work, pacing and write stalls |
 //! | `integrity`, `recovery` | opening |
 //!
 //! **Failures are final.** A write or flush that failed may have happened or not, so all further
@@ -55,6 +55,7 @@ mod sharded;
 mod skip_list;
 mod snapshot;
 mod span;
+mod stepped;
 mod super_version;
 mod table;
 mod version;
@@ -77,6 +78,7 @@ pub use self::options::Options;
 pub use self::output::RegionEnds;
 use self::snapshot::TreeSnapshot;
 use self::span::KeySpan;
+pub use self::stepped::TreeStep;
 use self::super_version::{CurrentView, SuperVersion};
 use self::version::{L0, TreeFormat, TreeVersion, VersionBuilder};
 use self::version_set::VersionSet;
@@ -127,9 +129,17 @@ impl TreeEngine {
     /// Damage, a foreign file, or a directory in use is an error that names the file and changes
     /// nothing.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let path = path.as_ref().to_owned();
+        let mut engine = Self::open_without_threads(path.as_ref(), options, false)?;
+        let started = engine.threads.start(&engine.shared);
+        started.map_err(|error| io_error("start the threads of", engine.path(), error))?;
+        Ok(engine)
+    }
+
+    fn open_without_threads(path: &Path, options: Options, is_stepped: bool) -> Result<Self> {
+        let path = path.to_owned();
         let (found, directory_lock) = integrity::check(&path)?;
-        let store = FileStore::new(path.join(integrity::TREE_DIR), options, directory_lock);
+        let store =
+            FileStore::new(path.join(integrity::TREE_DIR), options, directory_lock, is_stepped);
         let (version, number, marked) = match found {
             Some(found) => {
                 let version = found.tables.open(&store)?;
@@ -146,10 +156,7 @@ impl TreeEngine {
             Some(TreeFormat::Legacy) => {}
         }
         shared.announce(&lock(&shared.versions), 0);
-        let mut engine = Self { shared, threads: Default::default() };
-        let started = engine.threads.start(&engine.shared);
-        started.map_err(|error| io_error("start the threads of", engine.path(), error))?;
-        Ok(engine)
+        Ok(Self { shared, threads: Default::default() })
     }
 
     /// The directory.
@@ -171,6 +178,7 @@ impl TreeEngine {
 
     /// Waits until no compaction is running or due, and obsolete files without a reader are gone.
     pub fn wait_for_compactions(&self) {
+        assert!(!self.shared.store.is_stepped, "no thread would run them");
         self.shared.background.wait_until_idle();
         self.shared.purge.purge();
     }
@@ -181,7 +189,7 @@ impl Shared {
         let legacy = version.tables().filter_map(|(_, table)| table.file.legacy.as_ref());
         let seqno = legacy.map(|table| table.highest_seqno()).max().unwrap_or(0) + 1;
         let versions = VersionSet::new(version);
-        let active = Memtable::new(0, store.options.memtable_bytes);
+        let active = Memtable::new(0, &store.options);
         let (memtables, version) = (vec![active.clone()], versions.current.clone());
         Self {
             flush_lock: Mutex::default(),

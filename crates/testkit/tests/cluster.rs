@@ -236,6 +236,23 @@ fn the_members_survive_their_operator() {
     pass(0..seeds().div_ceil(5), WorkloadKind::Members);
 }
 
+/// Flushes, compactions and garbage collection interleave with snapshots, splits and crashes.
+#[test]
+fn the_guarantees_hold_on_the_lsm_tree() {
+    use WorkloadKind::{Append, Backup, Bank, Etcd, Merges};
+    let pass = |seed: u64| {
+        let kind = [Bank, Merges, Etcd, Append, Backup][seed as usize % 5];
+        let trace = EventTrace::default();
+        let run = simulate(seed, kind, FAULT_TIME, &trace, |config| config.use_tree(seed));
+        (run.unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name())), trace.hash())
+    };
+    let (runs, hashes): (Vec<_>, Vec<_>) = (0..(seeds() / 5).max(10)).map(pass).unzip();
+    for name in ["flushes", "compactions", "table rewrites"] {
+        assert!(fault_count(&runs, name) > runs.len() as u64, "too few {name}");
+    }
+    assert_eq!(pass(1).1, hashes[1], "not deterministic");
+}
+
 /// Two processes, because differences between processes must not matter.
 #[test]
 fn a_seed_gives_the_same_run_in_another_process() {

@@ -4,6 +4,8 @@
 //! cargo test --release -p kiva-testkit --features seeded-bugs --test seeded_bugs -- --nocapture
 //! ```
 
+#![expect(clippy::print_stdout, reason = "reports the seed that finds each bug")]
+
 use std::fmt::Debug;
 use std::time::Duration;
 

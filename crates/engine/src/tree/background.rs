@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use super::compaction::picker::CompactionBacklog;
 use super::{lock, runtime};
 use crate::limits::{
-    COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, L0_RUNS_URGENT,
-    PACING_THREADS_MIN, PACING_WINDOW, PRESSURE_URGENT, SEALED_MEMTABLES_MAX,
+    COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, PACING_THREADS_MIN,
+    PACING_WINDOW, PRESSURE_URGENT, SEALED_MEMTABLES_MAX,
 };
 use crate::stats::{EngineStats, StallCause};
 
@@ -206,14 +206,9 @@ impl Background {
         drop(self.wait_while(|_| self.are_memtables_full()));
     }
 
-    /// Blocks a flush until L0 takes another run.
-    pub(super) fn wait_for_l0(&self) {
-        drop(self.wait_while(|state| state.has_l0_runs(L0_RUNS_STOP)));
-    }
-
-    /// Delays an ingestion, which can wait, so that it slows no writer down.
-    pub(super) fn wait_for_l0_compaction(&self) {
-        drop(self.wait_while(|state| state.has_l0_runs(L0_RUNS_URGENT)));
+    /// Blocks until L0 has fewer runs than this.
+    pub(super) fn wait_for_l0(&self, runs: usize) {
+        drop(self.wait_while(|state| state.has_l0_runs(runs)));
     }
 
     /// Sleeps, unless the engine closes.

@@ -171,12 +171,13 @@ impl Shared {
 
     /// Waits for the running compactions, and keeps others from starting.
     pub(crate) fn stop_compactions(&self) -> (RwLockWriteGuard<'_, ()>, impl Drop) {
+        self.finish_steps();
         let unpaced = self.background.suspend_pacing();
         (self.compaction_lock.write().unwrap_or_else(PoisonError::into_inner), unpaced)
     }
 
     /// Runs and commits a compaction that has been registered.
-    fn run_compaction(&self, job: Arc<Compaction>) -> Result<()> {
+    pub(crate) fn run_compaction(&self, job: Arc<Compaction>) -> Result<()> {
         let outputs = merge::write_outputs(self, &job);
         let mut versions = lock(&self.versions);
         let excised = versions.end(&job);

@@ -37,6 +37,8 @@ pub(crate) struct FileStore {
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
     pub(crate) is_in_memory: bool,
+    /// True if the engine has [no threads](super::stepped).
+    pub(crate) is_stepped: bool,
     /// True if the running flush has started late. It then syncs each file only once.
     pub(crate) is_flush_late: AtomicBool,
     pub(crate) next_id: AtomicU64,
@@ -53,7 +55,12 @@ pub(crate) struct ReadCounters {
 }
 
 impl FileStore {
-    pub(crate) fn new(directory: PathBuf, options: Options, lock: File) -> Arc<Self> {
+    pub(crate) fn new(
+        directory: PathBuf,
+        options: Options,
+        lock: File,
+        is_stepped: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             cache: cache::with_capacity(options.cache_bytes),
             legacy_cache: LegacyCache::new(options.cache_bytes),
@@ -61,7 +68,9 @@ impl FileStore {
             descriptors: Arc::new(DescriptorTable::new(options.open_files)),
             reads: Sharded::new(ReadCounters::default),
             written: Default::default(),
-            is_in_memory: os::is_in_memory(&lock),
+            // The page cache is not reproducible.
+            is_in_memory: is_stepped || os::is_in_memory(&lock),
+            is_stepped,
             is_flush_late: false.into(),
             next_id: AtomicU64::new(0),
             _lock: lock,

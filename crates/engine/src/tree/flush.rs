@@ -19,11 +19,11 @@ use super::gaps;
 use super::memtable::{Memtable, MemtableCursor};
 use super::output::RunWriter;
 use super::reader::BlockReader;
-use super::runtime::in_parallel;
 use super::span::KeySpan;
 use super::table::{ScanState, Sstable};
 use super::version::{TreeFormat, TreeVersion, VersionBuilder};
 use super::{Shared, lock};
+use crate::limits::L0_RUNS_STOP;
 use crate::stats::WriteJob;
 use crate::{Cf, Order};
 
@@ -52,7 +52,7 @@ impl Shared {
             self.check_poison()?;
             let oldest = self.views.current().memtables.last().cloned();
             let Some(oldest) = oldest.filter(|it| it.number() < number) else { return Ok(()) };
-            self.background.wait_for_l0();
+            self.wait_for_l0(L0_RUNS_STOP)?;
             self.flush_memtable(&oldest).map_err(|error| self.fail(error))?;
         }
     }
@@ -63,7 +63,7 @@ impl Shared {
         let threads = (2 * memtable.size() / options.table_bytes) as usize;
         let spans = memtable.partition(threads.clamp(1, options.compaction_threads()));
         let (mut tables, mut excised) = (Vec::new(), deleted_spans(memtable));
-        for part in in_parallel(&spans, |span| self.write_tables(memtable, &version, span)) {
+        for part in self.map_parts(&spans, |span| self.write_tables(memtable, &version, span)) {
             let (written, gaps) = part?;
             tables.extend(written);
             excised.extend(gaps);

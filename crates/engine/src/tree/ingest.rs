@@ -20,6 +20,7 @@ use super::table::Sstable;
 use super::version::{TreeFormat, VersionBuilder};
 use super::{Shared, lock};
 use crate::ingestion::AscendingKeys;
+use crate::limits::{L0_RUNS_STOP, L0_RUNS_URGENT};
 use crate::stats::WriteJob;
 use crate::{Cf, EngineSnapshot, Ingestion, Order};
 
@@ -52,11 +53,12 @@ impl Ingestion for TreeIngestion {
         if shared.views.current().version.format == TreeFormat::Legacy {
             runs.insert(0, write_tombstones(&shared, std::mem::take(&mut replaced))?);
         }
-        shared.background.wait_for_l0_compaction();
+        // An ingestion can wait, so that it slows no writer down.
+        shared.wait_for_l0(L0_RUNS_URGENT)?;
         let flushing = lock(&shared.flush_lock);
         let (active, first_seqno) = shared.seal(0, runs.len())?;
         shared.flush_before(active, &flushing)?;
-        shared.background.wait_for_l0();
+        shared.wait_for_l0(L0_RUNS_STOP)?;
 
         let filled = if replaced.is_empty() { filled_gaps(&shared, &runs[0]) } else { Vec::new() };
         let mut versions = lock(&shared.versions);

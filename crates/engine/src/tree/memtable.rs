@@ -11,12 +11,13 @@ use std::sync::{Arc, OnceLock};
 
 use lsm_tree::SeqNo;
 
+use super::Options;
 use super::bloom::KeyHash;
 use super::skip_list::{KeyStart, MemtableEntry, NODE_SIZE, NodeNumber, SkipList, key_start};
 use super::span::KeySpan;
 use super::table::{Lookup, ScanState};
 use crate::limits::{
-    BLOB_SIZE_MIN, MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX,
+    MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX,
     STEPS_BEFORE_SEEK,
 };
 use crate::{Cf, Order};
@@ -34,6 +35,7 @@ pub(super) struct Memtable {
     /// Sequence number from which the buckets count.
     first_seqno: OnceLock<SeqNo>,
     words: usize,
+    blob_size_min: usize,
     /// A bit for each family with an entry.
     families: AtomicU8,
     size: AtomicU64,
@@ -52,9 +54,10 @@ struct HashBucket {
 }
 
 impl Memtable {
-    /// Creates a memtable that will have about `bytes`. Numbers ascend.
-    pub(super) fn new(number: u64, bytes: u64) -> Arc<Self> {
-        let words = (bytes / MEMTABLE_BYTES_PER_FILTER_WORD).clamp(1, MEMTABLE_FILTER_WORDS_MAX);
+    /// Creates a memtable. Numbers ascend.
+    pub(super) fn new(number: u64, options: &Options) -> Arc<Self> {
+        let words = (options.memtable_bytes / MEMTABLE_BYTES_PER_FILTER_WORD)
+            .clamp(1, MEMTABLE_FILTER_WORDS_MAX);
         Arc::new(Self {
             number,
             entries: SkipList::new(),
@@ -62,6 +65,7 @@ impl Memtable {
             filter: OnceLock::new(),
             first_seqno: OnceLock::new(),
             words: words as usize,
+            blob_size_min: options.blob_size_min,
             families: 0.into(),
             size: 0.into(),
             separable_bytes: 0.into(),
@@ -108,7 +112,7 @@ impl Memtable {
             self.filter.get_or_init(|| (0..self.words).map(|_| HashBucket::default()).collect());
         let bucket = &filter[hash.bucket(self.words)];
         bucket.bits.fetch_or(bits(hash), Ordering::Relaxed);
-        if entry.value().len() >= BLOB_SIZE_MIN {
+        if entry.value().len() >= self.blob_size_min {
             self.separable_bytes.fetch_add(entry.value().len() as u64, Ordering::Relaxed);
         }
         let relative = entry.seqno.saturating_sub(*self.first_seqno.get_or_init(|| entry.seqno));
@@ -282,7 +286,11 @@ mod tests {
 
     #[test]
     fn a_get_finds_the_newest_visible_entry_whatever_the_order_of_the_inserts() {
-        let (memtable, key, far) = (Memtable::new(0, 1), stored_key(Cf::Lock, b"k"), 1 << 40);
+        let (memtable, key, far) = (
+            Memtable::new(0, &Options { memtable_bytes: 1, ..Options::default() }),
+            stored_key(Cf::Lock, b"k"),
+            1 << 40,
+        );
         let seqnos = [10, 8, 7, 14, 12, far + 2, far];
         for (last, seqno) in seqnos.into_iter().enumerate() {
             let bytes = [&key[..], &SeqNo::to_be_bytes(seqno)].concat().into();
@@ -301,7 +309,7 @@ mod tests {
     #[test]
     fn a_full_memtable_has_all_its_keys_and_few_others() {
         let key = |number: u32| stored_key(Cf::Lock, &number.to_be_bytes());
-        let memtable = Memtable::new(0, 1 << 20);
+        let memtable = Memtable::new(0, &Options { memtable_bytes: 1 << 20, ..Options::default() });
         let mut count = 0;
         while memtable.size() < 1 << 20 {
             let bytes = key(count).into();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::CompactionFilterFactory;
-use crate::limits::{BYTES_PER_SYNC, MEMTABLE_BYTES, TABLE_BYTES_TARGET};
+use crate::limits::{BLOB_SIZE_MIN, BYTES_PER_SYNC, MEMTABLE_BYTES, TABLE_BYTES_TARGET};
 
 /// Function that is called with a verb and a path before the engine changes the disk.
 pub type IoHook = Arc<dyn Fn(&'static str, &Path) -> io::Result<()> + Send + Sync>;
@@ -19,6 +19,8 @@ pub struct Options {
     pub memtable_bytes: u64,
     /// Size of tables and blob files. Tables of a small tree have down to a sixteenth.
     pub table_bytes: u64,
+    /// Smallest value in a blob file.
+    pub blob_size_min: usize,
     /// Number of background threads. One flushes, and the others, at least one, compact. Default 3.
     pub threads: usize,
     /// Number of files that stay open for reading.
@@ -40,6 +42,7 @@ impl Default for Options {
             cache_bytes: 64 * 1024 * 1024,
             memtable_bytes: MEMTABLE_BYTES,
             table_bytes: TABLE_BYTES_TARGET,
+            blob_size_min: BLOB_SIZE_MIN,
             threads: 3,
             open_files: 256,
             free_bytes: super::os::free_bytes,

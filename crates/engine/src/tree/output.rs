@@ -18,8 +18,8 @@ use super::table::{Sstable, TableWriter};
 use super::version::{Height, TreeFormat, TreeVersion};
 use crate::Cf;
 use crate::limits::{
-    BLOB_FILE_SHARE_MIN, BLOB_SIZE_MIN, LAST_LEVEL_TABLES, LEGACY_TABLE_BYTES_MAX,
-    OVERLAPPING_TABLES_MAX, TABLE_DATA_FACTOR,
+    BLOB_FILE_SHARE_MIN, LAST_LEVEL_TABLES, LEGACY_TABLE_BYTES_MAX, OVERLAPPING_TABLES_MAX,
+    TABLE_DATA_FACTOR,
 };
 use crate::stats::WriteJob;
 
@@ -106,7 +106,7 @@ impl RunWriter {
             return writer.add_reference(key, source, pointer, encoded);
         }
         if let Some((value, header_len)) = inline.zip(table.header_len)
-            && value.len() >= BLOB_SIZE_MIN
+            && value.len() >= self.store.options.blob_size_min
         {
             self.separable_bytes += value.len() as u64;
             if self.separable_bytes >= self.store.options.table_bytes / BLOB_FILE_SHARE_MIN {

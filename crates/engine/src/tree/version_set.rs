@@ -34,6 +34,10 @@ impl VersionSet {
         self.running.iter().map(|(job, _)| &**job)
     }
 
+    pub(crate) fn running_at(&self, position: usize) -> Option<Arc<Compaction>> {
+        self.running.get(position).map(|(job, _)| job.clone())
+    }
+
     /// Registers a compaction that conflicts with no other.
     pub(crate) fn start(&mut self, job: Compaction) -> Arc<Compaction> {
         assert!(!self.running().any(|other| other.conflicts_with(&job)), "compactions overlap");

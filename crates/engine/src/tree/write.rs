@@ -78,7 +78,7 @@ impl Shared {
         };
         self.background.set_active_bytes(size);
         if size >= self.store.options.memtable_bytes {
-            self.background.wait_for_memtable();
+            self.wait_for_memtable()?;
             self.seal(self.store.options.memtable_bytes, 0)?;
             self.background.request_flush();
         }
@@ -92,7 +92,7 @@ impl Shared {
         self.check_poison()?;
         if active.size() >= bytes_min.max(1) {
             self.background.on_sealed(active.size());
-            *active = Memtable::new(active.number() + 1, self.store.options.memtable_bytes);
+            *active = Memtable::new(active.number() + 1, &self.store.options);
             self.purge.push(self.views.update(|next| next.memtables.insert(0, active.clone())));
         }
         let reserved = self.writers.reserve(seqnos);

@@ -2,14 +2,14 @@
 //! seed.
 //!
 //! Every store runs the real code: its store loop, its apply loop, its Raft log on a simulated
-//! disk, `data` in the memory engine, the executor of commands, and the agent that talks to the
+//! disk, `data` in either engine, the executor of commands, and the agent that talks to the
 //! scheduler. Disks, clocks and the network are simulated.
 //!
 //! ```text
 //!   clients ──RPCs──▶ store 1 ◀──Raft messages, snapshots──▶ store 2 …  each arrow: SimNetwork
 //!   scheduler ◀─RPCs─▶   │
 //!                   StoreProcess ── log ─▶ MemoryDisk
-//!                        └────────── data ▶ MemoryEngine
+//!                        └────────── data ▶ SimEngine
 //! ```
 //!
 //! A step delivers a message or a snapshot packet, runs one iteration of a store loop, writes or
@@ -24,6 +24,7 @@ mod config;
 mod control_ports;
 mod crash_injection;
 mod disk_faults;
+mod engine;
 mod etcd_member;
 mod facts;
 mod final_state;
@@ -151,7 +152,8 @@ impl SimCluster {
     /// Creates machines with empty directories and without processes.
     fn switched_off(sim: &SimContext, config: SimConfig) -> Self {
         let machine = |id| {
-            Machine::new(Host::store(id), sim.time.clock(), sim.rng.numbered_stream("machine", id))
+            let rng = sim.rng.numbered_stream("machine", id);
+            Machine::new(Host::store(id), sim.time.clock(), rng, &config)
         };
         let directory = RegionDirectory::default();
         // Without a spare store a peer that has lost its log goes before its successor comes.
@@ -501,9 +503,11 @@ impl SimCluster {
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
         let is_throttled = has_ticked && process.is_throttled();
+        let engine_job = process.engine_job;
         if let delayed @ 1.. = std::mem::take(&mut process.delayed_count) {
             self.count("delayed requests", delayed);
         }
+        engine_job.inspect(|job| self.count(job, 1));
         if is_throttled {
             self.count("throttled ticks", 1);
         }

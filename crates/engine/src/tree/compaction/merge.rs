@@ -12,7 +12,7 @@ use crate::tree::cursor::StoredValue;
 use crate::tree::error::{Result, io_error};
 use crate::tree::merging_iter::{MergedEntry, MergingIter};
 use crate::tree::output::RunWriter;
-use crate::tree::runtime::{self, CompactionPacer};
+use crate::tree::runtime::CompactionPacer;
 use crate::tree::span::{KeySpan, family_of};
 use crate::tree::table::Sstable;
 use crate::tree::version::L0;
@@ -23,7 +23,7 @@ pub(super) fn write_outputs(shared: &Shared, job: &Compaction) -> Result<Vec<Arc
     if job.kind == CompactionKind::Move {
         return Ok(job.tables().cloned().collect());
     }
-    let parts = runtime::in_parallel(&subcompactions(shared, job), |span| merge(shared, job, span));
+    let parts = shared.map_parts(&subcompactions(shared, job), |span| merge(shared, job, span));
     Ok(parts.into_iter().collect::<Result<Vec<_>>>()?.concat())
 }
 

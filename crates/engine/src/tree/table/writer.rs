@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kiva_base::map::SeededMap;
 
 use super::{Sstable, TableTotals};
-use crate::limits::{BLOB_SIZE_MIN, BLOCK_SIZE, PARTITION_BLOCKS};
+use crate::limits::{BLOCK_SIZE, PARTITION_BLOCKS};
 use crate::stats::WriteJob;
 use crate::tree::blob::BlobPointer;
 use crate::tree::block::{BlockBuilder, ValueKind};
@@ -62,7 +62,7 @@ impl TableWriter {
             self.totals.tombstones += 1;
             return self.add(key, ValueKind::Tombstone, &[]);
         };
-        if value.len() >= BLOB_SIZE_MIN {
+        if value.len() >= self.store.options.blob_size_min {
             self.totals.separable_bytes += value.len() as u64;
         }
         self.add(key, ValueKind::Inline, value)

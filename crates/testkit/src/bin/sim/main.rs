@@ -87,7 +87,8 @@ fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String
     let (name, seconds) = (workload.name(), options.seconds);
     format!(
         "cargo run --release -p kiva-testkit --bin sim -- --seed {seed} --workload {name} \
-         --seconds {seconds}"
+         --seconds {seconds}{}",
+        if options.tree { " --tree" } else { "" }
     )
 }
 
@@ -98,6 +99,9 @@ fn simulate_seed(
     trace: &EventTrace,
 ) -> Result<RunSummary, RunFailure> {
     simulate(seed, workload, Duration::from_secs(options.seconds), trace, |config| {
+        if options.tree {
+            config.use_tree(seed);
+        }
         if let Some(name) = &options.flaw
             && options::plant(name, config).is_none()
         {

@@ -18,6 +18,9 @@ pub(crate) struct Options {
     /// Duration of the faults, in simulated time.
     #[arg(long, default_value_t = 30)]
     pub(crate) seconds: u64,
+    /// Run the stores on the LSM tree instead of the memory engine: slower.
+    #[arg(long)]
+    pub(crate) tree: bool,
     /// Number of trace lines to print after a failure.
     #[arg(long, default_value_t = 400)]
     pub(crate) lines: usize,

@@ -14,7 +14,7 @@ use kiva_scheduler::StoreState;
 
 use super::SimCluster;
 use super::client_ports::SimPorts;
-use super::machine::{Directory, Machine, UNREGISTERED};
+use super::machine::{Directory, Machine};
 use super::scheduler::{CutOff, MEMBERS, REPLICAS, SimScheduler, accepted};
 use crate::sim::{DiskFault, Fault, Host, SimRng, StopMode, SystemUnderTest};
 
@@ -61,7 +61,7 @@ impl Administrator {
         let hosts = self.one_or_most();
         self.begin("empty directories", &hosts);
         self.stop(&hosts).await;
-        self.each(&hosts, |it| it.mount(Directory::empty(UNREGISTERED, &it.clock))).await;
+        self.each(&hosts, |it| it.mount(it.empty_directory())).await;
         self.start(&hosts).await;
         self.notice().await;
         self.stop(&hosts).await;
@@ -173,7 +173,8 @@ impl Administrator {
         .await;
         self.stop(&hosts).await;
         let lose = |it: &mut Machine| {
-            std::mem::replace(&mut it.dir, Directory::empty(UNREGISTERED, &it.clock)).id
+            let empty = it.empty_directory();
+            std::mem::replace(&mut it.dir, empty).id
         };
         let lost = BTreeSet::from_iter(self.each(&hosts, lose).await);
         if self.rng.index(2) == 0 {

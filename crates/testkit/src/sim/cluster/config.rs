@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, StoreId, fixtures};
-use kiva_engine::Size;
+use kiva_engine::{Size, tree};
 use kiva_kv::ApiVersion;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
@@ -28,6 +28,8 @@ pub struct SimConfig {
     pub chunk_size: usize,
     /// Applies entries in a step separate from the store loop.
     pub applies_separately: bool,
+    /// Settings of the LSM tree, if stores run on it instead of the memory engine.
+    pub tree: Option<tree::Options>,
     /// Engines report write pressure for some seconds after each start.
     pub is_overloaded: bool,
     /// The clock of a paused store stands still, as in some virtual machines. Leases do not hold.
@@ -111,6 +113,7 @@ impl SimConfig {
             segment_size: [4096, 16_384, 65_536][rng.index(3)],
             chunk_size: [64, 300, 4096][rng.index(3)],
             applies_separately: rng.happens(Probability::percent(50)),
+            tree: None,
             is_overloaded,
             pauses_stop_clocks: false,
             uses_transactions: false,
@@ -153,6 +156,21 @@ impl SimConfig {
             fixtures::region(REGION.get() + number as u64, start, end, Epoch::FIRST, peers)
         };
         starts.zip(ends).enumerate().map(region).collect()
+    }
+
+    /// Makes the stores run on the LSM tree, with tiny memtables, tables and separated values.
+    pub fn use_tree(&mut self, seed: u64) {
+        let mut rng = SimRng::from_seed(seed).stream("tree");
+        self.tree = Some(tree::Options {
+            cache_bytes: [0, 1 << 20][rng.index(2)],
+            memtable_bytes: [1 << 10, 4 << 10][rng.index(2)],
+            table_bytes: [1 << 10, 8 << 10][rng.index(2)],
+            blob_size_min: [1, 12, 1024][rng.index(3)],
+            threads: [2, 5][rng.index(2)],
+            open_files: 16,
+            free_bytes: |_| None,
+            ..tree::Options::default()
+        });
     }
 
     /// Makes the stores host the scheduler's members.

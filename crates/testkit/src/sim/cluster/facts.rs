@@ -2,7 +2,6 @@
 
 use kiva_base::{KeyRange, Peer, PeerRole, Region, StoreId};
 use kiva_control::status::LeaderView;
-use kiva_engine::Engine;
 use kiva_raftstore::message::PeerStatus;
 use kiva_raftstore::meta::load_regions;
 use kiva_raftstore::read_delegate::PeerInfo;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kiva_base::RegionId;
-use kiva_engine::Engine;
 use kiva_raft::Index;
 use kiva_raftstore::meta::{self, RegionRecord};
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_base::{Moment, StoreId};
-use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Engine, WriteBatch};
+use kiva_engine::{WriteBatch, tree};
 use kiva_kv::{ApiVersion, GcCompactionFilter};
 use kiva_raftlog::disk::{Disk, DiskFile, DiskOperation, FileName, MemoryDisk, OpenMode};
 use kiva_raftstore::meta;
 
 use super::crash_injection::PlannedCrash;
+use super::engine::SimEngine;
 use super::invariants::InvariantChecker;
 use super::process::StoreProcess;
 use super::{SimConfig, scheduler_member};
@@ -42,6 +42,7 @@ pub(super) struct Machine {
     pub(super) has_lost_power: bool,
     /// Error that ended the process, if any.
     pub(super) failure: Option<String>,
+    tree: Option<tree::Options>,
     rng: SimRng,
     extra_sync_time: Duration,
     is_log_stalled: bool,
@@ -70,7 +71,7 @@ pub(super) struct Directory {
     pub(super) log_disk: MemoryDisk,
     /// Disk of received snapshots.
     pub(super) snapshot_disk: MemoryDisk,
-    pub(super) engine: MemoryEngine,
+    pub(super) engine: SimEngine,
     /// Compaction filter of the engine.
     pub(super) filter: Arc<GcCompactionFilter>,
 }
@@ -79,9 +80,9 @@ pub(super) struct Directory {
 pub(super) const UNREGISTERED: StoreId = StoreId::new(u64::MAX).expect("not zero");
 
 impl Directory {
-    pub(super) fn empty(id: StoreId, clock: &LocalClock) -> Self {
+    fn empty(id: StoreId, clock: &LocalClock, tree: Option<&tree::Options>) -> Self {
         let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V1, Arc::new(clock.clone())));
-        let engine = MemoryEngine::with_filter(filter.clone());
+        let engine = SimEngine::new(tree, filter.clone());
         Self { id, log_disk: MemoryDisk::new(), snapshot_disk: MemoryDisk::new(), engine, filter }
     }
 
@@ -91,7 +92,7 @@ impl Directory {
             id: self.id,
             log_disk: self.log_disk.crash(&mut |_| 0),
             snapshot_disk: MemoryDisk::new(),
-            engine: self.engine.crash(0),
+            engine: self.engine.crash(|_| 0),
             filter: self.filter.clone(),
         };
         let copy = durable();
@@ -101,10 +102,11 @@ impl Directory {
 }
 
 impl Machine {
-    pub(super) fn new(host: Host, clock: LocalClock, rng: SimRng) -> Self {
+    pub(super) fn new(host: Host, clock: LocalClock, rng: SimRng, config: &SimConfig) -> Self {
         Self {
             host,
-            dir: Directory::empty(UNREGISTERED, &clock),
+            dir: Directory::empty(UNREGISTERED, &clock, config.tree.as_ref()),
+            tree: config.tree.clone(),
             clock,
             shelved: None,
             is_starting: false,
@@ -127,6 +129,10 @@ impl Machine {
         }
     }
 
+    pub(super) fn empty_directory(&self) -> Directory {
+        Directory::empty(UNREGISTERED, &self.clock, self.tree.as_ref())
+    }
+
     /// Writes the initial regions to the engine.
     pub(super) fn bootstrap(&self, regions: &[kiva_base::Region], config: &SimConfig) {
         let mut batch = WriteBatch::new();
@@ -135,7 +141,7 @@ impl Machine {
             scheduler_member::bootstrap_records(&members, &mut batch);
         }
         if config.followed.is_some() {
-            kiva_etcd::backup::begin_to_follow(&self.dir.engine, &mut batch)
+            kiva_etcd::backup::begin_to_follow(&*self.dir.engine, &mut batch)
                 .expect("the memory engine does not fail");
         }
         regions.iter().for_each(|region| meta::save_initial_region(region.clone(), &mut batch));
@@ -238,15 +244,14 @@ impl Machine {
     /// Loses unflushed writes: the engine has no WAL, so any of them may be missing, however the
     /// process ended.
     fn lose_unflushed(&mut self) {
-        let survivors = self.rng.index(self.dir.engine.unsynced() + 1);
-        self.dir.engine = self.dir.engine.crash(survivors);
+        self.dir.engine = self.dir.engine.crash(|unflushed| self.rng.index(unflushed + 1));
     }
 
     /// Replaces the disk by an empty one; peers with ids below `below` are lost.
     pub(super) fn lose_disk(&mut self, below: u64) {
         (self.is_paused, self.has_lost_power) = (false, true);
         self.process = None;
-        self.dir = Directory::empty(self.dir.id, &self.clock);
+        self.dir = Directory { id: self.dir.id, ..self.empty_directory() };
         self.lost_below = below;
     }
 

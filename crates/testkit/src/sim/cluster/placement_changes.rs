@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kiva_base::RegionId;
-use kiva_engine::{Cf, Engine, Order};
+use kiva_engine::{Cf, Order};
 
 use super::SimCluster;
 use super::machine::Machine;

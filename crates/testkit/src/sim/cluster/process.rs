@@ -20,8 +20,6 @@ use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::{Clock, Moment, StoreId};
 use kiva_control::report_queue::ReportQueue;
-use kiva_engine::Engine;
-use kiva_engine::memory::MemoryEngine;
 use kiva_kv::{Executor, InlinePool};
 use kiva_raft::{Entry, Payload};
 use kiva_raftlog::{Log, LogBatch, OpenedLog, UnsyncedWrite};
@@ -43,6 +41,7 @@ use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, wire};
 
 use super::crash_injection::log_uniform_delay;
+use super::engine::SimEngine;
 use super::etcd_member::SimEtcdMember;
 use super::invariants::InvariantChecker;
 use super::message::{PacketContent, SnapshotPacket};
@@ -81,7 +80,9 @@ pub(super) struct StoreProcess {
     pub(super) inbox: Inbox,
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
-    engine: MemoryEngine,
+    engine: SimEngine,
+    /// Background work that the engine has finished before the last iteration.
+    pub(super) engine_job: Option<&'static str>,
     /// Local time in which the engine reports write pressure.
     pressure_period: Option<std::ops::Range<Moment>>,
     /// Applies entries in a separate step, like stores with many cores.
@@ -149,7 +150,7 @@ pub(super) struct ProcessOutput {
 pub(super) struct ProcessOptions {
     pub(super) id: StoreId,
     pub(super) options: Options,
-    pub(super) engine: MemoryEngine,
+    pub(super) engine: SimEngine,
     pub(super) opened: OpenedLog,
     pub(super) snapshot_dir: SnapshotDir,
     pub(super) clock: Arc<dyn Clock>,
@@ -168,11 +169,14 @@ impl StoreProcess {
         let ProcessOptions { id, options, engine, opened, snapshot_dir, clock, .. } =
             process_options;
         let lost = process_options.lost_peers;
-        let port: Arc<dyn Engine> = Arc::new(engine.clone());
+        let port = engine.port();
         let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
         let (seed, router) = (options.seed, assembly.router.clone());
         // Half of the processes read on the pool, and half stage their snapshots.
-        engine.set_cache_cold(seed & 1 == 0);
+        match &engine {
+            SimEngine::Memory(engine) => engine.set_cache_cold(seed & 1 == 0),
+            SimEngine::Tree(engine, _) => engine.set_region_ends(router.region_ends()),
+        }
         let snapshot_dir =
             snapshot_dir.with_staging(&port, if seed & 2 == 0 { 0 } else { u64::MAX });
         let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
@@ -207,6 +211,7 @@ impl StoreProcess {
             log,
             snapshot_dir,
             engine,
+            engine_job: None,
             pressure_period,
             applies_separately: process_options.applies_separately,
             messages: VecDeque::new(),
@@ -306,9 +311,9 @@ impl StoreProcess {
         if !self.request_delays.is_never() || !self.delayed_requests.is_empty() {
             messages = self.delay_requests(messages, now);
         }
-        if let Some(period) = &self.pressure_period {
-            self.engine.set_write_pressure(if period.contains(&local) { 1.0 } else { 0.0 });
-        }
+        let is_overloaded = self.pressure_period.as_ref().is_some_and(|it| it.contains(&local));
+        self.engine_job =
+            self.engine.step(is_overloaded, &mut self.rng).map_err(|error| error.to_string())?;
         self.store.begin(local);
         for message in messages {
             self.store.handle(message, local);
@@ -422,7 +427,7 @@ impl StoreProcess {
             }
         }
         let applied = self.apply.handle(batch).map_err(|error| error.to_string())?;
-        check.on_applied(store, &regions, &self.engine, &self.apply);
+        check.on_applied(store, &regions, &*self.engine, &self.apply);
         if !applied.is_empty() {
             self.messages.push_back(StoreMsg::Applied(applied));
         }
@@ -464,9 +469,9 @@ impl StoreProcess {
         if let BackgroundTask::Ingest { region, entry, .. } = &task {
             check.on_commit(self.router.store(), *region, &entry.clone().into());
         }
-        let done = task.run(&self.engine).map_err(|error| error.to_string())?;
+        let done = task.run(&*self.engine).map_err(|error| error.to_string())?;
         if let ApplyResult::PeerDestroyed { .. } = done {
-            check.on_cleared(self.router.store(), &self.engine);
+            check.on_cleared(self.router.store(), &*self.engine);
         }
         self.events.push(match done {
             ApplyResult::SnapshotInstalled { .. } => "installed a snapshot",
@@ -495,10 +500,10 @@ impl StoreProcess {
         match rng.number(0..6) {
             0 => self.engine.flush().map_err(|error| error.to_string())?,
             1 => drop(self.snapshot_dir.gc(local).map_err(|error| error.to_string())?),
-            2 => self.engine.compact().map_err(|error| error.to_string())?,
-            3 => log_gc::compact_flushed(&self.engine, &self.log).map_err(|it| it.to_string())?,
+            2 => self.engine.compact(rng).map_err(|error| error.to_string())?,
+            3 => log_gc::compact_flushed(&*self.engine, &self.log).map_err(|it| it.to_string())?,
             _ => {
-                log_gc::flush_and_compact(&self.engine, &self.log)
+                log_gc::flush_and_compact(&*self.engine, &self.log)
                     .map_err(|error| error.to_string())?;
                 self.events.push("compacted the log");
             }
@@ -516,7 +521,7 @@ impl StoreProcess {
             self.write_log(Moment::default())?;
         }
         self.sync_log()?;
-        log_gc::flush_and_compact(&self.engine, &self.log).map_err(|error| error.to_string())
+        log_gc::flush_and_compact(&*self.engine, &self.log).map_err(|error| error.to_string())
     }
 
     /// Returns true when unapplied entries may change the members or the range of the region.

@@ -12,7 +12,6 @@ use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
 use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
-use kiva_engine::memory::MemoryEngine;
 use kiva_kv::{ApiVersion, InlinePool};
 use kiva_raftlog::disk::Space;
 use kiva_raftlog::{Log, OpenedLog};
@@ -24,6 +23,7 @@ use kiva_scheduler::machine_monitor::MachineMonitor;
 
 use super::client_ports::SimPorts;
 use super::control_ports::SimConnection;
+use super::engine::SimEngine;
 use super::etcd_member::EtcdConnection;
 use super::process::{ProcessOptions, StoreProcess};
 use super::{SimCluster, scheduler_member};
@@ -208,12 +208,12 @@ impl SimCluster {
 }
 
 impl StartingStore {
-    async fn register(self, engine: MemoryEngine) -> Result<Self, StartError> {
+    async fn register(self, engine: SimEngine) -> Result<Self, StartError> {
         let Self { ports, scheduler, opened, .. } = &self;
         let cluster = scheduler.members().cluster();
-        let ident = check_directory(Path::new("data"), &engine, cluster, ApiVersion::V1)?;
+        let ident = check_directory(Path::new("data"), &*engine, cluster, ApiVersion::V1)?;
         let describe = |id| Store { id, ..self.store.clone() };
-        let attempt = || register_store(scheduler, &engine, ApiVersion::V1, &describe);
+        let attempt = || register_store(scheduler, &*engine, ApiVersion::V1, &describe);
         let store = retry_during_election(&ports.clock, || false, attempt).await?;
         let report = first_log_report(opened, ident.is_some());
         let attempt = || verify_log(scheduler, store.id, &opened.log, report);

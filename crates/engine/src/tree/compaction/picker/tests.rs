@@ -14,7 +14,7 @@ const MIB: u64 = 1024 * 1024;
 /// Builds a tree of runs over the same keys: height, number of tables, and MiB per table.
 fn tree(runs: &[(Height, u64, u64)]) -> VersionSet {
     let directory = tempfile::tempdir().unwrap().path().to_owned();
-    let store = FileStore::new(directory, Options::default(), tempfile::tempfile().unwrap());
+    let store = FileStore::new(directory, Options::default(), tempfile::tempfile().unwrap(), false);
     let mut version = TreeVersion::new(TreeFormat::Current);
     for &(height, count, size) in runs {
         let key = |at: u64| stored_key(crate::Cf::Default, &((at << 32) / count).to_be_bytes());

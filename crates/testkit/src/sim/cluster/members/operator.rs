@@ -13,7 +13,6 @@ use kiva_scheduler::{Error, JoinRequest, RequestError};
 
 use super::process::{MemberNetwork, name};
 use super::{MACHINES, SCHEDULER_GROUP};
-use crate::sim::cluster::machine::{Directory, UNREGISTERED};
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
 /// Procedures in one run.
@@ -243,7 +242,7 @@ impl MemberOperator {
     async fn erase(&self, host: Host) {
         let erase = self.network.handle.run(move |it, _| {
             for machine in it.groups.iter_mut().map(|group| group.machine(host)) {
-                machine.dir = Directory::empty(UNREGISTERED, &machine.clock);
+                machine.dir = machine.empty_directory();
             }
         });
         erase.await;

@@ -15,7 +15,7 @@ use kiva_control::member::{
     EnrolError, Enrolled, FileSettings, Introduction, MemberAgent, MemberBootstrap, MemberCalls,
     MemberConfig, MemberGroups,
 };
-use kiva_engine::{Engine, WriteBatch};
+use kiva_engine::WriteBatch;
 use kiva_etcd::EtcdMember;
 use kiva_kv::InlinePool;
 use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident};
@@ -73,7 +73,7 @@ impl MemberCluster {
         let new = ClusterId::new(group.rng.number(1..u64::MAX)).expect("not zero");
         let delay = Duration::from_millis(group.rng.number(0..500));
         let clock = Arc::new(group.machine(host).clock.clone());
-        let engine = Arc::new(group.machine(host).dir.engine.clone());
+        let engine = group.machine(host).dir.engine.port();
         let member = MemberBootstrap::new(config, engine, clock.clone(), Arc::new(network.clone()))
             .expect("the memory engine does not fail");
         let process = MemberProcess { cluster: member.cluster(), ..Default::default() };
