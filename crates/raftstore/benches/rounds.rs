@@ -155,8 +155,8 @@ impl Subject {
                 batch: self.batch.clone(),
                 min_commit_ts: None,
                 guard: Box::new(()),
-                waiter,
-                is_pipelined: false,
+                waiter: Some(waiter),
+                log_waiter: None,
                 permit: QuotaPermit::default(),
             };
             messages.push(StoreMsg::Propose(standing.region.id, write));

@@ -55,10 +55,9 @@ pub struct WriteProposal {
     /// Released when the write is applied, or can never be.
     pub guard: Guard,
     /// Receives the outcome.
-    pub waiter: Waiter,
-    /// True if the waiter is answered once the entry is in the leader's log, instead of when it is
-    /// applied.
-    pub is_pipelined: bool,
+    pub waiter: Option<Waiter>,
+    /// Receives success once the entry is in the leader's log, or else the outcome.
+    pub log_waiter: Option<Waiter>,
     /// Memory reserved for the write.
     pub permit: QuotaPermit,
 }
@@ -71,8 +70,8 @@ impl WriteProposal {
 
     /// Splits the write into its batch and its completion.
     pub(crate) fn into_parts(self) -> (WriteBatch, Completion) {
-        let Self { batch, waiter, is_pipelined: is_early, guard, permit: share, .. } = self;
-        (batch, Completion { waiter: Some(waiter), is_pipelined: is_early, guard, permit: share })
+        let Self { batch, waiter, log_waiter, guard, permit, .. } = self;
+        (batch, Completion { waiter, log_waiter, guard, permit })
     }
 }
 
@@ -85,10 +84,9 @@ impl fmt::Debug for WriteProposal {
 
 /// Completion of a proposal: its waiter and the resources that it holds.
 pub struct Completion {
-    /// Empty once answered, while the guard is still held: for pipelined writes, and after a
-    /// timeout.
+    /// Empty once answered, while the guard is still held: after a timeout.
     waiter: Option<Waiter>,
-    is_pipelined: bool,
+    log_waiter: Option<Waiter>,
     guard: Guard,
     permit: QuotaPermit,
 }
@@ -96,29 +94,25 @@ pub struct Completion {
 impl Completion {
     /// Creates a completion without a memory reservation.
     pub(crate) fn new(waiter: Waiter, guard: Guard) -> Self {
-        Self { waiter: Some(waiter), is_pipelined: false, guard, permit: QuotaPermit::default() }
+        Self { waiter: Some(waiter), log_waiter: None, guard, permit: QuotaPermit::default() }
     }
 
     /// Releases the resources and then answers the waiter, whose next request finds them released.
     pub fn complete(self, outcome: Result<(), ProposalError>) {
         drop((self.guard, self.permit));
-        if let Some(waiter) = self.waiter {
-            // The waiter may be gone.
-            let _ = waiter.send(outcome);
-        }
+        answer([self.log_waiter, self.waiter], &outcome);
     }
 
     /// Answers a pipelined write, now that its entry is in the leader's log.
     pub(crate) fn on_logged(&mut self) {
-        if self.is_pipelined {
-            self.answer(Ok(()));
-        }
+        answer([self.log_waiter.take()], &Ok(()));
     }
+}
 
-    fn answer(&mut self, outcome: Result<(), ProposalError>) {
-        if let Some(waiter) = self.waiter.take() {
-            let _ = waiter.send(outcome);
-        }
+fn answer<const N: usize>(waiters: [Option<Waiter>; N], outcome: &Result<(), ProposalError>) {
+    for waiter in waiters.into_iter().flatten() {
+        // The waiter may be gone.
+        let _ = waiter.send(outcome.clone());
     }
 }
 
@@ -215,7 +209,7 @@ impl ProposalQueue {
         };
         let old = self.queue.iter_mut().take_while(|pending| pending.proposed_at < proposed_before);
         old.flat_map(|pending| &mut pending.completions).for_each(|completion| {
-            completion.answer(Err(outcome.clone()));
+            answer([completion.log_waiter.take(), completion.waiter.take()], &Err(outcome.clone()));
         });
     }
 

@@ -22,7 +22,7 @@ use crate::message::{
     AdminCommand, AdminRequest, PeerStatus, ReadIndexRequest, SplitRequest, StoreMsg,
 };
 use crate::meta::{ApplyState, MetaError, RegionRecord, load_regions};
-use crate::proposal::{Guard, ProposalError, WriteProposal};
+use crate::proposal::{Guard, ProposalError, Waiter, WriteProposal};
 use crate::proposal_quota::ProposalQuota;
 use crate::read_delegate::{PeerInfo, ReadDelegate};
 use crate::recovery::{Rebuild, ReplicaState, last_entry};
@@ -465,7 +465,7 @@ impl Replica {
         batch: WriteBatch,
         guard: Guard,
     ) -> impl Future<Output = Result<(), ProposalError>> + Send {
-        self.send(term, batch, guard, None, false)
+        self.send(term, batch, guard, None, |it| [None, Some(it)])
     }
 
     /// Like [`Self::propose`], but returns as soon as the entry is in the leader's log (pipelined
@@ -476,7 +476,18 @@ impl Replica {
         batch: WriteBatch,
         guard: Guard,
     ) -> impl Future<Output = Result<(), ProposalError>> + Send {
-        self.send(term, batch, guard, None, true)
+        self.send(term, batch, guard, None, |it| [Some(it), None])
+    }
+
+    /// Like [`Self::propose`], and tells `log_waiter` when the entry is in the leader's log. A
+    /// write of this term that is proposed after that is never applied without this one.
+    pub fn propose_observed(
+        &self,
+        term: RaftTerm,
+        batch: WriteBatch,
+        log_waiter: Waiter,
+    ) -> impl Future<Output = Result<(), ProposalError>> + Send {
+        self.send(term, batch, Box::new(()), None, |it| [Some(log_waiter), Some(it)])
     }
 
     /// Like [`Self::propose`], for a write with a calculated commit timestamp (async commit, 1PC):
@@ -489,22 +500,24 @@ impl Replica {
         guard: Guard,
         min_commit_ts: Timestamp,
     ) -> impl Future<Output = Result<(), ProposalError>> + Send {
-        self.send(term, batch, guard, Some(min_commit_ts), false)
+        self.send(term, batch, guard, Some(min_commit_ts), |it| [None, Some(it)])
     }
 
+    /// Proposes a write. `waiters` makes the caller the waiter for the log, or for the outcome.
     async fn send(
         &self,
         term: RaftTerm,
         batch: WriteBatch,
         guard: Guard,
         min_commit_ts: Option<Timestamp>,
-        is_pipelined: bool,
+        waiters: impl FnOnce(Waiter) -> [Option<Waiter>; 2],
     ) -> Result<(), ProposalError> {
         let permit = match self.shared.quota.try_acquire(&batch) {
             Some(permit) => permit,
             None => Box::pin(self.shared.quota.acquire(&batch)).await?,
         };
         let (waiter, answer) = oneshot::channel();
+        let [log_waiter, waiter] = waiters(waiter);
         let PeerInfo { region, .. } = &*self.info;
         let version = region.epoch.version;
         let write = WriteProposal {
@@ -514,7 +527,7 @@ impl Replica {
             min_commit_ts,
             guard,
             waiter,
-            is_pipelined,
+            log_waiter,
             permit,
         };
         let mailbox = self.shared.mailbox(region.id);

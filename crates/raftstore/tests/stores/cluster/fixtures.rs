@@ -75,8 +75,8 @@ pub(crate) fn proposal(term: RaftTerm, batch: WriteBatch, guard: Guard) -> (Writ
         batch,
         min_commit_ts: None,
         guard,
-        waiter,
-        is_pipelined: false,
+        waiter: Some(waiter),
+        log_waiter: None,
         permit: QuotaPermit::default(),
     };
     (write, answer)
