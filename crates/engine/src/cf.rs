@@ -68,7 +68,7 @@ impl Cf {
     }
 
     /// Position in [`ALL`](Self::ALL).
-    pub(crate) const fn index(self) -> usize {
+    pub const fn index(self) -> usize {
         match self {
             Self::RawDefault => 0,
             Self::RawLock => 1,

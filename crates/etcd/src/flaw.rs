@@ -24,6 +24,8 @@ pub enum EtcdFlaw {
     PartialRevisionKept,
     /// A transaction misses earlier writes of its batch.
     CompareMissesBatch,
+    /// A batch is proposed before the one that it rests on is in the log.
+    BatchOvertakes,
     /// A restarted member serves serializable reads before it has replayed its log.
     ServedBeforeCatchUp,
     /// The leader ignores the renewal of a lease.
@@ -36,7 +38,7 @@ pub type EtcdFlaws = kiva_base::flaw::SeededFlaws<EtcdFlaw>;
 #[cfg(feature = "seeded-bugs")]
 impl EtcdFlaw {
     /// All bugs.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::ProgressOvertakesEvents,
         Self::DeleteAtCompactionSwept,
         Self::CompactedWatchContinues,
@@ -47,6 +49,7 @@ impl EtcdFlaw {
         Self::UnknownWriteRetried,
         Self::PartialRevisionKept,
         Self::CompareMissesBatch,
+        Self::BatchOvertakes,
         Self::ServedBeforeCatchUp,
         Self::RenewalIgnored,
     ];

@@ -25,7 +25,7 @@ use crate::validate::refuse_if;
 use crate::view::MvccView;
 
 /// TTL in seconds and deadline of each lease. Only the sequencer adds and removes leases, when it
-/// decides a command; so the table is ahead of the data by the batch in flight.
+/// decides a command; so the table is ahead of the data by the batches in flight.
 #[derive(Default)]
 pub(crate) struct LeaseTable {
     /// Term in which the leases were loaded.
@@ -112,7 +112,7 @@ impl EtcdMember {
             let caller = command.caller.clone().unwrap_or_default();
             match self.renew_on_arrival(&caller, lease).await {
                 Ok(reply) => Ok(reply),
-                // The sequencer has the last word: the lease may be part of the batch in flight.
+                // The sequencer has the last word: the lease may be part of a batch in flight.
                 Err(_) => self.local.push(command).await,
             }
         }))

@@ -19,6 +19,10 @@ pub const TXN_READ_SIZE_MAX: i64 = 64 * 1024 * 1024;
 pub const AUTH_SIZE_MAX: usize = 4 * 1024 * 1024;
 /// Bytes from which a batch takes no further command.
 pub const BATCH_SIZE: usize = 512 * 1024;
+/// Most batches that are proposed and not answered.
+pub const BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// Batches after which the sequencer has forgotten a shorter latency.
+pub const LATENCY_WINDOW: u32 = 64;
 /// Most commands of a batch, which bounds the wait of the first one.
 pub const BATCH_COMMANDS_MAX: usize = 1024;
 /// Bytes from which the changes of a batch continue in another log entry.

@@ -49,6 +49,8 @@ pub struct Options {
     /// Number of concurrent callers from which a batch waits a moment for them, up to
     /// [`limits::GATHERED_MAX`].
     pub gather_from: usize,
+    /// Latency from which batches are pipelined, and the least time between two such batches.
+    pub pipeline_delay: Duration,
     /// Size of log entries, at most [`limits::ENTRY_SIZE`].
     pub entry_size: usize,
     /// Memory of the ring of recent events.
@@ -71,6 +73,7 @@ impl Default for Options {
             token_ttl: Duration::from_secs(300),
             token_expiry: TokenExpiry::default(),
             gather_from: 8,
+            pipeline_delay: Duration::from_millis(5),
             entry_size: limits::ENTRY_SIZE,
             ring_size: limits::RING_SIZE,
             watch_step_size: limits::WATCH_STEP_SIZE,

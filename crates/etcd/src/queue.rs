@@ -112,7 +112,7 @@ impl CommandQueue {
         batch
     }
 
-    fn wait_for(&self, count: usize) -> impl Future<Output = ()> {
+    pub(crate) fn wait_for(&self, count: usize) -> impl Future<Output = ()> {
         poll_fn(move |context| {
             let mut state = self.state();
             if state.is_due(count) {

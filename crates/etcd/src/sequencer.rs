@@ -1,7 +1,7 @@
 //! Sequencer: the leader's loop, which decides commands and gives them their revisions.
 //!
-//! One batch is in flight at a time, and the next one gathers meanwhile (group commit). So a batch
-//! is always decided on applied data, and no revision can rest on one that is lost.
+//! The next batch gathers while one is in flight (group commit). If that takes long, the next one
+//! is decided on its writes, and follows it through the [pipeline].
 //!
 //! Invariants:
 //!
@@ -12,24 +12,25 @@
 
 mod commands;
 mod follow;
+mod overlay;
+mod pipeline;
 
 use std::collections::VecDeque;
-use std::pin::pin;
+use std::convert::Infallible;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use kiva_base::{Moment, RaftTerm};
 use kiva_engine::WriteBatch;
 use kiva_engine::flow_control::{RATE_MIN, WriteThrottle};
-use kiva_raftstore::proposal::ProposalError;
 
+use self::pipeline::{BatchPipeline, PendingReplies, answer, to_etcd_error};
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
 use crate::follow::check_serving;
-use crate::limits::{ANNOUNCE_DELAY, BATCH_SIZE};
-use crate::member::{EtcdMember, REGION};
-use crate::pb::{AlarmType, AuthState, Reply};
+use crate::limits::{BATCH_SIZE, ENTRY_SIZE};
+use crate::member::EtcdMember;
+use crate::pb::{AlarmType, AuthState, GroupState, Reply};
 use crate::queue::{QueuedCommand, fail_all};
 use crate::records::META;
 use crate::validate::refuse_if;
@@ -42,52 +43,25 @@ struct Sequencer<'a> {
     auth: AuthState,
     last_lease: i64,
     throttle: WriteThrottle,
+    pipeline: BatchPipeline<'a>,
 }
 
 /// Executes the commands of a member's queue while it leads, and refuses them otherwise.
 pub(crate) async fn run(member: &EtcdMember) {
-    let (mut leading, mut is_unannounced) = (None, false);
     loop {
-        let next = member.local.next_batch(&*member.clock, member.options.gather_from);
-        let mut commands = if is_unannounced {
-            match select(pin!(next), member.clock.sleep(ANNOUNCE_DELAY)).await {
-                Either::Left((commands, _)) => commands,
-                Either::Right(((), next)) => {
-                    member.router.announce_commit(REGION);
-                    is_unannounced = false;
-                    next.await
-                }
+        let mut commands =
+            member.local.next_batch(&*member.clock, member.options.gather_from).await;
+        let error = match Sequencer::take_over(member).await {
+            Ok(mut sequencer) => {
+                let Err(error) = sequencer.lead(&mut commands).await;
+                // Each batch has an outcome of its own.
+                let _ = sequencer.pipeline.drain().await;
+                error
             }
-        } else {
-            next.await
+            Err(error) => error,
         };
-        let count = commands.len();
-        let executed = async {
-            let mut sequencer = match leading.take() {
-                Some(sequencer) => sequencer,
-                None => Sequencer::take_over(member).await?,
-            };
-            loop {
-                let has_written = sequencer.execute_batch(&mut commands).await?;
-                // A write takes the commit of the one before to the followers.
-                if std::mem::replace(&mut is_unannounced, has_written) && !has_written {
-                    member.router.announce_commit(REGION);
-                }
-                if commands.is_empty() {
-                    return Ok(sequencer);
-                }
-            }
-        };
-        match executed.await {
-            Ok(sequencer) => {
-                leading = Some(sequencer);
-                member.local.expect_again(count);
-            }
-            Err(error) => {
-                let error = if error == EtcdError::CORRUPT { error } else { EtcdError::NOT_LEADER };
-                fail_all(commands.into_iter().map(|it| it.reply), &error);
-            }
-        }
+        let error = if error == EtcdError::CORRUPT { error } else { EtcdError::NOT_LEADER };
+        fail_all(commands.into_iter().map(|it| it.reply), &error);
     }
 }
 
@@ -102,6 +76,7 @@ impl<'a> Sequencer<'a> {
             auth: AuthState::default(),
             last_lease,
             throttle: WriteThrottle::new(RATE_MIN),
+            pipeline: BatchPipeline::new(member),
         };
         // The barrier follows all earlier proposals, also those with an unknown outcome.
         let mut barrier = WriteBatch::new();
@@ -119,9 +94,19 @@ impl<'a> Sequencer<'a> {
         Ok(sequencer)
     }
 
-    /// Executes and answers the first commands, with due background work. Returns true if they
-    /// have written anything.
-    async fn execute_batch(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<bool> {
+    /// Executes these commands and all later ones. An error leaves those that were not decided.
+    async fn lead(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<Infallible> {
+        loop {
+            self.execute_batch(commands).await?;
+            if commands.is_empty() {
+                *commands = self.pipeline.next_commands().await?;
+            }
+        }
+    }
+
+    /// Decides and proposes the first commands, with due background work.
+    async fn execute_batch(&mut self, commands: &mut VecDeque<QueuedCommand>) -> EtcdResult<()> {
+        self.pipeline.wait_for_room().await?;
         let mut draft = Draft::new(self.view().await?, self.member.options.flaws);
         draft.room = self.member.room_for_deletes();
         let mut replies = Vec::with_capacity(commands.len());
@@ -130,32 +115,34 @@ impl<'a> Sequencer<'a> {
                 .pop_front_if(|it| !draft.has_writes() || !commands::must_be_first(&it.command))
         {
             let outcome = self.decide(&mut draft, next.command);
-            replies.push((next.reply, draft.state.revision, outcome));
+            let GroupState { revision, sequence, .. } = draft.state;
+            replies
+                .push((next.reply, outcome.map(|outcome| Reply { revision, sequence, outcome })));
         }
-        let before = draft.state.sequence;
-        match self.commit(draft).await {
-            Ok(sequence) => {
-                for (sender, revision, outcome) in replies {
-                    let _ =
-                        sender.send(outcome.map(|outcome| Reply { revision, sequence, outcome }));
-                }
-                Ok(sequence > before)
-            }
+        match self.prepare(draft, &mut replies).await {
+            Ok(Some(entry)) => self.pipeline.push(self.term, entry, replies),
+            Ok(None) => self.pipeline.push_replies(replies),
             Err(error) => {
-                fail_all(replies.into_iter().map(|(sender, ..)| sender), &error);
-                Err(error)
+                answer(self.member, replies, &Err(error.clone()));
+                return Err(error);
             }
         }
+        Ok(())
     }
 
-    /// Replicates a batch, and returns its number.
-    async fn commit(&mut self, mut draft: Draft) -> EtcdResult<u64> {
+    /// Completes a batch, and returns its last entry unless that is large. Replicates the others.
+    async fn prepare(
+        &mut self,
+        mut draft: Draft,
+        replies: &mut PendingReplies,
+    ) -> EtcdResult<Option<WriteBatch>> {
         self.add_background_work(&mut draft)?;
-        let sequence = draft.state.sequence;
         if !draft.has_writes() {
-            return Ok(sequence);
+            return Ok(None);
         }
-        for entry in draft.into_entries(self.member.options.entry_size) {
+        replies.iter_mut().flat_map(|(_, reply)| reply).for_each(|reply| reply.sequence += 1);
+        let mut entries = draft.into_entries(self.member.options.entry_size).peekable();
+        while let Some(entry) = entries.next() {
             let entry = entry?;
             // Backpressure: many short delays instead of a write stall of seconds.
             let (clock, pressure) =
@@ -164,9 +151,14 @@ impl<'a> Sequencer<'a> {
             if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
                 clock.sleep(delay).await;
             }
+            if entry.size() <= ENTRY_SIZE && entries.peek().is_none() {
+                return Ok(Some(entry));
+            }
+            self.pipeline.drain().await?;
             self.propose(entry).await?;
+            self.pipeline.is_unannounced = true;
         }
-        Ok(sequence + 1)
+        Ok(None)
     }
 
     /// Revokes expired leases and deletes compacted history, a part at a time.
@@ -200,21 +192,16 @@ impl<'a> Sequencer<'a> {
         Ok(())
     }
 
-    async fn view(&self) -> EtcdResult<MvccView> {
+    async fn view(&mut self) -> EtcdResult<MvccView> {
         let view =
             self.member.replica(false)?.read_view().await.map_err(|_| EtcdError::NOT_LEADER)?;
         // Checked after the read: another member may have led in between.
         refuse_if(self.member.replica(false)?.term() != self.term, EtcdError::NOT_LEADER)?;
-        MvccView::open(view.snapshot)
+        MvccView::open(self.pipeline.overlay(view.snapshot))
     }
 
-    async fn propose(&self, batch: WriteBatch) -> EtcdResult<()> {
+    async fn propose(&mut self, batch: WriteBatch) -> EtcdResult<()> {
         let proposed = self.member.replica(false)?.propose(self.term, batch, Box::new(())).await;
-        proposed.map_err(|error| match error {
-            ProposalError::Unknown => EtcdError::LEADER_FAILED,
-            ProposalError::Refused(_) | ProposalError::CommitTsTooSmall { .. } => {
-                EtcdError::NOT_LEADER
-            }
-        })
+        proposed.map_err(to_etcd_error)
     }
 }

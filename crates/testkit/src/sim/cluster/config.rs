@@ -194,6 +194,7 @@ impl SimConfig {
             entry_size: [1, 300, default.entry_size, default.entry_size][rng.index(4)],
             ring_size: [1, 4_000, default.ring_size][rng.index(3)],
             watch_step_size: [1, 1_000, default.watch_step_size][rng.index(3)],
+            pipeline_delay: [Duration::ZERO, default.pipeline_delay][rng.index(2)],
             ..default
         });
     }
