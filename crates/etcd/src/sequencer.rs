@@ -149,7 +149,7 @@ impl<'a> Sequencer<'a> {
                 (&self.member.clock, self.member.router.engine().write_pressure());
             let delay = self.throttle.admit(entry.size(), pressure, clock.now(), Duration::MAX);
             if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-                clock.sleep(delay).await;
+                self.pipeline.answer_during(clock.sleep(delay)).await?;
             }
             if entry.size() <= ENTRY_SIZE && entries.peek().is_none() {
                 return Ok(Some(entry));
@@ -193,11 +193,12 @@ impl<'a> Sequencer<'a> {
     }
 
     async fn view(&mut self) -> EtcdResult<MvccView> {
-        let view =
-            self.member.replica(false)?.read_view().await.map_err(|_| EtcdError::NOT_LEADER)?;
+        let (replica, in_flight) = (self.member.replica(false)?, self.pipeline.writes());
+        let view = self.pipeline.answer_during(replica.read_view()).await?;
+        let snapshot = view.map_err(|_| EtcdError::NOT_LEADER)?.snapshot;
         // Checked after the read: another member may have led in between.
         refuse_if(self.member.replica(false)?.term() != self.term, EtcdError::NOT_LEADER)?;
-        MvccView::open(self.pipeline.overlay(view.snapshot))
+        MvccView::open(in_flight.into_iter().fold(snapshot, |below, writes| writes.over(below)))
     }
 
     async fn propose(&mut self, batch: WriteBatch) -> EtcdResult<()> {

@@ -14,7 +14,7 @@ use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use kiva_base::{Moment, RaftTerm};
-use kiva_engine::{EngineSnapshot, WriteBatch};
+use kiva_engine::WriteBatch;
 use kiva_raftstore::proposal::ProposalError;
 
 use super::overlay::EntryWrites;
@@ -57,9 +57,19 @@ impl<'a> BatchPipeline<'a> {
         Self { member, batches, logged, latency, has_failed: false, is_unannounced: false }
     }
 
-    /// Adds the writes in flight to a snapshot that was taken after the last answer.
-    pub(super) fn overlay(&self, snapshot: Arc<dyn EngineSnapshot>) -> Arc<dyn EngineSnapshot> {
-        self.batches.iter().fold(snapshot, |below, batch| batch.writes.clone().over(below))
+    /// Returns the writes that a snapshot may lack if it is taken from now on, the oldest first.
+    pub(super) fn writes(&self) -> Vec<Arc<EntryWrites>> {
+        self.batches.iter().map(|batch| batch.writes.clone()).collect()
+    }
+
+    /// Waits for something else, and answers batches meanwhile. Fails if one of them has.
+    pub(super) async fn answer_during<T>(&mut self, wait: impl Future<Output = T>) -> EtcdResult<T> {
+        let mut wait = pin!(wait);
+        let output = poll_fn(|context| {
+            self.answer_applied(context);
+            wait.poll_unpin(context).map(|output| self.check().map(|()| output))
+        });
+        output.await
     }
 
     /// Proposes the last entry of a batch. [`Self::wait_for_room`] must precede its decisions.
