@@ -502,15 +502,7 @@ impl SimCluster {
         let has_ticked = local >= process.store.next_tick();
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
-        let is_throttled = has_ticked && process.is_throttled();
-        let engine_job = process.engine_job;
-        if let delayed @ 1.. = std::mem::take(&mut process.delayed_count) {
-            self.count("delayed requests", delayed);
-        }
-        engine_job.inspect(|job| self.count(job, 1));
-        if is_throttled {
-            self.count("throttled ticks", 1);
-        }
+        process.take_counted(has_ticked).into_iter().for_each(|event| self.count(event, 1));
         match output {
             Ok(output) => {
                 self.send(host, output);

@@ -142,11 +142,11 @@ impl Machine {
         }
         if config.followed.is_some() {
             kiva_etcd::backup::begin_to_follow(&*self.dir.engine, &mut batch)
-                .expect("the memory engine does not fail");
+                .expect("a new engine does not fail");
         }
         regions.iter().for_each(|region| meta::save_initial_region(region.clone(), &mut batch));
-        self.dir.engine.write(&batch).expect("the memory engine does not fail");
-        self.dir.engine.flush().expect("the memory engine does not fail");
+        self.dir.engine.write(&batch).expect("a new engine does not fail");
+        self.dir.engine.flush().expect("a new engine does not fail");
     }
 
     pub(super) fn running(&self) -> Option<&StoreProcess> {

@@ -81,8 +81,8 @@ pub(super) struct StoreProcess {
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
     engine: SimEngine,
-    /// Background work that the engine has finished before the last iteration.
-    pub(super) engine_job: Option<&'static str>,
+    /// Events for the summary of the run.
+    counted: Vec<&'static str>,
     /// Local time in which the engine reports write pressure.
     pressure_period: Option<std::ops::Range<Moment>>,
     /// Applies entries in a separate step, like stores with many cores.
@@ -92,7 +92,6 @@ pub(super) struct StoreProcess {
     /// Requests descheduled on the way to the mailbox, with the time at which they continue.
     delayed_requests: Vec<(Moment, StoreMsg)>,
     pub(super) request_delays: Probability,
-    pub(super) delayed_count: u64,
     rng: SimRng,
     /// Names of the events since the last check, for crash injection.
     pub(super) events: Vec<&'static str>,
@@ -211,13 +210,12 @@ impl StoreProcess {
             log,
             snapshot_dir,
             engine,
-            engine_job: None,
+            counted: Vec::new(),
             pressure_period,
             applies_separately: process_options.applies_separately,
             messages: VecDeque::new(),
             delayed_requests: Vec::new(),
             request_delays: process_options.request_delays,
-            delayed_count: 0,
             rng: process_options.rng,
             events: Vec::new(),
             leased: Vec::new(),
@@ -238,9 +236,17 @@ impl StoreProcess {
     }
 
     /// Returns true while flow control limits writes, once it has delayed one.
-    pub(super) fn is_throttled(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         let stats = self.pressure_period.as_ref().map(|_| self.executor.stats());
         stats.is_some_and(|stats| stats.write_limit.is_some() && !stats.write_delay.is_zero())
+    }
+
+    /// Takes the events that the summary counts, and adds those of a tick.
+    pub(super) fn take_counted(&mut self, has_ticked: bool) -> Vec<&'static str> {
+        if has_ticked && self.is_throttled() {
+            self.counted.push("throttled ticks");
+        }
+        std::mem::take(&mut self.counted)
     }
 
     pub(super) fn can_write(&self) -> bool {
@@ -312,8 +318,9 @@ impl StoreProcess {
             messages = self.delay_requests(messages, now);
         }
         let is_overloaded = self.pressure_period.as_ref().is_some_and(|it| it.contains(&local));
-        self.engine_job =
+        let job =
             self.engine.step(is_overloaded, &mut self.rng).map_err(|error| error.to_string())?;
+        self.counted.extend(job);
         self.store.begin(local);
         for message in messages {
             self.store.handle(message, local);
@@ -396,7 +403,7 @@ impl StoreProcess {
         for message in messages {
             let is_request = matches!(message, StoreMsg::Propose(..) | StoreMsg::ReadIndex(..));
             if is_request && self.rng.happens(self.request_delays) {
-                self.delayed_count += 1;
+                self.counted.push("delayed requests");
                 // Half of the delays are short; the others are long enough for leadership to move
                 // away and back.
                 let long = self.rng.duration(&REQUEST_DELAY);
