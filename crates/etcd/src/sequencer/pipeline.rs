@@ -63,7 +63,10 @@ impl<'a> BatchPipeline<'a> {
     }
 
     /// Waits for something else, and answers batches meanwhile. Fails if one of them has.
-    pub(super) async fn answer_during<T>(&mut self, wait: impl Future<Output = T>) -> EtcdResult<T> {
+    pub(super) async fn answer_during<T>(
+        &mut self,
+        wait: impl Future<Output = T>,
+    ) -> EtcdResult<T> {
         let mut wait = pin!(wait);
         let output = poll_fn(|context| {
             self.answer_applied(context);
