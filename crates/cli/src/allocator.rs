@@ -1,7 +1,7 @@
 //! Allocator options of server processes.
 //!
 //! The memory budget of a store ([`kiva_server::config::StoreConfig`]) requires that free memory
-//! returns to the system quickly. mimalloc keeps it for a second by default, which under a load of
+//! returns to the system quickly. mimalloc keeps it for seconds by default, which under a load of
 //! large requests adds half the budget. It reads its options from the environment before `main`.
 //! Setting them later needs `unsafe` calls and comes too late for the first arena. So a server
 //! without these variables sets them and executes itself again, in the same process.
@@ -12,10 +12,14 @@ use std::process::Command;
 
 use tracing::warn;
 
-/// Returns free memory after 10 ms, and reserves none in advance. Existing variables take
-/// precedence.
-const OPTIONS: [(&str, &str); 2] =
-    [("MIMALLOC_PURGE_DELAY", "10"), ("MIMALLOC_ARENA_EAGER_COMMIT", "0")];
+/// Returns free memory after 10 ms, also in parts below a huge page, and reserves none in advance.
+/// Existing variables take precedence.
+const OPTIONS: [(&str, &str); 4] = [
+    ("MIMALLOC_PURGE_DELAY", "10"),
+    ("MIMALLOC_ARENA_PURGE_MULT", "1"),
+    ("MIMALLOC_ALLOW_THP", "0"),
+    ("MIMALLOC_ARENA_EAGER_COMMIT", "0"),
+];
 
 /// Executes this program again with the missing options; returns if none is missing. Call it before
 /// opening files or sockets.
