@@ -469,7 +469,10 @@ impl Coordinator {
             Task::Merges => {
                 is_merge_due && self.running_operators(task) < cluster.config.merges_max
             }
-            Task::Leaders => !self.load_moves.contains(report.region.id),
+            Task::Leaders => {
+                !self.load_moves.contains(report.region.id)
+                    || check::must_evict_leader(report, cluster)
+            }
             _ => true,
         };
         let tasks =

@@ -32,9 +32,7 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     });
     let (is_shared, fewest, to) =
         candidates.min_by_key(|(shared, few, it)| (*shared, *few, it.store))?;
-    let must_move = from.is_overloaded()
-        || from.leader_weight == 0
-        || !cluster.rules_allow_leader(&report.region, leader.store);
+    let must_move = must_evict_leader(report, cluster);
     if !must_move && !cluster.region_labels.allow_balancing(&report.region.range) {
         return None;
     }
@@ -45,6 +43,15 @@ pub fn leaders(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Operat
     let most = from.weighted_leaders();
     let is_uneven = most > fewest + LEADER_TOLERANCE_MIN.max(most / 20);
     (is_uneven && !cluster.is_hot(report)).then_some(OperatorPlan::TransferLeader(*to))
+}
+
+/// Returns true if the leader has to leave its store, whatever that does to the balance.
+pub fn must_evict_leader(report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
+    report.leader.is_some_and(|leader| {
+        let store = cluster.stores.get(&leader.store);
+        store.is_some_and(|it| it.is_overloaded() || it.leader_weight == 0)
+            || !cluster.rules_allow_leader(&report.region, leader.store)
+    })
 }
 
 #[cfg(test)]

@@ -34,6 +34,8 @@ pub enum CaseEvent {
     ReadHotspot(u64),
     /// The first store has a slow disk for this many seconds.
     SlowDisk(u64),
+    /// A [`Self::ReadHotspot`]; twenty seconds later, the second store is slow for a minute.
+    SlowDiskAfterHotspot(u64),
 }
 
 impl Case {

@@ -104,8 +104,8 @@ struct PlacementModel {
     /// Time of the last instruction.
     last_instruction_ms: u64,
     moves: u64,
-    /// Time until which the first store's disk is slow.
-    slow_until: u64,
+    /// Store with a slow disk, and the period of that.
+    slow: (StoreId, std::ops::Range<u64>),
     result: BalanceResult,
 }
 
@@ -238,7 +238,7 @@ impl PlacementModel {
             next_event: 0,
             last_instruction_ms: 0,
             moves: 0,
-            slow_until: 0,
+            slow: (store_id(1), 0..0),
             result: BalanceResult::default(),
         };
         model.send_store_heartbeats();
@@ -306,8 +306,12 @@ impl PlacementModel {
                 });
             }
             CaseEvent::SlowDisk(seconds) => {
-                self.slow_until = self.now() + seconds * 1_000;
+                self.slow = (store_id(1), 0..self.now() + seconds * 1_000);
                 self.send_store_heartbeats();
+            }
+            CaseEvent::SlowDiskAfterHotspot(keys_read) => {
+                self.slow = (store_id(2), self.now() + 20_000..self.now() + 80_000);
+                self.apply_event(&Case { event: CaseEvent::ReadHotspot(keys_read), ..*case })?;
             }
         }
         Ok(())
@@ -355,7 +359,7 @@ impl PlacementModel {
 
     fn send_store_heartbeats(&self) {
         for store in self.stores.keys() {
-            let is_slow = *store == store_id(1) && self.now() < self.slow_until;
+            let is_slow = *store == self.slow.0 && self.slow.1.contains(&self.now());
             let stats = StoreStats { is_slow, ..StoreStats::default() };
             self.scheduler.on_store_heartbeat(store.get(), stats).expect("the store has joined");
         }
