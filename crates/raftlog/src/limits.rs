@@ -58,4 +58,10 @@ pub const SLOW_STORE_AFTER: Duration = Duration::from_secs(2);
 /// regions an election.
 pub const SLOW_STORE_RECOVERY: Duration = Duration::from_secs(30);
 
+/// Duration below which a sync is fast enough, however fast those of other stores are.
+pub const OUTLIER_SYNC_MIN: Duration = Duration::from_millis(10);
+
+/// Longest time for which an outlier gets no leaders. A retry slows clients for some seconds.
+pub const OUTLIER_EVICTION_MAX: Duration = Duration::from_secs(8 * 60);
+
 const _: () = assert!(LOG_BATCH_SIZE_MAX < 1 << 30);

@@ -6,13 +6,18 @@
 //!
 //! A single long wait proves nothing, it may have been a large write. A store is slow if all waits
 //! of some seconds were long, and recovers after a longer time without a long wait.
+//!
+//! With shorter waits a store can still be an *outlier*: much slower than its followers. Only its
+//! leaders can tell, so it gets some again after a while, with exponential backoff.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kiva_base::Moment;
 
-use crate::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY, SLOW_SYNC};
+use crate::limits::{
+    OUTLIER_EVICTION_MAX, OUTLIER_SYNC_MIN, SLOW_STORE_AFTER, SLOW_STORE_RECOVERY, SLOW_SYNC,
+};
 
 /// Detector for one kind of wait: log syncs or applying.
 #[derive(Default)]
@@ -25,6 +30,24 @@ struct SlowStoreState {
     /// First start and last end of consecutive slow waits; a pending wait counts up to now.
     slow: Option<(Moment, Moment)>,
     is_slow: bool,
+    /// Duration of the last wait that has ended.
+    last_wait: Duration,
+    eviction: Option<OutlierEviction>,
+}
+
+/// The last period in which the store was an outlier.
+#[derive(Clone, Copy)]
+struct OutlierEviction {
+    began: Moment,
+    duration: Duration,
+    /// Earlier end, unless another wait takes [`OUTLIER_SYNC_MIN`] before it.
+    recovery: Moment,
+}
+
+impl OutlierEviction {
+    fn end(self) -> Moment {
+        self.recovery.min(self.began + self.duration)
+    }
 }
 
 impl SlowStoreDetector {
@@ -40,7 +63,13 @@ impl SlowStoreDetector {
         if let Some(position) = position {
             state.waits.swap_remove(position);
         }
-        match now.since(began) >= SLOW_SYNC {
+        state.last_wait = now.since(began);
+        if state.last_wait >= OUTLIER_SYNC_MIN
+            && let Some(eviction) = state.eviction.as_mut().filter(|it| now < it.end())
+        {
+            eviction.recovery = now + SLOW_STORE_RECOVERY;
+        }
+        match state.last_wait >= SLOW_SYNC {
             true => state.record_slow_wait(began, now),
             // A slow store recovers by time since the last slow wait, not by one fast wait.
             false if !state.is_slow => state.slow = None,
@@ -53,8 +82,36 @@ impl SlowStoreDetector {
         self.lock().waits.iter().min().map_or(Duration::ZERO, |began| now.since(*began))
     }
 
-    /// Returns whether the store is slow.
+    /// Returns the duration of the last wait, or of a pending one that is longer.
+    pub fn latest_wait(&self, now: Moment) -> Duration {
+        self.longest_wait(now).max(self.lock().last_wait)
+    }
+
+    /// Records that the store is much slower than its followers.
+    pub fn report_outlier(&self, now: Moment) {
+        let mut state = self.lock();
+        let duration = match state.eviction {
+            Some(last) if now < last.end() => return,
+            Some(last) if now < last.end() + OUTLIER_EVICTION_MAX => {
+                OUTLIER_EVICTION_MAX.min(2 * last.duration)
+            }
+            _ => SLOW_STORE_RECOVERY,
+        };
+        let recovery = now + SLOW_STORE_RECOVERY;
+        state.eviction = Some(OutlierEviction { began: now, duration, recovery });
+    }
+
+    /// Returns whether the store is too slow to lead, by itself or as an outlier.
     pub fn is_slow(&self, now: Moment) -> bool {
+        self.has_slow_waits(now) || self.is_outlier(now)
+    }
+
+    /// Returns whether the store is slow only in comparison with others.
+    pub fn is_outlier(&self, now: Moment) -> bool {
+        !self.has_slow_waits(now) && self.lock().eviction.is_some_and(|it| now < it.end())
+    }
+
+    fn has_slow_waits(&self, now: Moment) -> bool {
         let mut state = self.lock();
         let oldest = state.waits.iter().min().copied();
         if let Some(began) = oldest.filter(|began| now.since(*began) >= SLOW_SYNC) {
@@ -62,10 +119,7 @@ impl SlowStoreDetector {
         }
         let Some((first, last)) = state.slow else { return false };
         if state.is_slow && now.since(last) >= SLOW_STORE_RECOVERY {
-            *state = SlowStoreState {
-                waits: std::mem::take(&mut state.waits),
-                ..SlowStoreState::default()
-            };
+            (state.slow, state.is_slow) = (None, false);
         } else if last.since(first) >= SLOW_STORE_AFTER {
             state.is_slow = true;
         }
@@ -125,6 +179,24 @@ mod tests {
             !detector.is_slow(now),
             "nothing is written where nothing is led: it has to be tried"
         );
+    }
+
+    #[test]
+    fn an_outlier_is_tried_again_with_backoff_or_when_its_syncs_are_short() {
+        let (detector, mut now) = (SlowStoreDetector::default(), Moment::default());
+        let mut evicted_seconds = |pause, each| {
+            now = now + pause;
+            // By two loops.
+            detector.report_outlier(now);
+            detector.report_outlier(now);
+            assert!(detector.is_outlier(now));
+            (1..).find(|_| !syncs(&detector, &mut now, each, Duration::from_secs(1))).unwrap()
+        };
+        assert_eq!([(); 6].map(|()| evicted_seconds(SLOW, FAST)), [30, 60, 120, 240, 480, 480]);
+        assert_eq!(evicted_seconds(SLOW, OUTLIER_SYNC_MIN / 2), 30, "the disk is repaired");
+        assert_eq!(evicted_seconds(OUTLIER_EVICTION_MAX, FAST), 30, "the last time is long ago");
+        detector.report_outlier(now);
+        assert!(syncs(&detector, &mut now, SLOW, SLOW_STORE_AFTER) && !detector.is_outlier(now));
     }
 
     #[test]

@@ -143,6 +143,10 @@ pub const DISK_STALL_MIN: Duration = Duration::from_secs(1);
 /// one takes up to twice as long as another, when an entry has just missed a sync.
 pub const DISK_STALL_FACTOR: u32 = 4;
 
+/// Slow score at which a store is an outlier. It takes two seconds of being behind by that factor,
+/// which no hiccup lasts.
+pub const OUTLIER_SCORE: u32 = 80;
+
 /// Safety margin for expired data in a consistency check, in milliseconds: an hour after the
 /// proposal. Replicas read their data within minutes, and their clocks may be wrong by almost as
 /// much.

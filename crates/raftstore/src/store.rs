@@ -33,6 +33,7 @@ mod merge;
 mod peers;
 mod recovery;
 mod safe_ts;
+mod slow_disk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,6 +95,8 @@ pub struct StoreLoop {
     hibernation: Hibernation,
     /// True from the resignation of a leader because of the disk until the next sync ends.
     is_disk_stalled: bool,
+    /// Evidence that the disk is slower than those of the followers ([`slow_disk`]).
+    slow_score: u32,
     /// Number of peers with entries in flight at the last tick.
     busy_peers: usize,
     next_tick: Moment,
@@ -160,6 +163,7 @@ impl StoreLoop {
             merged_sources: BTreeMap::new(),
             hibernation: Hibernation::default(),
             is_disk_stalled: false,
+            slow_score: 0,
             busy_peers: 0,
             next_tick,
             last_tick: now,

@@ -117,7 +117,7 @@ impl StoreCondition {
     pub fn can_accept_peer(&self) -> bool {
         let StoreStats { capacity, available, .. } = self.stats;
         let is_full = available < capacity / 100 * STORE_FULL_PERCENT;
-        self.is_healthy() && !is_full && !self.stats.is_slow
+        self.is_healthy() && !is_full && (!self.stats.is_slow || self.stats.is_outlier)
     }
 }
 

@@ -91,6 +91,8 @@ pub struct StoreStats {
     pub is_busy: bool,
     /// True if the disk is so slow that the store should neither lead nor get more replicas.
     pub is_slow: bool,
+    /// True if the disk is slow only in comparison with others. The store can still get replicas.
+    pub is_outlier: bool,
     /// Keys written to its leaders since the previous heartbeat.
     pub keys_written: u64,
 }

@@ -223,7 +223,11 @@ pub fn stats_to_wire(store: StoreId, stats: &StoreStats) -> pdpb::StoreStats {
         region_count: stats.region_count,
         is_busy: stats.is_busy,
         used_size: stats.used,
-        slow_score: if stats.is_slow { SLOW_SCORE_MAX } else { 1 },
+        slow_score: match (stats.is_slow, stats.is_outlier) {
+            (false, _) => 1,
+            (true, true) => SLOW_SCORE,
+            (true, false) => SLOW_SCORE_MAX,
+        },
         keys_written: stats.keys_written,
         ..pdpb::StoreStats::default()
     }
@@ -238,6 +242,7 @@ pub fn stats_from_wire(stats: &pdpb::StoreStats) -> StoreStats {
         region_count: stats.region_count,
         is_busy: stats.is_busy,
         is_slow: stats.slow_score >= SLOW_SCORE,
+        is_outlier: stats.slow_score == SLOW_SCORE,
         keys_written: stats.keys_written,
     }
 }

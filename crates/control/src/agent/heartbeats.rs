@@ -37,6 +37,8 @@ struct LastHeartbeat {
 struct StoreSlowness {
     /// Log writes wait for a slow disk.
     is_slow: bool,
+    /// The disk is slow only in comparison with others.
+    is_outlier: bool,
     /// Committed entries wait for the engine.
     is_busy: bool,
 }
@@ -168,6 +170,7 @@ impl StoreAgent {
             region_count: u32::try_from(self.executor.router().regions().len()).unwrap_or(u32::MAX),
             is_busy: slowness.is_busy,
             is_slow: slowness.is_slow,
+            is_outlier: slowness.is_outlier,
             keys_written: written - before.written,
         };
         self.scheduler.store_heartbeat(&self.store, stats).await?;
@@ -201,6 +204,7 @@ impl StoreAgent {
         let now = self.clock().now();
         StoreSlowness {
             is_slow: self.log.slow_store().is_slow(now),
+            is_outlier: self.log.slow_store().is_outlier(now),
             is_busy: self.executor.router().apply_delay().is_slow(now),
         }
     }
@@ -216,6 +220,10 @@ impl StoreSlowness {
     /// Logs changes since the last report.
     fn log_changes(self, before: Self) {
         match (before.is_slow, self.is_slow) {
+            (false, true) if self.is_outlier => {
+                tracing::warn!("fsync is slower than on other stores: moving leaders to them");
+            }
+            (true, false) if before.is_outlier => tracing::info!("accepting leaders again"),
             (false, true) => tracing::warn!("slow fsync: moving leaders to other stores"),
             (true, false) => tracing::info!("fsync is fast again"),
             _ => {}

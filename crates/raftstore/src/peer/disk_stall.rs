@@ -29,6 +29,12 @@ pub(super) struct DiskStallDetector {
 }
 
 impl PeerFsm {
+    /// Returns how many entries of a leader wait for its disk, and how many for a quorum.
+    pub(crate) fn waiting_entries(&self) -> Option<(u64, u64)> {
+        let (node, last) = (&self.node, self.node.last_index());
+        node.is_leader().then(|| (last.since(node.durable()), last.since(node.commit())))
+    }
+
     /// Starts a leader transfer if an entry has waited for the local disk for `patience`, and much
     /// longer than for the followers. Returns true if it did. Called with every tick.
     pub(crate) fn resign_if_disk_stalls(&mut self, patience: Duration) -> bool {

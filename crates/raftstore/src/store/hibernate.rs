@@ -156,7 +156,7 @@ impl StoreLoop {
         let mut idle = std::mem::take(&mut self.hibernation.idle);
         let (mut elections, elections_max) =
             (self.hibernation.elections, self.hibernation.elections_max());
-        let (mut open, mut leaderless) = (0, 0);
+        let (mut open, mut leaderless, mut unsynced, mut uncommitted) = (0, 0, 0, 0);
         let share = self.options.entry_memory_max / std::mem::take(&mut self.busy_peers).max(1);
         self.hibernation.for_each_awake(&mut self.peers, |region, peer| {
             // Open elections continue. New ones start in the order of region ids, which is the same
@@ -174,6 +174,10 @@ impl StoreLoop {
             if peer.resign_if_disk_stalls(patience) && !self.is_disk_stalled {
                 tracing::warn!("the disk of the Raft log has stalled: transferring leadership");
                 self.is_disk_stalled = true;
+            }
+            if let Some((for_disk, for_quorum)) = peer.waiting_entries() {
+                unsynced += for_disk;
+                uncommitted += for_quorum;
             }
             let is_electing = peer.is_electing();
             open += usize::from(is_electing);
@@ -196,6 +200,10 @@ impl StoreLoop {
         self.check_excluded(self.hibernation.ticks);
         self.hibernation.ticks += 1;
         self.last_tick = nominal;
+        // Ticks that are made up for would count one moment many times.
+        if !self.hibernation.is_late {
+            self.compare_disks(unsynced, uncommitted);
+        }
     }
 
     /// Does the work that is due once for all ticks of an iteration. An overloaded loop wakes no

@@ -161,6 +161,7 @@ fn a_full_or_slow_store_gets_no_peer_but_an_overloaded_one_does() {
     assert_eq!(with(stats), Some(OperatorPlan::AddPeer(store(3))));
     assert_eq!(with(StoreStats { available: 49, ..stats }), None);
     assert_eq!(with(StoreStats { is_slow: true, ..stats }), None);
+    assert_eq!(with(StoreStats { is_slow: true, is_outlier: true, ..stats }), with(stats));
     assert_eq!(with(StoreStats { is_busy: true, ..stats }), Some(OperatorPlan::AddPeer(store(3))));
 }
 

@@ -246,6 +246,10 @@ impl StoreProcess {
         if has_ticked && self.is_throttled() {
             self.counted.push("throttled ticks");
         }
+        if has_ticked && self.log.slow_store().is_outlier(self.executor.clock().now()) {
+            let leads = self.router.regions().iter().any(|it| it.is_leader());
+            self.counted.push(if leads { "leading outlier ticks" } else { "evicted ticks" });
+        }
         std::mem::take(&mut self.counted)
     }
 
