@@ -93,7 +93,8 @@ fn outlier_ticks(seed: u64, sync_ms: [u64; 3]) -> [u64; 2] {
 fn a_store_with_a_slower_disk_than_its_followers_loses_its_leaders() {
     for (seed, sync_ms) in (0..).zip([[50, 0, 0], [0, 30, 0], [10, 10, 300]]) {
         let [leading, evicted] = outlier_ticks(seed, sync_ms);
-        assert!(leading < 20 && evicted > 40, "{sync_ms:?}: {leading} and {evicted} ticks");
+        // Up to 20 ticks until the store reports it, 10 until the patrol, and the transfers.
+        assert!(leading < 40 && evicted > 40, "{sync_ms:?}: {leading} and {evicted} ticks");
     }
 }
 
