@@ -89,7 +89,7 @@ pub struct StoreStats {
     /// True if the storage engine is overloaded, so that clients would wait. The store should not
     /// lead then, but can get more replicas, because their writes are throttled.
     pub is_busy: bool,
-    /// True if the disk is so slow that the store should neither lead nor get more replicas.
+    /// True if the disk is too slow to lead and, unless `is_outlier`, to get more replicas.
     pub is_slow: bool,
     /// True if the disk is slow only in comparison with others. The store can still get replicas.
     pub is_outlier: bool,

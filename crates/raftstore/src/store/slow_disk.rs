@@ -5,7 +5,7 @@
 //!
 //! Each tick counts the leaders' entries that wait for this disk, and those that wait for a quorum.
 //! By Little's law the counts have the ratio of the two latencies, so no write has to be timed.
-//! Where a quorum needs this disk, or all disks are slow, they are about equal.
+//! The counts are about equal if a quorum needs this disk, or if all disks are slow.
 
 use kiva_raftlog::limits::OUTLIER_SYNC_MIN;
 
