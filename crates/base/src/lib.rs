@@ -27,6 +27,7 @@ pub mod clock;
 pub mod codec;
 pub mod deadlock;
 mod disk_full;
+mod disk_health;
 pub mod error;
 pub mod fixtures;
 pub mod flaw;
@@ -41,6 +42,7 @@ pub mod version;
 
 pub use clock::{Clock, ManualClock, Moment};
 pub use disk_full::is_out_of_space;
+pub use disk_health::DiskHealth;
 pub use error::{KeyError, LockInfo, RegionError};
 pub use id::{ClusterId, PeerId, RaftTerm, RegionId, StoreId};
 pub use key::{EncodedKey, Key, KeyRange, Order, successor};

@@ -119,7 +119,7 @@ impl LeaderView {
             size_bytes: regions.size_bytes,
             regions: regions.peers,
             leaders: regions.leaders,
-            is_slow: view.stats.is_slow,
+            is_slow: !view.stats.disk.is_healthy(),
             is_stalled: view.stats.is_busy,
             is_draining: self.scheduler.is_draining(view.store.id),
             activity: None,

@@ -13,7 +13,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::Moment;
+use kiva_base::{DiskHealth, Moment};
 
 use crate::limits::{
     OUTLIER_EVICTION_MAX, OUTLIER_SYNC_MIN, SLOW_STORE_AFTER, SLOW_STORE_RECOVERY, SLOW_SYNC,
@@ -103,12 +103,18 @@ impl SlowStoreDetector {
 
     /// Returns whether the store is too slow to lead, by itself or as an outlier.
     pub fn is_slow(&self, now: Moment) -> bool {
-        self.has_slow_waits(now) || self.is_outlier(now)
+        !self.health(now).is_healthy()
     }
 
-    /// Returns whether the store is slow only in comparison with others.
-    pub fn is_outlier(&self, now: Moment) -> bool {
-        !self.has_slow_waits(now) && self.lock().eviction.is_some_and(|it| now < it.end())
+    /// Returns the verdict on the waits so far.
+    pub fn health(&self, now: Moment) -> DiskHealth {
+        if self.has_slow_waits(now) {
+            DiskHealth::Slow
+        } else if self.lock().eviction.is_some_and(|it| now < it.end()) {
+            DiskHealth::Outlier
+        } else {
+            DiskHealth::Healthy
+        }
     }
 
     fn has_slow_waits(&self, now: Moment) -> bool {
@@ -189,14 +195,15 @@ mod tests {
             // By two loops.
             detector.report_outlier(now);
             detector.report_outlier(now);
-            assert!(detector.is_outlier(now));
+            assert_eq!(detector.health(now), DiskHealth::Outlier);
             (1..).find(|_| !syncs(&detector, &mut now, each, Duration::from_secs(1))).unwrap()
         };
         assert_eq!([(); 6].map(|()| evicted_seconds(SLOW, FAST)), [30, 60, 120, 240, 480, 480]);
         assert_eq!(evicted_seconds(SLOW, OUTLIER_SYNC_MIN / 2), 30, "the disk is repaired");
         assert_eq!(evicted_seconds(OUTLIER_EVICTION_MAX, FAST), 30, "the last time is long ago");
         detector.report_outlier(now);
-        assert!(syncs(&detector, &mut now, SLOW, SLOW_STORE_AFTER) && !detector.is_outlier(now));
+        assert!(syncs(&detector, &mut now, SLOW, SLOW_STORE_AFTER));
+        assert_eq!(detector.health(now), DiskHealth::Slow);
     }
 
     #[test]

@@ -96,7 +96,7 @@ pub struct StoreLoop {
     /// True from the resignation of a leader because of the disk until the next sync ends.
     is_disk_stalled: bool,
     /// Evidence that the disk is slower than those of the followers ([`slow_disk`]).
-    slow_score: u32,
+    outlier_score: u32,
     /// Number of peers with entries in flight at the last tick.
     busy_peers: usize,
     next_tick: Moment,
@@ -163,7 +163,7 @@ impl StoreLoop {
             merged_sources: BTreeMap::new(),
             hibernation: Hibernation::default(),
             is_disk_stalled: false,
-            slow_score: 0,
+            outlier_score: 0,
             busy_peers: 0,
             next_tick,
             last_tick: now,

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 pub use kiva_api::placement::StoreHealth;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{Peer, PeerRole, Region, StoreId};
+use kiva_base::{DiskHealth, Peer, PeerRole, Region, StoreId};
 use kiva_raftstore::lost_peers::LostPeers;
 
 use crate::config::{ScheduleConfig, Task};
@@ -84,7 +84,7 @@ impl StoreCondition {
 
     /// Returns true if requests would wait for the store's disk or engine.
     pub fn is_overloaded(&self) -> bool {
-        self.stats.is_slow || self.stats.is_busy
+        !self.stats.disk.is_healthy() || self.stats.is_busy
     }
 
     /// Returns true if the store can become the leader of more regions.
@@ -117,7 +117,7 @@ impl StoreCondition {
     pub fn can_accept_peer(&self) -> bool {
         let StoreStats { capacity, available, .. } = self.stats;
         let is_full = available < capacity / 100 * STORE_FULL_PERCENT;
-        self.is_healthy() && !is_full && (!self.stats.is_slow || self.stats.is_outlier)
+        self.is_healthy() && !is_full && self.stats.disk != DiskHealth::Slow
     }
 }
 

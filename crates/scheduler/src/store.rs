@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub use kiva_api::placement::{DEFAULT_WEIGHT, LEADS_ALL, StoreSettings};
-use kiva_base::{Moment, StoreId, Timestamp};
+use kiva_base::{DiskHealth, Moment, StoreId, Timestamp};
 
 use crate::cluster::StoreHealth;
 use crate::config::ScheduleConfig;
@@ -89,10 +89,8 @@ pub struct StoreStats {
     /// True if the storage engine is overloaded, so that clients would wait. The store should not
     /// lead then, but can get more replicas, because their writes are throttled.
     pub is_busy: bool,
-    /// True if the disk is too slow to lead and, unless `is_outlier`, to get more replicas.
-    pub is_slow: bool,
-    /// True if the disk is slow only in comparison with others. The store can still get replicas.
-    pub is_outlier: bool,
+    /// Speed of the disk.
+    pub disk: DiskHealth,
     /// Keys written to its leaders since the previous heartbeat.
     pub keys_written: u64,
 }

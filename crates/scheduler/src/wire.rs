@@ -15,8 +15,8 @@ pub use kiva_api::wire::decode_wait as wait_from_wire;
 use kiva_api::wire::{SLOW_SCORE, SLOW_SCORE_MAX, UNKNOWN, decode_labels, encode_labels, invalid};
 use kiva_base::error::WaitFor;
 use kiva_base::{
-    ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, RegionLoad,
-    StoreId,
+    ClusterId, DiskHealth, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId,
+    RegionLoad, StoreId,
 };
 use kiva_proto::deadlock::WaitForEntry;
 use kiva_proto::{kivapb, metapb, pdpb};
@@ -223,10 +223,10 @@ pub fn stats_to_wire(store: StoreId, stats: &StoreStats) -> pdpb::StoreStats {
         region_count: stats.region_count,
         is_busy: stats.is_busy,
         used_size: stats.used,
-        slow_score: match (stats.is_slow, stats.is_outlier) {
-            (false, _) => 1,
-            (true, true) => SLOW_SCORE,
-            (true, false) => SLOW_SCORE_MAX,
+        slow_score: match stats.disk {
+            DiskHealth::Healthy => 1,
+            DiskHealth::Outlier => SLOW_SCORE,
+            DiskHealth::Slow => SLOW_SCORE_MAX,
         },
         keys_written: stats.keys_written,
         ..pdpb::StoreStats::default()
@@ -241,8 +241,11 @@ pub fn stats_from_wire(stats: &pdpb::StoreStats) -> StoreStats {
         used: stats.used_size,
         region_count: stats.region_count,
         is_busy: stats.is_busy,
-        is_slow: stats.slow_score >= SLOW_SCORE,
-        is_outlier: stats.slow_score == SLOW_SCORE,
+        disk: match stats.slow_score {
+            ..SLOW_SCORE => DiskHealth::Healthy,
+            SLOW_SCORE => DiskHealth::Outlier,
+            _ => DiskHealth::Slow,
+        },
         keys_written: stats.keys_written,
     }
 }
@@ -448,6 +451,16 @@ mod tests {
     fn an_encoded_region_decodes_to_itself() {
         let inside = region_from_wire(&region()).unwrap();
         assert_eq!(region_to_wire(&inside), region());
+    }
+
+    #[test]
+    fn disk_health_is_sent_as_a_slow_score() {
+        let scores = [(DiskHealth::Healthy, 1), (DiskHealth::Outlier, 80), (DiskHealth::Slow, 100)];
+        for (disk, score) in scores {
+            let stats = StoreStats { disk, ..StoreStats::default() };
+            let sent = stats_to_wire(StoreId::new(1).unwrap(), &stats);
+            assert_eq!((sent.slow_score, stats_from_wire(&sent)), (score, stats));
+        }
     }
 
     /// Covers 3C-hb-unknown-shape, with the next.

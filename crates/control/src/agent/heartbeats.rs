@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use futures_channel::mpsc;
 use futures_util::TryStreamExt;
 use kiva_base::clock::with_timeout;
-use kiva_base::{KeyRange, RegionId, Timestamp};
+use kiva_base::{DiskHealth, KeyRange, RegionId, Timestamp};
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::placement::RegionReport;
 use kiva_scheduler::StoreStats;
@@ -35,10 +35,7 @@ struct LastHeartbeat {
 /// Reasons to move leaders away from a slow store.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct StoreSlowness {
-    /// Log writes wait for a slow disk.
-    is_slow: bool,
-    /// The disk is slow only in comparison with others.
-    is_outlier: bool,
+    disk: DiskHealth,
     /// Committed entries wait for the engine.
     is_busy: bool,
 }
@@ -169,8 +166,7 @@ impl StoreAgent {
             used: disk.total.saturating_sub(disk.free),
             region_count: u32::try_from(self.executor.router().regions().len()).unwrap_or(u32::MAX),
             is_busy: slowness.is_busy,
-            is_slow: slowness.is_slow,
-            is_outlier: slowness.is_outlier,
+            disk: slowness.disk,
             keys_written: written - before.written,
         };
         self.scheduler.store_heartbeat(&self.store, stats).await?;
@@ -203,8 +199,7 @@ impl StoreAgent {
     fn slowness(&self) -> StoreSlowness {
         let now = self.clock().now();
         StoreSlowness {
-            is_slow: self.log.slow_store().is_slow(now),
-            is_outlier: self.log.slow_store().is_outlier(now),
+            disk: self.log.slow_store().health(now),
             is_busy: self.executor.router().apply_delay().is_slow(now),
         }
     }
@@ -219,14 +214,14 @@ impl LatestReports {
 impl StoreSlowness {
     /// Logs changes since the last report.
     fn log_changes(self, before: Self) {
-        match (before.is_slow, self.is_slow) {
-            (false, true) if self.is_outlier => {
+        match (before.disk, self.disk) {
+            (before, now) if before == now => {}
+            (_, DiskHealth::Slow) => tracing::warn!("slow fsync: moving leaders to other stores"),
+            (_, DiskHealth::Outlier) => {
                 tracing::warn!("fsync is slower than on other stores: moving leaders to them");
             }
-            (true, false) if before.is_outlier => tracing::info!("accepting leaders again"),
-            (false, true) => tracing::warn!("slow fsync: moving leaders to other stores"),
-            (true, false) => tracing::info!("fsync is fast again"),
-            _ => {}
+            (DiskHealth::Slow, DiskHealth::Healthy) => tracing::info!("fsync is fast again"),
+            (_, DiskHealth::Healthy) => tracing::info!("accepting leaders again"),
         }
         match (before.is_busy, self.is_busy) {
             (false, true) => {

@@ -20,13 +20,14 @@ impl StoreLoop {
         let is_behind = unsynced >= uncommitted * u64::from(DISK_STALL_FACTOR);
         // The score rises if the disk is behind at a third of all ticks, since a throttled one is
         // fast in bursts, and at two thirds of those with a wait.
-        self.slow_score = self.slow_score.saturating_add_signed(match (is_waiting, is_behind) {
-            (true, true) => 2,
-            (true, false) => -4,
-            (false, _) => -1,
-        });
-        if self.slow_score >= OUTLIER_SCORE {
-            self.slow_score = 0;
+        self.outlier_score =
+            self.outlier_score.saturating_add_signed(match (is_waiting, is_behind) {
+                (true, true) => 2,
+                (true, false) => -4,
+                (false, _) => -1,
+            });
+        if self.outlier_score >= OUTLIER_SCORE {
+            self.outlier_score = 0;
             detector.report_outlier(now);
         }
     }

@@ -1,6 +1,6 @@
 //! Explains the placement of a region in plain sentences.
 
-use kiva_base::{RegionId, StoreId};
+use kiva_base::{DiskHealth, RegionId, StoreId};
 
 use super::{Coordinator, SchedulingContext, WaitReason};
 use crate::cluster::{StoreCondition, StoreHealth};
@@ -96,7 +96,7 @@ fn reason_without_peer(
         }
         StoreCondition { health: StoreHealth::Down, .. } => "it is down",
         StoreCondition { health: StoreHealth::Disconnected, .. } => "its heartbeats are missing",
-        _ if store.stats.is_slow && !store.stats.is_outlier => "its disk is slow",
+        _ if store.stats.disk == DiskHealth::Slow => "its disk is slow",
         _ if !store.can_accept_peer() => "its disk is nearly full",
         _ if store.is_at_arriving_limit() => "it is at its limit of arriving peers",
         _ => "",

@@ -116,7 +116,7 @@ fn state_of(store: &StoreDescription) -> &'static str {
         (StoreState::Offline | StoreState::Replaced, _) => offline,
         (StoreState::Up, StoreHealth::Down) => down,
         (StoreState::Up, StoreHealth::Disconnected) => disconnected,
-        (StoreState::Up, StoreHealth::Up) if store.view.stats.is_slow => slow,
+        (StoreState::Up, StoreHealth::Up) if !store.view.stats.disk.is_healthy() => slow,
         (StoreState::Up, StoreHealth::Up) => up,
     }
 }

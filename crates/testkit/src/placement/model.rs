@@ -13,8 +13,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use kiva_base::{
-    Clock, ClusterId, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm,
-    Region, RegionId, RegionLoad, StoreId, fixtures,
+    Clock, ClusterId, DiskHealth, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole,
+    RaftTerm, Region, RegionId, RegionLoad, StoreId, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
@@ -360,7 +360,8 @@ impl PlacementModel {
     fn send_store_heartbeats(&self) {
         for store in self.stores.keys() {
             let is_slow = *store == self.slow.0 && self.slow.1.contains(&self.now());
-            let stats = StoreStats { is_slow, ..StoreStats::default() };
+            let disk = if is_slow { DiskHealth::Slow } else { DiskHealth::Healthy };
+            let stats = StoreStats { disk, ..StoreStats::default() };
             self.scheduler.on_store_heartbeat(store.get(), stats).expect("the store has joined");
         }
     }

@@ -1,6 +1,6 @@
 //! A region on stores 1 to 3, led by store 1, with different leader counts.
 
-use kiva_base::StoreId;
+use kiva_base::{DiskHealth, StoreId};
 
 use super::*;
 use crate::store::{StoreState, StoreStats};
@@ -38,7 +38,7 @@ fn leaders_move_to_the_store_with_the_fewest_until_balanced() {
 
 #[test]
 fn an_overloaded_store_transfers_all_leaders_and_gets_none() {
-    let slow = StoreStats { is_slow: true, ..StoreStats::default() };
+    let slow = StoreStats { disk: DiskHealth::Slow, ..StoreStats::default() };
     let busy = StoreStats { is_busy: true, ..StoreStats::default() };
     for late in [slow, busy] {
         let mut cluster = leading([1, 900, 800]);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kiva_base::StoreId;
+use kiva_base::{DiskHealth, StoreId};
 
 use super::*;
 use crate::balance;
@@ -93,7 +93,7 @@ fn equal_shares_are_not_worth_a_shared_zone() {
     let plan = balance::next_data_move(&regions, &cluster, &mut next, |_| true);
     assert_eq!(moved(plan.map(|(_, plan)| plan)), Some((1, 2)));
     // Store 2 is slow: 4 is in the zone of the other peer, though it has less data than 1.
-    cluster.stores.get_mut(&StoreId::new(2).unwrap()).unwrap().stats.is_slow = true;
+    cluster.stores.get_mut(&StoreId::new(2).unwrap()).unwrap().stats.disk = DiskHealth::Slow;
     let plan = balance::next_data_move(&regions, &cluster, &mut next, |_| true);
     assert_eq!(moved(plan.map(|(_, plan)| plan)), Some((3, 4)));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::{PeerId, RaftTerm, StoreId};
+use kiva_base::{DiskHealth, PeerId, RaftTerm, StoreId};
 
 use super::*;
 use crate::cluster::StoreCondition;
@@ -160,8 +160,8 @@ fn a_full_or_slow_store_gets_no_peer_but_an_overloaded_one_does() {
     let stats = StoreStats { capacity: 1_000, available: 50, ..StoreStats::default() };
     assert_eq!(with(stats), Some(OperatorPlan::AddPeer(store(3))));
     assert_eq!(with(StoreStats { available: 49, ..stats }), None);
-    assert_eq!(with(StoreStats { is_slow: true, ..stats }), None);
-    assert_eq!(with(StoreStats { is_slow: true, is_outlier: true, ..stats }), with(stats));
+    assert_eq!(with(StoreStats { disk: DiskHealth::Slow, ..stats }), None);
+    assert_eq!(with(StoreStats { disk: DiskHealth::Outlier, ..stats }), with(stats));
     assert_eq!(with(StoreStats { is_busy: true, ..stats }), Some(OperatorPlan::AddPeer(store(3))));
 }
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use goldenscript::Argument;
 use kiva_base::{
-    Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, StoreId, fixtures,
+    DiskHealth, Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, RaftTerm, StoreId,
+    fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::log_loss::LogReport;
@@ -132,7 +133,7 @@ impl Runner {
         let stats = StoreStats {
             capacity: args.number_or("capacity", 0)?,
             available: args.number_or("available", 0)?,
-            is_slow: args.flag("slow")?,
+            disk: if args.flag("slow")? { DiskHealth::Slow } else { DiskHealth::Healthy },
             ..StoreStats::default()
         };
         let mut lines = Vec::new();

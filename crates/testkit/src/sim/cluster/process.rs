@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{Clock, Moment, StoreId};
+use kiva_base::{Clock, DiskHealth, Moment, StoreId};
 use kiva_control::report_queue::ReportQueue;
 use kiva_kv::{Executor, InlinePool};
 use kiva_raft::{Entry, Payload};
@@ -246,7 +246,9 @@ impl StoreProcess {
         if has_ticked && self.is_throttled() {
             self.counted.push("throttled ticks");
         }
-        if has_ticked && self.log.slow_store().is_outlier(self.executor.clock().now()) {
+        if has_ticked
+            && self.log.slow_store().health(self.executor.clock().now()) == DiskHealth::Outlier
+        {
             let leads = self.router.regions().iter().any(|it| it.is_leader());
             self.counted.push(if leads { "leading outlier ticks" } else { "evicted ticks" });
         }
