@@ -44,8 +44,7 @@ impl Shared {
         }
     }
 
-    /// Locks the map of regions and creates those of the batch that are missing. Removing a region
-    /// needs the writer lock, which the caller holds.
+    /// Locks the map of regions and creates those of the batch that are missing.
     fn regions_of(
         &self,
         batch: &LogBatch,

@@ -219,8 +219,6 @@ impl UnsyncedWrite {
 pub struct LogStatus {
     /// Segment files in use, including the one being written.
     pub segments: u64,
-    /// Prepared segment files.
-    pub segments_prepared: u64,
     /// Bytes written to all segments.
     pub bytes: u64,
     /// Approximate bytes of live data.
@@ -342,7 +340,7 @@ impl Log {
         self.shared.durable()
     }
 
-    /// Returns size and counters.
+    /// Returns size and counters, without waiting for the disk.
     pub fn status(&self) -> LogStatus {
         self.shared.status()
     }
@@ -368,7 +366,7 @@ impl Log {
 
     /// Drops the in-memory state of a removed region ([`LogBatch::remove_region`],
     /// [`LogBatch::save_tombstone`]). Existing handles to it must not be used afterwards. Does
-    /// nothing and returns false while the region still has data.
+    /// nothing and returns false while the region still has data. Never waits for the disk.
     pub fn forget(&self, region: RegionId) -> bool {
         self.shared.forget(region)
     }

@@ -28,6 +28,9 @@ pub const LOG_FORMAT: u8 = 1;
 /// a third one adds little.
 pub const SYNCS_MAX: usize = 2;
 
+/// Largest write buffer that is kept for reuse. A follower that catches up writes larger batches.
+pub const WRITE_BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Bytes of entries that GC rewrites at once. Writers wait for as long.
 pub const LOG_REWRITE_BYTES: usize = 1024 * 1024;
 

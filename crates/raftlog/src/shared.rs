@@ -163,8 +163,7 @@ impl Shared {
     }
 
     pub(crate) fn forget(&self, id: RegionId) -> bool {
-        // The writer lock keeps out new writes of the region.
-        let _writer = self.writer();
+        // A write is indexed under this lock, and GC rewrites nothing of an unknown region.
         let mut regions = self.regions.write().unwrap_or_else(PoisonError::into_inner);
         let Some(region) = regions.get(&id).map(|region| lock(region)) else { return true };
         if region.is_known() {
@@ -201,7 +200,6 @@ impl Shared {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         LogStatus {
             segments: segments.len() as u64,
-            segments_prepared: lock(&self.spares).ready.len() as u64,
             bytes: segments.iter().map(|segment| get(&segment.used)).sum(),
             live_bytes: segments.iter().map(|segment| segment.live()).sum(),
             regions: self.regions.read().unwrap_or_else(PoisonError::into_inner).len() as u64,

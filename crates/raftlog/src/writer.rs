@@ -14,7 +14,7 @@ use crate::format::{
     Trailer,
 };
 use crate::index::PayloadCursor;
-use crate::limits::LOG_BATCH_SIZE_MAX;
+use crate::limits::{LOG_BATCH_SIZE_MAX, WRITE_BUFFER_BYTES_MAX};
 use crate::segment::{self, PreparedSegment, Segment, SyncHandles};
 use crate::shared::{LogCounters, Shared, lock};
 use crate::{LogWriteError, Position, UnsyncedWrite};
@@ -83,7 +83,7 @@ impl SegmentWriter {
         };
         let buffer = &mut self.buffer;
         buffer.clear();
-        buffer.reserve(header.size());
+        buffer.reserve_exact(header.size());
         buffer.extend_from_slice(&[0; RECORD_HEADER]);
         buffer.extend_from_slice(directory);
         if let Some(batch) = batch {
@@ -156,6 +156,9 @@ impl Shared {
         let header = writer.encode(RecordKind::Batch, synced, directory, batch);
         let offset = writer.offset;
         self.write_at(&writer.segment, offset, &writer.buffer)?;
+        if writer.buffer.capacity() > WRITE_BUFFER_BYTES_MAX {
+            writer.buffer = Vec::new();
+        }
         writer.offset += header.size() as u64;
         writer.segment.used.store(writer.offset, Ordering::Release);
         writer.known_durable = synced;

@@ -12,7 +12,7 @@ use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, ope
 use super::{region, write};
 use crate::batch::RewrittenState;
 use crate::disk::{Disk, DiskFile, DiskOperation, FileName, MemoryDisk, OpenMode, Space};
-use crate::limits::{LOG_BATCH_SIZE_MAX, LOG_REWRITE_READ_PARTS};
+use crate::limits::{LOG_BATCH_SIZE_MAX, LOG_REWRITE_READ_PARTS, WRITE_BUFFER_BYTES_MAX};
 use crate::shared::lock;
 use crate::writer::AppendOutcome;
 use crate::{Log, LogBatch, LogWriteError, Options};
@@ -380,6 +380,24 @@ fn gc_reads_a_segment_in_parts() {
     for of in (1..=100).filter(is_needed) {
         assert_eq!(all(&found, of), entries(1, 1..2, size).to_vec());
     }
+}
+
+#[test]
+fn the_buffer_of_a_large_write_is_freed() {
+    let log = open(&MemoryDisk::new()).log;
+    append(&log, 1, &entries(1, 1..3, WRITE_BUFFER_BYTES_MAX / 2));
+    assert!(log.shared.writer().buffer.capacity() <= WRITE_BUFFER_BYTES_MAX);
+}
+
+/// Store loops and metrics make these calls. The test hangs if one needs a lock that covers I/O.
+#[test]
+fn a_hung_disk_blocks_no_bookkeeping() {
+    let log = open(&MemoryDisk::new()).log;
+    append(&log, 1, &entries(1, 1..3, 10));
+    let _in_io = (lock(&log.shared.gc_lock), log.shared.writer(), lock(&log.shared.spares));
+    assert_eq!(log.region(region(2)).last(), EntryId::ZERO);
+    assert!(log.forget(region(2)));
+    assert_eq!((log.status().regions, log.status().live_bytes), (1, log.live_bytes()));
 }
 
 /// Disk that blocks each sync until the wanted number of syncs is in flight.
