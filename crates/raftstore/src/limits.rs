@@ -48,6 +48,10 @@ pub const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
 /// A replica may always lag by 1/256 of the log's limit: by default, a full window.
 pub const LAG_SHARE: u64 = 256;
 
+/// Number of stores whose full windows may wait for the disk of another one before it drops
+/// appends. More than a cluster of three has, so that it retransmits nothing.
+pub const UNSYNCED_SENDERS_MAX: usize = 3;
+
 /// Most bytes of a region's entries in flight to a follower: a gigabit link with 130 ms of latency.
 pub const WINDOW_BYTES_MAX: usize = 16 * 1024 * 1024;
 

@@ -175,6 +175,8 @@ pub enum AfterSync {
         peer: Peer,
         /// Releases the messages that waited for the write.
         receipt: Receipt,
+        /// Size of the write if the peer is a follower, and zero otherwise.
+        follower_bytes: usize,
     },
     /// The saved commit index, for which removed peers wait.
     Commit {

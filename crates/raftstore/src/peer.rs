@@ -24,7 +24,7 @@
 //! touches, and its size is limited at compile time. The parts of a peer around it begin or end
 //! with their hot fields, as their docs say.
 
-mod backlog;
+pub(crate) mod backlog;
 mod committed;
 mod consistency_check;
 mod disk_stall;
@@ -52,7 +52,7 @@ use futures_channel::oneshot;
 use kiva_base::{Epoch, KeyRange, Moment, Peer, RegionError, RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raft::{
-    Body, Config, EntryId, Index, LogWrite, Node, NodeId, OpenError, ReadMode, Receipt, RoleName,
+    Config, EntryId, Index, LogWrite, Node, NodeId, OpenError, ReadMode, Receipt, RoleName,
     SnapshotOutcome,
 };
 use kiva_raftlog::{RegionLog, Tombstone};
@@ -509,8 +509,7 @@ impl PeerFsm {
 
     /// Steps the Raft node with a message of another member.
     pub(crate) fn step(&mut self, from: Peer, epoch: Epoch, message: kiva_raft::Message) {
-        if self.is_destroying() || self.drops_appends && matches!(message.body, Body::Append { .. })
-        {
+        if self.is_destroying() {
             return;
         }
         self.last_seen_epoch = self.last_seen_epoch.max(epoch);

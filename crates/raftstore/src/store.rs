@@ -37,6 +37,7 @@ mod slow_disk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kiva_base::{Epoch, Moment, Peer, RegionError, RegionId, StoreId};
 use kiva_engine::Engine;
@@ -54,6 +55,7 @@ use crate::message::{
 use crate::meta::{self, ApplyState, MergeState, RegionRecord};
 use crate::observer::{RegionEvent, RegionObserver};
 use crate::options::Options;
+use crate::peer::backlog::AppendBudget;
 use crate::peer::{PeerFsm, PeerParams};
 use crate::placement::PlacementCommand;
 use crate::recovery::FORCED_JUMP;
@@ -97,6 +99,7 @@ pub struct StoreLoop {
     is_disk_stalled: bool,
     /// Evidence that the disk is slower than those of the followers ([`slow_disk`]).
     outlier_score: u32,
+    append_budget: AppendBudget,
     /// Number of peers with entries in flight at the last tick.
     busy_peers: usize,
     next_tick: Moment,
@@ -164,6 +167,7 @@ impl StoreLoop {
             hibernation: Hibernation::default(),
             is_disk_stalled: false,
             outlier_score: 0,
+            append_budget: AppendBudget::default(),
             busy_peers: 0,
             next_tick,
             last_tick: now,
@@ -304,17 +308,7 @@ impl StoreLoop {
                 self.on_rebuilt(source, created);
                 let _ = waiter.send(Ok(()));
             }
-            StoreMsg::Envelope(envelope) => {
-                let observer = self.observer.clone();
-                if let Some((peer, message)) = self.recipient(&envelope, now) {
-                    peer.on_raft_message(
-                        envelope.from,
-                        envelope.epoch,
-                        message.clone(),
-                        observer.as_deref(),
-                    );
-                }
-            }
+            StoreMsg::Envelope(envelope) => self.on_envelope(&envelope, now),
             StoreMsg::Snapshot(envelope, file) => self.on_snapshot(&envelope, file, now),
             StoreMsg::Feedback(feedback) => self.on_feedback(&feedback),
             StoreMsg::Synced(due) => {
@@ -362,6 +356,7 @@ impl StoreLoop {
                 held.expect("a part of the range held before");
             }
         }
+        self.append_budget.end_iteration(&self.out.after_sync);
         std::mem::take(&mut self.out)
     }
 
@@ -431,6 +426,20 @@ impl StoreLoop {
         let peer = self.peers.get_mut(&region).filter(|peer| !peer.is_destroying())?;
         peer.mark_dirty_by_write(&mut self.dirty);
         Some(peer)
+    }
+
+    fn on_envelope(&mut self, envelope: &Envelope, now: Moment) {
+        let (observer, interval) = (self.observer.clone(), self.options.heartbeat_ticks);
+        let is_over_budget = self.append_budget.receive(&envelope.content, &self.options);
+        let Some((peer, message)) = self.recipient(envelope, now) else { return };
+        let (from, epoch) = (envelope.from, envelope.epoch);
+        if !peer.must_drop(message, is_over_budget) {
+            return peer.on_raft_message(from, epoch, message.clone(), observer.as_deref());
+        }
+        if let Some(heartbeat) = peer.heartbeat_for(message, interval) {
+            peer.step(from, epoch, heartbeat);
+        }
+        self.regions.timings.dropped_appends.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the peer and the Raft message of an envelope, if the message is to be stepped.
@@ -613,7 +622,8 @@ impl StoreLoop {
 
     fn on_synced(&mut self, due: AfterSync, now: Moment) {
         match due {
-            AfterSync::Receipt { region, peer, receipt } => {
+            AfterSync::Receipt { region, peer, receipt, follower_bytes } => {
+                self.append_budget.release(follower_bytes);
                 let Some(known) = self.peers.get_mut(&region) else { return };
                 if known.peer().id == peer.id {
                     known.on_synced(receipt, &mut self.out);

@@ -17,4 +17,6 @@ pub struct ReplicaTimings {
     pub write_stall: AtomicHistogram,
     /// Number of times that a peer has lost its leader, or its quorum, by a timeout.
     pub election_timeouts: AtomicU64,
+    /// Number of appends that followers have dropped because the disk or the engine is behind.
+    pub dropped_appends: AtomicU64,
 }

@@ -130,6 +130,7 @@ fn the_total_of_a_bank_is_constant() {
             (sum_of_verdicts(&runs, "committed"), fault_count(&runs, "splits"));
         assert!(fault_count(&runs, "merges") > 0, "no region was merged");
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
+        assert!(fault_count(&runs, "dropped appends") > 0, "no follower was over its budget");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
     }

@@ -3,19 +3,77 @@
 //! - The regions of a loop with entries in flight share a memory budget. A leader sends no more
 //!   than its share ahead of a follower's disk, and entries beyond the share wait in the log for a
 //!   slow engine.
+//! - Many stores may send to one. Once their entries exceed its [`AppendBudget`], its followers
+//!   drop appends until their last one is durable. Raft sends them again.
 //! - While the log of a store is over its limit, its leaders truncate theirs without waiting for
 //!   followers that are far behind, which then get snapshots. Its followers take no new entries
 //!   while they are that far behind with applying.
 
-use kiva_raft::{EntryId, Index};
+use kiva_raft::{Body, EntryId, Index, Message};
 use kiva_raftlog::Log;
 
 use super::PeerFsm;
 use crate::command::LogCommand;
-use crate::limits::{COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS};
+use crate::limits::{
+    COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS, UNSYNCED_SENDERS_MAX,
+};
+use crate::message::AfterSync;
 use crate::options::Options;
+use crate::transport::Content;
+
+/// Entries of other stores that wait for the disk, in all regions of a loop.
+#[derive(Default)]
+pub(crate) struct AppendBudget {
+    /// Bytes received in this iteration.
+    received: usize,
+    /// Bytes in the log writes of earlier iterations.
+    unsynced: usize,
+}
+
+impl AppendBudget {
+    /// Counts an incoming message. Returns true if the budget was exhausted before it.
+    pub(crate) fn receive(&mut self, content: &Content, options: &Options) -> bool {
+        let Content::Raft(Message { body: Body::Append { slice, .. }, .. }) = content else {
+            return false;
+        };
+        let used = self.unsynced + self.received;
+        self.received += slice.entries().size();
+        used / UNSYNCED_SENDERS_MAX >= options.entry_memory_max
+    }
+
+    /// Ends an iteration: of the received entries, only those in its log write stay in memory.
+    pub(crate) fn end_iteration(&mut self, after_sync: &[AfterSync]) {
+        self.received = 0;
+        for due in after_sync {
+            if let AfterSync::Receipt { follower_bytes, .. } = due {
+                self.unsynced += follower_bytes;
+            }
+        }
+    }
+
+    /// Releases the bytes of a durable write.
+    pub(crate) fn release(&mut self, bytes: usize) {
+        self.unsynced -= bytes;
+    }
+}
 
 impl PeerFsm {
+    /// Returns true for an append that must be dropped.
+    pub(crate) fn must_drop(&self, message: &Message, is_over_budget: bool) -> bool {
+        matches!(message.body, Body::Append { .. })
+            && (self.drops_appends
+                || is_over_budget && self.node.durable() < self.node.last_index())
+    }
+
+    /// Returns the heartbeat that replaces a dropped append, since a leader sends none beside its
+    /// appends. At most one per interval: the reply prompts another append.
+    pub(crate) fn heartbeat_for(&self, dropped: &Message, interval: u32) -> Option<Message> {
+        let Body::Append { round, .. } = dropped.body else { return None };
+        let is_due = self.clock.ticks >= self.clock.last_message_at + u64::from(interval);
+        is_due
+            .then_some(Message { body: Body::Heartbeat { commit: Index::ZERO, round }, ..*dropped })
+    }
+
     /// Applies the bounds after a tick. Returns true if the peer needs its `window`.
     pub(crate) fn limit_backlog(&mut self, window: usize, log: &Log, options: &Options) -> bool {
         if self.is_destroying() {

@@ -113,11 +113,12 @@ impl PeerFsm {
     /// Adds a write of this peer to the store's log batch.
     pub(super) fn add_log_write(&mut self, write: LogWrite, out: &mut Outbox) {
         out.log.add(self.region, &write);
+        let follower_bytes = if self.node.is_leader() { 0 } else { write.entries.size() };
         let (region, peer, receipt) = (self.region, self.peer, write.synced());
         if self.flaws.has(StoreFlaw::AcknowledgeBeforeSync) {
             return self.on_synced(receipt, out);
         }
-        out.after_sync.push(AfterSync::Receipt { region, peer, receipt });
+        out.after_sync.push(AfterSync::Receipt { region, peer, receipt, follower_bytes });
     }
 
     pub(super) fn send(&mut self, messages: Vec<Message>, out: &mut Outbox) {

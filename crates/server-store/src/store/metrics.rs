@@ -128,6 +128,8 @@ impl StoreMetrics {
             "Leaders or quorums that peers have lost.",
         )
         .sample(&[], router.timings().election_timeouts.load(Ordering::Relaxed));
+        out.counter("kiva_raft_dropped_appends_total", "Appends dropped by slow followers.")
+            .sample(&[], router.timings().dropped_appends.load(Ordering::Relaxed));
         let compared = router.consistency_results();
         out.counter("kiva_replicas_compared_total", "Comparisons of the replicas of a region.")
             .sample(&[("result", "equal")], compared.consistent())

@@ -249,7 +249,7 @@ impl<'a> StoreStart<'a> {
             region_load_max: self.config.region_max_load,
             boundary: kiva_kv::split::boundary,
             expiry_filter: kiva_kv::digest_filter(api),
-            entry_memory_max: as_usize(self.memory.writes),
+            entry_memory_max: as_usize(self.memory.writes / 2),
             proposal_bytes_max: as_usize(self.memory.writes),
             ..Options::new(random_seed()).with_tick(store.tick)
         };

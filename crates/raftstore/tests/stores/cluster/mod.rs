@@ -68,7 +68,7 @@ pub(crate) struct TestStore {
     pub(crate) stale_peer_checks: usize,
     /// True while log writes are held back.
     pub(crate) is_disk_stalled: bool,
-    stalled: Vec<Outbox>,
+    pub(crate) stalled: Vec<Outbox>,
     /// True while background tasks are held back: installing snapshots and deleting data.
     pub(crate) is_task_stalled: bool,
     stalled_tasks: Vec<BackgroundTask>,

@@ -1,5 +1,7 @@
 //! Followers whose disks or engines are slow.
 
+use std::sync::atomic::Ordering;
+
 use kiva_raft::{Body, Message};
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
@@ -52,6 +54,38 @@ fn all_regions_share_the_window_to_a_slow_disk() {
         });
     let sent: usize = sent.sum();
     assert!((40_000..50_000).contains(&sent), "{sent}");
+    assert_eq!(cluster.router(3).timings().dropped_appends.load(Ordering::Relaxed), 0);
+    assert_catches_up(&mut cluster);
+}
+
+/// The windows of the leaders are as large as those of hundreds of stores with the same budget.
+#[test]
+fn a_slow_disk_drops_appends_beyond_its_budget_and_keeps_its_leaders() {
+    let mut cluster = with_slow_store(Options::new(7), true);
+    cluster.options.entry_memory_max = 20_000;
+    cluster.crash(3);
+    cluster.tick(4);
+    write(&mut cluster, 1);
+    // The second round shows that the budget was released.
+    for _ in 0..2 {
+        cluster.store(3).is_disk_stalled = true;
+        write(&mut cluster, 60);
+        let unsynced: usize = cluster.store(3).stalled.iter().map(|out| out.log.size()).sum();
+        // Three windows, and the headers of the log.
+        assert!((60_000..80_000).contains(&unsynced), "{unsynced}");
+        assert_catches_up(&mut cluster);
+    }
+    assert_eq!(cluster.router(3).timings().election_timeouts.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn a_slow_engine_that_drops_appends_keeps_its_leaders() {
+    let options = Options { log_bytes_max: 100_000, log_gc_ticks: 5, ..Options::new(7) };
+    let mut cluster = with_slow_store(options, false);
+    write(&mut cluster, 80);
+    let router = cluster.router(3);
+    assert_ne!(router.timings().dropped_appends.load(Ordering::Relaxed), 0);
+    assert_eq!(router.timings().election_timeouts.load(Ordering::Relaxed), 0);
     assert_catches_up(&mut cluster);
 }
 

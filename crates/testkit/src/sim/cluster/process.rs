@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -246,6 +247,8 @@ impl StoreProcess {
         if has_ticked && self.is_throttled() {
             self.counted.push("throttled ticks");
         }
+        let dropped = self.router.timings().dropped_appends.swap(0, Ordering::Relaxed);
+        self.counted.extend((0..dropped).map(|_| "dropped appends"));
         if has_ticked
             && self.log.slow_store().health(self.executor.clock().now()) == DiskHealth::Outlier
         {
