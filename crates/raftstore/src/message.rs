@@ -175,7 +175,7 @@ pub enum AfterSync {
         peer: Peer,
         /// Releases the messages that waited for the write.
         receipt: Receipt,
-        /// Size of the write if the peer is a follower, and zero otherwise.
+        /// Size of the entries if the peer is a follower, and zero otherwise.
         follower_bytes: usize,
     },
     /// The saved commit index, for which removed peers wait.
@@ -211,6 +211,8 @@ pub struct Outbox {
     pub log: LogBatch,
     /// Work to send back as [`StoreMsg::Synced`] once `log` is durable. Empty if `log` is.
     pub after_sync: AfterSyncList,
+    /// Size of the entries that followers have added to `log`.
+    pub(crate) follower_bytes: usize,
     /// Messages to other stores, free to leave now.
     pub envelopes: Vec<(StoreId, Envelope)>,
     /// Snapshots to other stores, each on its own connection.

@@ -356,7 +356,7 @@ impl StoreLoop {
                 held.expect("a part of the range held before");
             }
         }
-        self.append_budget.end_iteration(&self.out.after_sync);
+        self.append_budget.end_iteration(self.out.follower_bytes);
         std::mem::take(&mut self.out)
     }
 

@@ -17,7 +17,6 @@ use crate::command::LogCommand;
 use crate::limits::{
     COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS, UNSYNCED_SENDERS_MAX,
 };
-use crate::message::AfterSync;
 use crate::options::Options;
 use crate::transport::Content;
 
@@ -42,13 +41,9 @@ impl AppendBudget {
     }
 
     /// Ends an iteration: of the received entries, only those in its log write stay in memory.
-    pub(crate) fn end_iteration(&mut self, after_sync: &[AfterSync]) {
+    pub(crate) fn end_iteration(&mut self, logged_bytes: usize) {
         self.received = 0;
-        for due in after_sync {
-            if let AfterSync::Receipt { follower_bytes, .. } = due {
-                self.unsynced += follower_bytes;
-            }
-        }
+        self.unsynced += logged_bytes;
     }
 
     /// Releases the bytes of a durable write.

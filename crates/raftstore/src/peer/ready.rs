@@ -118,6 +118,7 @@ impl PeerFsm {
         if self.flaws.has(StoreFlaw::AcknowledgeBeforeSync) {
             return self.on_synced(receipt, out);
         }
+        out.follower_bytes += follower_bytes;
         out.after_sync.push(AfterSync::Receipt { region, peer, receipt, follower_bytes });
     }
 
