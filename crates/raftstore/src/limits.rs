@@ -49,7 +49,7 @@ pub const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
 pub const LAG_SHARE: u64 = 256;
 
 /// Number of stores whose full windows may wait for the disk of another one before it drops
-/// appends. More than a cluster of three has, so that it retransmits nothing.
+/// appends. More than a cluster of three has, so that it rarely retransmits.
 pub const UNSYNCED_SENDERS_MAX: usize = 3;
 
 /// Most bytes of a region's entries in flight to a follower: a gigabit link with 130 ms of latency.

@@ -17,8 +17,8 @@ pub struct MemoryBudget {
     pub cache: u64,
     /// Size of a memtable. Four of them may exist before a write stall, together up to an eighth.
     pub memtable: u64,
-    /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again. The entries
-    /// that wait for a slow disk or engine may take twice as much.
+    /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again.
+    /// The entries that wait for a slow disk or engine may take twice as much.
     pub writes: u64,
     /// Write requests in execution: a sixteenth. Requests that are still arriving, and streams that
     /// wait for memory, may take as much again each.
