@@ -345,11 +345,6 @@ impl Log {
         self.shared.status()
     }
 
-    /// Returns [`LogStatus::live_bytes`], without waiting for the disk.
-    pub fn live_bytes(&self) -> u64 {
-        self.shared.all_segments().iter().map(|segment| segment.live()).sum()
-    }
-
     /// Marks the region's entries up to and including `upto` as obsolete: their effect is durable
     /// in the engine. Readers see it at once. Not persisted until [`gc`](Self::gc) frees files, so
     /// the caller repeats it after a restart. An `upto` beyond the last entry means the last entry;

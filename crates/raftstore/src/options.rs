@@ -33,12 +33,14 @@ pub struct Options {
     /// Applied entries kept for slow followers; a follower further behind gets a snapshot. Default
     /// 128,000.
     pub log_entries_max: u64,
-    /// Size of the store's log above which slow followers get snapshots sooner. Default 4 GiB.
+    /// Size of the store's log files, garbage included, above which slow followers get snapshots
+    /// sooner. Default 4 GiB.
     pub log_bytes_max: u64,
     /// Selects the encoded commands that bypass the memtable. Default: the writes of imports.
     pub is_bulk_write: fn(&[u8]) -> bool,
     /// Bytes of entries that this store has in flight to another one, and that wait for its engine.
-    /// Each region has one entry at least. Default 64 MiB.
+    /// Three times as many may wait for its disk. Each region has one entry at least. Default
+    /// 64 MiB.
     pub entry_memory_max: usize,
     /// Ticks between reports of an unchanged region. Default 1,200: a minute.
     pub report_ticks: u64,

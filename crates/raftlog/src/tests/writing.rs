@@ -397,7 +397,7 @@ fn a_hung_disk_blocks_no_bookkeeping() {
     let _in_io = (lock(&log.shared.gc_lock), log.shared.writer(), lock(&log.shared.spares));
     assert_eq!(log.region(region(2)).last(), EntryId::ZERO);
     assert!(log.forget(region(2)));
-    assert_eq!((log.status().regions, log.status().live_bytes), (1, log.live_bytes()));
+    assert_eq!(log.status().regions, 1);
 }
 
 /// Disk that blocks each sync until the wanted number of syncs is in flight.

@@ -5,9 +5,9 @@
 //!   slow engine.
 //! - Many stores may send to one. Once their entries exceed its [`AppendBudget`], its followers
 //!   drop appends until their last one is durable. Raft sends them again.
-//! - While the log of a store is over its limit, its leaders truncate theirs without waiting for
-//!   followers that are far behind, which then get snapshots. Its followers take no new entries
-//!   while they are that far behind with applying.
+//! - While the log files of a store exceed their limit, its leaders truncate their logs without
+//!   waiting for followers that are far behind, which then get snapshots. Its followers take no new
+//!   entries while they are that far behind with applying.
 
 use kiva_raft::{Body, EntryId, Index, Message};
 use kiva_raftlog::Log;
@@ -89,7 +89,7 @@ impl PeerFsm {
     fn is_too_far_behind(&self, at: Index, end: Index, log: &Log, options: &Options) -> bool {
         at < end
             && log.region(self.region).exceeds(at, end, options.log_bytes_max / LAG_SHARE)
-            && (log.is_disk_space_low() || log.live_bytes() > options.log_bytes_max)
+            && (log.is_disk_space_low() || log.status().bytes > options.log_bytes_max)
     }
 
     /// Truncates the log up to the slowest follower, or further if it has become too long:

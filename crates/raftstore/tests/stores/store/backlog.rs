@@ -109,10 +109,32 @@ fn a_slow_follower_gets_snapshots_only_before_it_would_fill_a_log() {
         write(&mut cluster, 130);
         for store in 1..=3 {
             cluster.flush(store);
-            let bytes = cluster.store(store).opened.log.live_bytes();
+            let bytes = cluster.store(store).opened.log.status().live_bytes;
             assert!(bytes < log_bytes_max + 100_000, "store {store}: {bytes}");
         }
         assert_catches_up(&mut cluster);
         assert_eq!(cluster.sent.iter().any(is_snapshot), log_bytes_max < 1_000_000);
     }
+}
+
+/// The slow store lags in five regions of eight. Too little of a segment is garbage for GC.
+#[test]
+fn garbage_between_retained_entries_counts_towards_the_limit_of_the_log() {
+    let options = Options { log_bytes_max: 2_000_000, log_gc_ticks: 5, ..Options::new(7) };
+    let mut cluster = with_slow_store(options, true);
+    cluster.resume_disk(3);
+    let lagging = Vec::from_iter(KEYS[..5].iter().map(|key| cluster.region(1, key).id));
+    cluster.message_filter =
+        Box::new(move |it| it.to.store.get() != 3 || !lagging.contains(&it.region));
+    let mut peak = 0;
+    for _ in 0..100 {
+        write(&mut cluster, 5);
+        for store in [1, 2] {
+            cluster.flush(store);
+            peak = peak.max(cluster.store(store).opened.log.status().bytes);
+        }
+    }
+    assert!((1_800_000..2_100_000).contains(&peak), "{peak}");
+    cluster.heal();
+    assert_catches_up(&mut cluster);
 }
