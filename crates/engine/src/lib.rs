@@ -137,6 +137,12 @@ pub trait EngineSnapshot: Send + Sync {
     fn may_contain(&self, _cf: Cf) -> bool {
         true
     }
+
+    /// True once the engine has replaced memtables or tables of this snapshot. From then on,
+    /// keeping it costs memory and disk space.
+    fn is_outdated(&self) -> bool {
+        false
+    }
 }
 
 /// Iterator over pairs in key order. Keeps its snapshot alive, and may outlive the snapshot handle.

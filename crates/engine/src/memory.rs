@@ -436,6 +436,10 @@ impl Drop for PinnedBatch {
 struct MemorySnapshot(PinnedBatch);
 
 impl EngineSnapshot for MemorySnapshot {
+    fn is_outdated(&self) -> bool {
+        self.0.shared.read().durable > self.0.number
+    }
+
     fn may_contain(&self, cf: Cf) -> bool {
         !self.0.shared.read().families[cf.index()].is_empty()
     }

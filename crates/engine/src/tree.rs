@@ -198,7 +198,12 @@ impl Shared {
             manifest: ManifestWriter::new(store.clone(), manifest).into(),
             writers: write::WritePipeline::new(active, seqno),
             views: CurrentView::new(
-                SuperVersion { memtables, version, store: store.clone() },
+                SuperVersion {
+                    memtables,
+                    version,
+                    store: store.clone(),
+                    is_replaced: false.into(),
+                },
                 seqno,
             ),
             background: background::Background::new(store.options.memtable_bytes),

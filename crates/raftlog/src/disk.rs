@@ -24,7 +24,7 @@ pub use files::{FileDisk, FileDiskOptions};
 pub use memory::{DiskOperation, MemoryDisk};
 pub use name::FileName;
 
-use crate::limits::{DISK_RESERVE_MAX, DISK_RESERVE_PERCENT};
+use crate::limits::{DISK_RESERVE_MAX, DISK_RESERVE_PERCENT, WRITE_RESERVE_MIN};
 
 /// Directory of files.
 pub trait Disk: Send + Sync {
@@ -92,6 +92,12 @@ impl Space {
     /// Returns the part of the disk that writes and snapshots leave free, in bytes.
     pub fn reserve(self) -> u64 {
         (self.total / 100 * DISK_RESERVE_PERCENT).min(DISK_RESERVE_MAX)
+    }
+
+    /// Returns the free space below which a store rejects writes, in bytes.
+    pub fn low_watermark(self) -> u64 {
+        // A disk less than four times as large as the log is too small for any reserve.
+        self.reserve().max(WRITE_RESERVE_MIN.min(self.total / 4))
     }
 }
 

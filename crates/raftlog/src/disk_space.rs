@@ -8,7 +8,6 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk::{Disk, Space};
-use crate::limits::WRITE_RESERVE_MIN;
 
 /// Result of the last measurement of free space.
 #[derive(Default)]
@@ -34,8 +33,7 @@ impl DiskSpaceMonitor {
 /// Returns whether the free space is below the reserve. Writes resume at an eighth above it, so
 /// that temporary space of compaction does not toggle the state.
 fn is_low(space: Space, was_low: bool) -> bool {
-    // A disk less than four times as large as the log is too small for any reserve.
-    let reserve = space.reserve().max(WRITE_RESERVE_MIN.min(space.total / 4));
+    let reserve = space.low_watermark();
     let required = if was_low { reserve + reserve / 8 } else { reserve };
     space.free < required
 }

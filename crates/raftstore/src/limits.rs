@@ -187,6 +187,10 @@ pub const SNAPSHOT_SYNC_BYTES: u64 = 8 * 1024 * 1024;
 /// separate tables are not worthwhile for less, and a batch is held in memory.
 pub const SNAPSHOT_BATCH_MAX: usize = 4 * 1024 * 1024;
 
+/// Largest spool of an outgoing snapshot, in bytes. A larger region is usually all of its store, as
+/// with etcd's API, and its engine snapshot then pins no more than a copy would take.
+pub const SNAPSHOT_SPOOL_MAX: u64 = 1024 * 1024 * 1024;
+
 /// Time for which an unused snapshot is kept. By then the leader would send a newer one.
 pub const SNAPSHOT_RETENTION: Duration = Duration::from_secs(3600);
 

@@ -18,7 +18,7 @@
 //! Invariants:
 //!
 //! - The sender holds one chunk and one pair in memory, and pins its engine snapshot. It writes
-//!   nothing to disk.
+//!   nothing to disk, unless it [spools](SnapshotSpool) the chunks to release that early.
 //! - A file gets its final name only when it is durable and complete: every chunk once, in order,
 //!   from one sender. Other files are removed, at once or at the next start.
 //! - A file in use is not removed.
@@ -39,6 +39,7 @@ mod rate_limiter;
 mod reader;
 mod receiver;
 mod space;
+mod spool;
 
 use std::fmt;
 
@@ -55,6 +56,7 @@ pub use rate_limiter::RateLimiter;
 pub use reader::SnapshotPairs;
 pub use receiver::{ReceiveError, ReceiveStart, SnapshotReceiver};
 pub(crate) use space::size_estimate;
+pub use spool::SnapshotSpool;
 
 /// Column families in a snapshot. `local` is specific to a store.
 pub(crate) const REPLICATED_CFS: [Cf; 7] = Cf::OF_CLIENTS;

@@ -188,10 +188,7 @@ impl EtcdHost {
         self.groups().attach(member.clone());
         replicas.watch_disk(&self.monitor);
         let (end_streams, streams) = shutdown();
-        let peers = peer_service(
-            member.clone(),
-            replicas.network.service(replicas.snapshots.clone(), streams),
-        );
+        let peers = peer_service(member.clone(), replicas.network.service(streams));
         let port = GrpcLeaderPort::new(place.clone());
         let runner = replicas.threads.inline_runner();
         let mut failure = replicas.failure.clone();

@@ -33,8 +33,16 @@ pub const LINK_BACKOFF_MIN: Duration = Duration::from_millis(50);
 pub const LINK_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Longest wait of a snapshot for its turn, and for a busy receiver. After it the leader is told of
-/// the failure and takes a newer snapshot: the old one pins data that the engine could delete.
+/// the failure and takes a newer snapshot.
 pub const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The same for a snapshot that pins obsolete memtables or tables. Thousands may wait, each with
+/// different ones.
+pub const SNAPSHOT_WAIT_MIN: Duration = Duration::from_secs(1);
+
+/// Time for one chunk above which a snapshot may be spooled. Four that share the default rate limit
+/// take 40 ms.
+pub const SNAPSHOT_SPOOL_DELAY: Duration = Duration::from_millis(50);
 
 /// Default rate limit of outgoing snapshots in bytes per second, over all of them: most of a
 /// gigabit link.

@@ -141,6 +141,7 @@ struct Shared {
     local: LocalStore,
     addresses: Arc<dyn AddressResolver>,
     inbox: Inbox,
+    snapshot_dir: SnapshotDir,
     clock: Arc<dyn Clock>,
     options: TransportOptions,
     spawner: TaskSpawner,
@@ -162,6 +163,7 @@ impl Network {
         local: LocalStore,
         addresses: Arc<dyn AddressResolver>,
         inbox: Inbox,
+        snapshot_dir: SnapshotDir,
         clock: Arc<dyn Clock>,
         options: TransportOptions,
     ) -> io::Result<Self> {
@@ -170,6 +172,7 @@ impl Network {
             local,
             addresses,
             inbox,
+            snapshot_dir,
             clock,
             spawner: tasks.spawner(options.supervisor.clone()),
             links: Mutex::default(),
@@ -199,8 +202,8 @@ impl Network {
     }
 
     /// gRPC service for the port that other stores call. Its streams end with `shutdown`.
-    pub fn service(&self, folder: SnapshotDir, shutdown: Shutdown) -> PeersService {
-        PeersService::new(Arc::clone(&self.shared), folder, shutdown)
+    pub fn service(&self, shutdown: Shutdown) -> PeersService {
+        PeersService::new(Arc::clone(&self.shared), shutdown)
     }
 }
 

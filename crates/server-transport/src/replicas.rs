@@ -74,14 +74,15 @@ impl RunningReplicas {
     ) -> Result<Self, StartIoError> {
         let ReplicaPorts { local, engine, clock, addresses, transport, placement } = ports;
         let OpenedStore { router, inbox, loops, log } = opened;
-        let network = Network::start(local, addresses, inbox, clock.clone(), transport)
-            .map_err(io_error("start", "the transport thread"))?;
         let log_path = path.join(LOG_FOLDER);
         let path = path.join(SNAPSHOT_FOLDER);
         let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
         let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
             .map_err(io_error("look through", path.display()))?
             .with_staging(&engine, SNAPSHOT_BATCH_MAX as u64);
+        let network =
+            Network::start(local, addresses, inbox, snapshots.clone(), clock.clone(), transport)
+                .map_err(io_error("start", "the transport thread"))?;
         let loops = loops.into_iter().map(|parts| LoopParts {
             store: parts.store,
             apply: parts.apply,

@@ -1,6 +1,7 @@
 //! Snapshots and iterators: views of the tree that are limited to one family.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
 use kiva_base::KeyRange;
@@ -80,6 +81,10 @@ impl TreeSnapshot {
 }
 
 impl EngineSnapshot for TreeSnapshot {
+    fn is_outdated(&self) -> bool {
+        self.view.is_replaced.load(Ordering::Relaxed)
+    }
+
     fn may_contain(&self, cf: Cf) -> bool {
         let start = [cf.byte()];
         let mut tables =

@@ -10,7 +10,7 @@
 //! compaction   super version with other tables
 //! ```
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lsm_tree::SeqNo;
@@ -22,12 +22,12 @@ use super::sharded::Sharded;
 use super::version::TreeVersion;
 
 /// A consistent set of memtables and tables.
-#[derive(Clone)]
 pub(super) struct SuperVersion {
     /// The active memtable, and then the sealed ones, newest first.
     pub(super) memtables: Vec<Arc<Memtable>>,
     pub(super) version: Arc<TreeVersion>,
     pub(super) store: Arc<FileStore>,
+    pub(super) is_replaced: AtomicBool,
 }
 
 /// Reference to a super version with a reference count of its own, for the readers of one thread.
@@ -61,8 +61,15 @@ impl CurrentView {
     pub(super) fn update(&self, change: impl FnOnce(&mut SuperVersion)) -> Arc<SuperVersion> {
         let mut shards = Vec::from_iter(self.shards.iter().map(lock));
         let former = Arc::clone(&**shards[0]);
-        let mut next = former.clone();
-        change(Arc::make_mut(&mut next));
+        let mut next = SuperVersion {
+            memtables: former.memtables.clone(),
+            version: former.version.clone(),
+            store: former.store.clone(),
+            is_replaced: false.into(),
+        };
+        change(&mut next);
+        let next = Arc::new(next);
+        former.is_replaced.store(true, Ordering::Relaxed);
         shards.iter_mut().for_each(|shard| **shard = Arc::new(next.clone()));
         former
     }

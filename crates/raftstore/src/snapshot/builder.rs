@@ -73,6 +73,10 @@ impl SnapshotBuilder {
         &self.meta
     }
 
+    pub(super) fn is_outdated(&self) -> bool {
+        self.view.is_outdated()
+    }
+
     /// Returns the next chunk, or `None` after the last. An error ends the stream: a snapshot
     /// without a tail is incomplete, and must be built again.
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, EngineError> {

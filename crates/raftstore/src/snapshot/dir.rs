@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `7-3-17.receiving` | being received; removed if found at start |
 //! | `7-3-17.snapshot` | complete and durable: region 7, term 3, index 17 |
+//! | `5.sending` | [spool](super::SnapshotSpool) of an outgoing one; removed if found at start |
 //!
 //! Files are removed when they are installed, replaced by a newer snapshot of the region, or older
 //! than the retention time ([`SnapshotDir::gc`]), but never while a [`ReceivedSnapshot`] of them
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use kiva_base::{Moment, RegionId};
@@ -28,6 +29,7 @@ use crate::limits::SNAPSHOT_RETENTION;
 
 const COMPLETE: &str = ".snapshot";
 const PARTIAL: &str = ".receiving";
+const SPOOL: &str = ".sending";
 
 /// Received snapshots of a store, on a disk of their own. A clone is another handle.
 #[derive(Clone)]
@@ -42,6 +44,8 @@ pub(super) struct Shared {
     pub(super) disk: Arc<dyn Disk>,
     /// Held for lookups and removals, never while data is written or synced.
     state: Mutex<State>,
+    /// Number of the next spool.
+    spools: AtomicU64,
 }
 
 /// State of the directory.
@@ -115,7 +119,7 @@ impl SnapshotDir {
                     complete.insert(id, DirEntry::new(meta, totals, now, false));
                     continue;
                 }
-            } else if parse(&name, PARTIAL).is_none() {
+            } else if parse(&name, PARTIAL).is_none() && !name.as_str().ends_with(SPOOL) {
                 continue;
             }
             tracing::info!(%name, "removing a partial snapshot");
@@ -123,7 +127,8 @@ impl SnapshotDir {
         }
         disk.sync_directory()?;
         let state = State { complete, receiving: BTreeMap::new() };
-        Ok(Self { shared: Arc::new(Shared { disk, state: Mutex::new(state) }), staging: None })
+        let shared = Shared { disk, state: Mutex::new(state), spools: 0.into() };
+        Ok(Self { shared: Arc::new(shared), staging: None })
     }
 
     /// Writes snapshots of at least `bytes_min` straight to tables of the engine, instead of to a
@@ -227,6 +232,11 @@ impl SnapshotDir {
         }
         *file.staged.lock().unwrap_or_else(PoisonError::into_inner) = staged;
         ReceivedSnapshot { dir: self.clone(), file }
+    }
+
+    pub(super) fn next_spool_name(&self) -> FileName {
+        let number = self.shared.spools.fetch_add(1, Ordering::Relaxed);
+        FileName::new(&format!("{number}{SPOOL}")).expect("a number and an ending")
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -7,6 +7,7 @@ mod install;
 mod random;
 mod receive;
 mod retention;
+mod spool;
 
 use std::sync::Arc;
 use std::time::Duration;

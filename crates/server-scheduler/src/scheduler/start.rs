@@ -259,7 +259,7 @@ impl<'a> MemberStart<'a> {
         scheduler: LeaderProxy,
     ) -> (RunningServer, watch::Sender<LeaderRoute>) {
         let MemberMeeting { serving, route, discovery } = meeting;
-        let members = replica.network.service(replica.snapshots.clone(), self.stop.clone());
+        let members = replica.network.service(self.stop.clone());
         let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
         let mut port_service = PortService::new(routes, HttpRouter::new());
         if self.config.etcd.is_standalone() {

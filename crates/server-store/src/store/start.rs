@@ -366,7 +366,7 @@ impl<'a> StoreStart<'a> {
         };
         let executor = executor.clone();
         let stop = self.shutdown.clone();
-        let peers = running.network.service(running.snapshots.clone(), stop.clone());
+        let peers = running.network.service(stop.clone());
         let local = LocalStore { cluster, store };
         let replicas = ReplicasService::new(local, api, running.router.clone());
         let recovery = RecoveryService { local, router: running.router.clone() };

@@ -11,9 +11,7 @@ use kiva_proto::kivapb::{
     FramesRequest, FramesResponse, Greeting, SendSnapshotRequest, SendSnapshotResponse,
 };
 use kiva_raft::{Body, Message};
-use kiva_raftstore::snapshot::{
-    ReceiveError, ReceiveStart, ReceivedSnapshot, SnapshotDir, SnapshotId,
-};
+use kiva_raftstore::snapshot::{ReceiveError, ReceiveStart, ReceivedSnapshot, SnapshotId};
 use kiva_raftstore::transport::{Content, Envelope};
 use kiva_raftstore::wire::decode_frame;
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
@@ -32,13 +30,12 @@ pub(super) const STOPPING: &str = "the store is shutting down";
 #[derive(Clone)]
 pub struct PeersService {
     shared: Arc<Shared>,
-    folder: SnapshotDir,
     shutdown: Shutdown,
 }
 
 impl PeersService {
-    pub(super) fn new(shared: Arc<Shared>, folder: SnapshotDir, shutdown: Shutdown) -> Self {
-        Self { shared, folder, shutdown }
+    pub(super) fn new(shared: Arc<Shared>, shutdown: Shutdown) -> Self {
+        Self { shared, shutdown }
     }
 
     /// Service for the routes of a port.
@@ -87,7 +84,7 @@ impl PeersService {
         expected: SnapshotId,
         chunks: &mut Streaming<SendSnapshotRequest>,
     ) -> Result<ReceivedSnapshot, Status> {
-        let folder = self.folder.clone();
+        let folder = self.shared.snapshot_dir.clone();
         let clock = Arc::clone(&self.shared.clock);
         let first = self.next_chunk(chunks).await?;
         let start =

@@ -1,18 +1,21 @@
 //! Outgoing snapshots, each on a connection of its own.
 
+use std::pin::pin;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Peer, RegionId, StoreId};
-use kiva_engine::EngineError;
+use kiva_engine::{EngineError, EngineSnapshot};
 use kiva_proto::kivapb::SendSnapshotRequest;
 use kiva_proto::kivapb::peers_client::PeersClient;
 use kiva_raftstore::mailbox::Inbox;
-use kiva_raftstore::snapshot::{SnapshotBuilder, SnapshotMeta};
+use kiva_raftstore::snapshot::{SnapshotBuilder, SnapshotSpool};
 use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::wire::encode_frames;
 use kiva_server_rpc::runtime::blocking;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -21,10 +24,13 @@ use super::Shared;
 use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::link::{LinkError, connect};
-use crate::limits::SNAPSHOT_WAIT_MAX;
+use crate::limits::{SNAPSHOT_SPOOL_DELAY, SNAPSHOT_WAIT_MAX, SNAPSHOT_WAIT_MIN};
 
-/// Capacity of the two channels of chunks: read from the engine, and granted by the rate limiter.
+/// Number of chunks that the rate limiter has granted and that wait for the connection.
 const CHUNKS_AHEAD: usize = 1;
+
+/// Destination of a requested chunk.
+type ChunkReply = oneshot::Sender<Bytes>;
 
 /// Reasons why a snapshot was not delivered.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +89,7 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
     shared.spawner.spawn(async move {
         let region_id = region.get();
         let store = to.get();
-        let outcome = deliver(&sender, to, &snapshot).await;
+        let outcome = deliver(&sender, to, snapshot).await;
         match &outcome {
             Ok(()) => tracing::info!(region_id, store, "sent a snapshot"),
             Err(SnapshotError::Outdated) => {
@@ -95,53 +101,68 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
     });
 }
 
-/// Retries while the receiver is busy, for [`SNAPSHOT_WAIT_MAX`] at most.
+/// Waits for a slot, and retries while the receiver is busy, until the view has expired.
 async fn deliver(
     shared: &Shared,
     to: StoreId,
-    snapshot: &OutgoingSnapshot,
+    snapshot: OutgoingSnapshot,
 ) -> Result<(), SnapshotError> {
     let meta = snapshot.meta().ok_or(SnapshotError::Malformed)?;
     let mut backoff = LinkBackoff::new(shared.options.seed ^ meta.id.region.get());
-    let mut give_up = None;
+    let view = Arc::downgrade(&snapshot.view);
+    let mut expiry = pin!(hold_until_expired(snapshot.view));
+    let mut outcome = Err(SnapshotError::Outdated);
     loop {
-        let outcome = {
-            let slot = timeout(SNAPSHOT_WAIT_MAX, shared.send_slots.acquire()).await;
-            let _slot = slot.map_err(|_| SnapshotError::Outdated)?;
-            attempt(shared, to, snapshot, &meta).await
+        let slot = tokio::select! {
+            biased;
+            () = &mut expiry => return outcome,
+            slot = shared.send_slots.acquire() => slot,
+        };
+        let builder = SnapshotBuilder::new(view.upgrade().expect("has not expired"), meta.clone());
+        let mut attempt = pin!(attempt(shared, to, &snapshot.envelope, builder));
+        outcome = tokio::select! {
+            biased;
+            outcome = &mut attempt => outcome,
+            () = &mut expiry => return attempt.await,
         };
         if !outcome.as_ref().is_err_and(SnapshotError::is_busy) {
             return outcome;
         }
-        // The slot is free meanwhile, so other snapshots can be sent.
-        let now = shared.clock.now();
-        if now >= *give_up.get_or_insert(now + SNAPSHOT_WAIT_MAX) {
-            return outcome;
-        }
+        drop(slot);
         sleep(backoff.next()).await;
+    }
+}
+
+/// Keeps a view for further attempts until it is outdated, or too old.
+async fn hold_until_expired(view: Arc<dyn EngineSnapshot>) {
+    for _ in 0..SNAPSHOT_WAIT_MAX.as_millis() / SNAPSHOT_WAIT_MIN.as_millis() {
+        sleep(SNAPSHOT_WAIT_MIN).await;
+        if view.is_outdated() {
+            return;
+        }
     }
 }
 
 async fn attempt(
     shared: &Shared,
     to: StoreId,
-    snapshot: &OutgoingSnapshot,
-    meta: &SnapshotMeta,
+    envelope: &Envelope,
+    builder: SnapshotBuilder,
 ) -> Result<(), SnapshotError> {
     let address = shared.addresses.find(to).await?;
     let mut client = PeersClient::new(connect(&shared.options.dialer, &address));
     let (messages, requests) = mpsc::channel(CHUNKS_AHEAD);
-    let envelope = encode_frames(std::slice::from_ref(&snapshot.envelope), usize::MAX).pop();
+    let envelope = encode_frames(std::slice::from_ref(envelope), usize::MAX).pop();
     let first = SendSnapshotRequest {
         greeting: Some(shared.greeting(to)),
         envelope: envelope.ok_or(SnapshotError::Malformed)?,
         chunk: Bytes::new(),
     };
-    let (chunks, read) = mpsc::channel(CHUNKS_AHEAD);
-    let builder = SnapshotBuilder::new(Arc::clone(&snapshot.view), meta.clone());
-    let reading = blocking(move || read_chunks(builder, &chunks));
+    let (reader, reads) = sync_channel(1);
+    let spool = SnapshotSpool::new(builder, &shared.snapshot_dir);
+    let reading = blocking(move || read_chunks(spool, &reads));
     let sending = async {
-        tokio::try_join!(async { Ok(reading.await?) }, send_chunks(shared, first, read, messages),)
+        tokio::try_join!(async { Ok(reading.await?) }, send_chunks(shared, first, reader, messages))
     };
     let call = client.send_snapshot(shared.request(ReceiverStream::new(requests)));
     tokio::pin!(call);
@@ -160,34 +181,40 @@ async fn attempt(
     Ok(())
 }
 
-/// Reads chunks from the engine as fast as they are sent. Ends early when the receiver is gone.
-fn read_chunks(
-    mut builder: SnapshotBuilder,
-    chunks: &mpsc::Sender<Bytes>,
-) -> Result<(), EngineError> {
-    while let Some(chunk) = builder.next_chunk()? {
-        if chunks.blocking_send(chunk.encoded().clone()).is_err() {
-            break;
+/// Reads each chunk on request, and spools the others while none comes. Ends early when the
+/// receiver is gone.
+fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result<(), EngineError> {
+    let mut is_spooling = false;
+    loop {
+        match reads.recv_timeout(if is_spooling { Duration::ZERO } else { SNAPSHOT_SPOOL_DELAY }) {
+            Ok(reply) => match spool.next_chunk()? {
+                Some(chunk) => drop(reply.send(chunk.encoded().clone())),
+                None => return Ok(()),
+            },
+            Err(RecvTimeoutError::Timeout) => is_spooling = spool.read_ahead()?,
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
     }
-    Ok(())
 }
 
 /// Forwards chunks at the rate that the limiter grants. Dropping `messages` ends the stream.
 async fn send_chunks(
     shared: &Shared,
     first: SendSnapshotRequest,
-    mut chunks: mpsc::Receiver<Bytes>,
+    reader: SyncSender<ChunkReply>,
     messages: mpsc::Sender<SendSnapshotRequest>,
 ) -> Result<(), SnapshotError> {
     let mut message = first;
     loop {
+        // The next chunk is read while this one is sent. A reader that has ended drops the reply.
+        let (reply, next) = oneshot::channel();
+        let _ = reader.try_send(reply);
         let sent = timeout(shared.options.snapshot_stall_max, messages.send(message)).await;
         if sent.map_err(|_| SnapshotError::Stalled)?.is_err() {
             // The receiver has ended the call; its response contains the reason.
             return Ok(());
         }
-        let Some(chunk) = chunks.recv().await else { return Ok(()) };
+        let Ok(chunk) = next.await else { return Ok(()) };
         let now = shared.clock.now();
         let granted = {
             let mut throttle = shared.throttle.lock().unwrap_or_else(PoisonError::into_inner);

@@ -139,10 +139,11 @@ impl RunningStore {
         let mut options = TransportOptions::new(id);
         options.snapshot_bytes_per_second = None;
         let addresses = Arc::new(address_book.clone());
-        let network = Network::start(me, addresses, inbox, Arc::new(SystemClock), options).unwrap();
         let folder = SnapshotDir::open(disk, Moment::default()).unwrap();
+        let network =
+            Network::start(me, addresses, inbox, folder, Arc::new(SystemClock), options).unwrap();
         let (trigger, stop) = shutdown();
-        let service = network.service(folder, stop.clone());
+        let service = network.service(stop.clone());
         let (address, serving) = listen(Routes::new(service.into_server()), stop);
         address_book.note(id, address);
         let loops = cores.into_iter().map(|core| LoopParts {

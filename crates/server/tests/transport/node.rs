@@ -100,7 +100,6 @@ impl NodeSetup {
 pub(crate) struct Node {
     pub(crate) transport: GrpcTransport,
     pub(crate) address: SocketAddr,
-    pub(crate) folder: SnapshotDir,
     pub(crate) events: Events,
     network: Network,
     serving: Option<(ShutdownTrigger, RunningServer)>,
@@ -114,16 +113,15 @@ impl Node {
         let NodeSetup { cluster, addresses, options, disk, clock } = setup;
         let me = LocalStore { cluster: ClusterId::new(cluster).unwrap(), store: store(id) };
         let inbox = Inbox::new(Arc::from([mailbox.clone()]));
-        let network = Network::start(me, addresses, inbox, clock, options).unwrap();
         let folder = SnapshotDir::open(disk, Moment::default()).unwrap();
+        let network = Network::start(me, addresses, inbox, folder, clock, options).unwrap();
         let (trigger, stop) = shutdown();
-        let service = network.service(folder.clone(), stop.clone());
+        let service = network.service(stop.clone());
         let (address, serving) = listen(Routes::new(service.into_server()), stop);
         address_book.note(id, address);
         Self {
             transport: network.transport(),
             address,
-            folder,
             events: Events { mailbox, bell, taken: VecDeque::new() },
             network,
             serving: Some((trigger, serving)),
@@ -141,7 +139,7 @@ impl Node {
     /// Starts the server again on another port.
     pub(crate) fn serve_again(&mut self, id: u64, address_book: &AddressBook) {
         let (trigger, stop) = shutdown();
-        let service = self.network.service(self.folder.clone(), stop.clone());
+        let service = self.network.service(stop.clone());
         let (address, serving) = listen(Routes::new(service.into_server()), stop);
         address_book.note(id, address);
         self.address = address;

@@ -55,12 +55,13 @@ pub(crate) struct GeneratedView {
     /// Called with the number of each pair before it is read.
     pub(crate) before: Arc<PairHook>,
     pub(crate) read: Arc<AtomicU64>,
+    pub(crate) is_outdated: bool,
 }
 
 impl GeneratedView {
     pub(crate) fn new(pairs: u64, value_size: usize) -> Self {
         let read = Arc::default();
-        Self { pairs, value_size, before: Arc::new(|_| Ok(())), read }
+        Self { pairs, value_size, before: Arc::new(|_| Ok(())), read, is_outdated: false }
     }
 
     /// Adds an action before pair `number` is read.
@@ -80,6 +81,10 @@ impl GeneratedView {
 }
 
 impl EngineSnapshot for GeneratedView {
+    fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
     fn get(&self, _: Cf, _: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(None)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -99,6 +99,34 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
     assert!(received.totals().bytes > 500 * (MIB / 10) as u64);
     assert_eq!(received.meta().range, KeyRange::ALL);
     assert_eq!(one.events.feedback(), ended(4, 2, true));
+}
+
+/// One snapshot is stuck at the receiver's disk, and another waits for its slot.
+#[test]
+fn a_slow_receiver_pins_no_outdated_view() {
+    let (address_book, gate) = (AddressBook::default(), Gate::default());
+    let before = gate.clone();
+    let disk = Arc::new(WatchedDisk::new(move |_| before.pass()));
+    let mut two =
+        Node::start(2, &address_book, NodeSetup { disk, ..NodeSetup::new(&address_book) });
+    let mut setup = NodeSetup::new(&address_book);
+    setup.options.snapshots_sending_max = 1;
+    setup.options.snapshot_stall_max = 2 * PATIENCE;
+    let mut one = Node::start(1, &address_book, setup);
+    // The channel closes with the last copy of the view.
+    let (held, released) = mpsc::sync_channel::<()>(0);
+    let before = Arc::new(move |_| Ok(&held).map(|_| ()));
+    let view = GeneratedView { is_outdated: true, before, ..GeneratedView::new(300, MIB / 10) };
+    one.transport.send_snapshot(store(2), snapshot(4, 17, 2, &view));
+    gate.wait_for_arrival();
+    one.transport.send_snapshot(store(2), snapshot(5, 17, 2, &view));
+    drop(view);
+    let released = released.recv_timeout(PATIENCE);
+    gate.open();
+    assert_eq!(released, Err(mpsc::RecvTimeoutError::Disconnected));
+    assert_eq!(one.events.feedback(), ended(5, 2, false));
+    assert_eq!(one.events.feedback(), ended(4, 2, true));
+    assert_eq!(two.events.snapshot().1.totals().pairs, 300);
 }
 
 /// Covers 2C-send-lost, OPT-snap-report: the sender's engine fails half-way.

@@ -115,6 +115,15 @@ pub(crate) fn a_live_reader_does_not_stop_a_close<H: Harness>() {
     drop(snapshot);
 }
 
+pub(crate) fn a_flush_outdates_earlier_snapshots<H: Harness>() {
+    let h = H::open();
+    let snapshot = h.engine().snapshot();
+    h.put(Cf::Local, "a", "later");
+    assert!(!snapshot.is_outdated());
+    h.engine().flush().expect("flushes");
+    assert!(snapshot.is_outdated());
+}
+
 pub(crate) fn a_durable_snapshot_has_only_flushed_writes<H: Harness>() {
     let h = H::open();
     h.put(Cf::Local, "a", "flushed");

@@ -53,6 +53,7 @@ macro_rules! all_guarantees {
             crash:
                 a_clean_close_keeps_everything,
                 a_flush_survives_a_crash,
+                a_flush_outdates_earlier_snapshots,
                 a_durable_snapshot_has_only_flushed_writes,
                 a_crash_leaves_a_prefix_of_whole_batches,
                 an_ingestion_makes_earlier_writes_durable,

@@ -36,7 +36,9 @@ use kiva_raftstore::open::{self, OpenedStore};
 use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
-use kiva_raftstore::snapshot::{ReceiveStart, SnapshotBuilder, SnapshotDir, SnapshotReceiver};
+use kiva_raftstore::snapshot::{
+    ReceiveStart, SnapshotBuilder, SnapshotDir, SnapshotReceiver, SnapshotSpool,
+};
 use kiva_raftstore::store::StoreLoop;
 use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, wire};
@@ -125,7 +127,7 @@ struct PendingSync {
 }
 
 struct OutgoingStream {
-    builder: SnapshotBuilder,
+    spool: SnapshotSpool,
     envelope: Envelope,
     until: Moment,
 }
@@ -571,8 +573,9 @@ impl StoreProcess {
         let meta = snapshot.meta().expect("our own snapshot is valid");
         let OutgoingSnapshot { envelope, view, .. } = snapshot;
         let builder = SnapshotBuilder::with_chunk_size(view, meta, chunk_size);
+        let spool = SnapshotSpool::new(builder, &self.snapshot_dir);
         let until = now + STREAM_TIMEOUT;
-        self.sending.insert(stream, OutgoingStream { builder, envelope, until });
+        self.sending.insert(stream, OutgoingStream { spool, envelope, until });
         self.send_next_chunk(to, stream, true, output);
     }
 
@@ -584,7 +587,12 @@ impl StoreProcess {
         output: &mut ProcessOutput,
     ) {
         let Some(sending) = self.sending.get_mut(&stream) else { return };
-        match sending.builder.next_chunk() {
+        // The sender reads up to three chunks in the time that the receiver takes for one.
+        let spooled = (0..stream % 4).try_for_each(|_| {
+            self.counted.extend(sending.spool.read_ahead()?.then_some("spooled chunks"));
+            Ok(())
+        });
+        match spooled.and_then(|()| sending.spool.next_chunk()) {
             Ok(Some(chunk)) => {
                 let bytes = chunk.encoded().clone();
                 let content = if is_first {
