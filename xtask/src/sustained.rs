@@ -7,9 +7,9 @@
 
 mod rocksdb;
 mod runtime;
+mod slow_store;
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -63,6 +63,9 @@ pub(crate) struct Plan {
     /// Repeat the overwrites with the third store in this cgroup, such as one that limits its disk
     #[arg(long)]
     slow_cgroup: Option<PathBuf>,
+    /// Duration of the overwrites with the slow store [default: --seconds]
+    #[arg(long, requires = "slow_cgroup")]
+    slow_seconds: Option<u64>,
     /// Directory for the plots, one for each size of values
     #[arg(long, default_value = "target")]
     plots: PathBuf,
@@ -84,6 +87,8 @@ struct SustainedRun {
     rates: Vec<f64>,
     /// The same beside a slow store.
     slowed_rates: Vec<f64>,
+    /// Disk use of each store in each second beside a slow store.
+    slowed_disk_mib: Vec<Vec<f64>>,
     longest_ms: f64,
     errors: f64,
     load_bytes: f64,
@@ -95,6 +100,11 @@ struct SustainedRun {
 }
 
 impl Plan {
+    /// Returns the number of written keys in a report of `kiva bench`.
+    fn keys_of(&self, report: &Value) -> Result<f64> {
+        Ok(number(report, "operations")? * self.batch as f64)
+    }
+
     fn keys(&self, value_size: u64) -> u64 {
         (self.data_mib << 20) / (KEY_SIZE + value_size)
     }
@@ -114,7 +124,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         let columns =
             ["writes/s", "worst s", "max ms", "errors", "load", "overwrite", "disk", "MiB"];
         print_row("", columns.map(Into::into));
-        let mut curves = Vec::new();
+        let (mut curves, mut disk_curves) = (Vec::new(), Vec::new());
         let mut measure = |name: String, case: &dyn Fn(&Path) -> Result<SustainedRun>| {
             let result = servers::in_folder(&plan.data.data_dir, "sustained", case);
             has_passed &= result.as_ref().is_ok_and(|run| run.errors == 0.0);
@@ -125,6 +135,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
                     if !run.slowed_rates.is_empty() {
                         curves.push((format!("{name}, one slow"), run.slowed_rates));
                     }
+                    let stores = (1..=3).map(|store| format!("{name}, #{store}"));
+                    disk_curves.extend(stores.zip(run.slowed_disk_mib));
                     curves.push((name, run.rates));
                 }
                 Err(error) => println!("{name}: {error:#}"),
@@ -155,14 +167,23 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
                 }
             }
         }
-        let path = plan.plots.join(format!("sustained-{size}.svg"));
-        let by_second = |(name, rates)| (name, (1..).map(f64::from).zip(rates).collect());
-        let curves = Vec::from_iter(curves.into_iter().map(by_second));
         let title = format!("Overwrites of {size} bytes per second");
-        fs::write(&path, crate::plot::svg(&title, " s", &curves))?;
-        println!("\nplot: {}", path.display());
+        plot(&plan.plots.join(format!("sustained-{size}.svg")), &title, curves)?;
+        if !disk_curves.is_empty() {
+            let path = plan.plots.join(format!("slow-store-{size}.svg"));
+            plot(&path, "MiB on disk while store 3 is slow", disk_curves)?;
+        }
     }
     Ok(has_passed)
+}
+
+/// Draws curves with a value for each second.
+fn plot(path: &Path, title: &str, curves: Vec<(String, Vec<f64>)>) -> Result<()> {
+    let by_second = |(name, values)| (name, (1..).map(f64::from).zip(values).collect());
+    let curves = Vec::from_iter(curves.into_iter().map(by_second));
+    fs::write(path, crate::plot::svg(title, " s", &curves))?;
+    println!("\nplot: {}", path.display());
+    Ok(())
 }
 
 /// Runs a workload that loads its keys first, and then one that overwrites them.
@@ -186,20 +207,21 @@ fn measure_kiva(
     bench(load, 1)?;
     let loaded = settle(&cluster)?;
     let rate = plan.rate.map(|rate| format!(" --rate {rate}")).unwrap_or_default();
-    let overwrite = || bench(&format!("{overwrite} {}{rate}", plan.batch), plan.seconds);
+    let overwrite = |seconds| bench(&format!("{overwrite} {}{rate}", plan.batch), seconds);
     let mut locks = runtime::CpuTimes::new();
     add_lock_times(&cluster, -1.0, &mut locks)?;
     let compacted = compacted_gib(&cluster)?;
     let (seconds, threads) =
-        runtime::cpu_by_thread(cluster.process(Store(0)), plan.seconds, overwrite);
+        runtime::cpu_by_thread(cluster.process(Store(0)), plan.seconds, || overwrite(plan.seconds));
     let (mut seconds, compacted) = (seconds?, compacted_gib(&cluster)? - compacted);
     add_lock_times(&cluster, 1.0, &mut locks)?;
     let total = seconds.pop().context("no figures")?;
-    let keys = |report: &Value| number(report, "operations").map(|it| it * plan.batch as f64);
+    let keys = |report: &Value| plan.keys_of(report);
     let p99_ms = number(&total, "p99_us")? / 1e3;
     let mut run = SustainedRun {
         rates: seconds.iter().map(keys).collect::<Result<_>>()?,
         slowed_rates: Vec::new(),
+        slowed_disk_mib: Vec::new(),
         longest_ms: number(&total, "max_us")? / 1e3,
         errors: number(&total, "errors")?,
         load_bytes: loaded - empty,
@@ -219,24 +241,7 @@ fn measure_kiva(
         run.notes.push(runtime::describe_ceiling(&threads, &locks, keys(&total)?));
     }
     if let Some(cgroup) = plan.slow_cgroup.as_ref().filter(|_| cluster.store_count() == 3) {
-        let id = cluster.process(Store(2)).id().as_raw_nonzero().to_string();
-        let procs = fs::File::options().write(true).open(cgroup.join("cgroup.procs"));
-        let moved = procs.and_then(|mut procs| procs.write_all(id.as_bytes()));
-        moved.context("--slow-cgroup must be a cgroup that this user may change")?;
-        let mut seconds = overwrite()?;
-        let slowed = seconds.pop().context("no figures")?;
-        run.errors += number(&slowed, "errors")?;
-        run.slowed_rates = seconds.iter().map(keys).collect::<Result<_>>()?;
-        let disk_mib = |it| size_on_disk(&cluster.data_dir(Store(it))) / f64::from(1 << 20);
-        run.notes.push(format!(
-            "with a slow store: {:.2} of the rate, max {:.0} ms, MiB of memory {:.0?}, \
-             of disk {:.0?}{}",
-            keys(&slowed)? / keys(&total)?,
-            number(&slowed, "max_us")? / 1e3,
-            peak_memory(&cluster),
-            [0, 1, 2].map(disk_mib),
-            counters(&cluster)?
-        ));
+        slow_store::measure(plan, cgroup, &cluster, overwrite, &mut run)?;
     }
     if plan.add_store && cluster.store_count() < 3 {
         let moved = add_store(&mut cluster)? / (plan.data_mib << 20) as f64;

@@ -43,6 +43,7 @@ pub(super) fn measure(
     Ok(SustainedRun {
         rates: rates.lines().filter_map(|line| line.split_once(',')?.1.parse().ok()).collect(),
         slowed_rates: Vec::new(),
+        slowed_disk_mib: Vec::new(),
         longest_ms: longest.context("db_bench has printed no histogram")?.parse::<f64>()? / 1e3,
         errors: 0.0,
         load_bytes,

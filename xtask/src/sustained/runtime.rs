@@ -1,6 +1,7 @@
-//! CPU time of a process by thread, from which the ceiling on more cores follows.
+//! Sampling beside a workload. The ceiling on more cores follows from the CPU time by thread.
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -38,6 +39,26 @@ pub(super) fn cpu_by_thread<T>(
     thread::scope(|scope| {
         let sampling = scope.spawn(sample);
         (work(), sampling.join().unwrap_or_default())
+    })
+}
+
+/// Runs `work`, and takes a sample at its start and after each second.
+pub(super) fn sample_each_second<S: Send, T>(
+    sample: impl Fn() -> S + Send,
+    work: impl FnOnce() -> T,
+) -> (T, Vec<S>) {
+    thread::scope(|scope| {
+        let (running, ended) = mpsc::sync_channel::<()>(0);
+        let sampling = scope.spawn(move || {
+            let mut samples = vec![sample()];
+            while ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+                samples.push(sample());
+            }
+            samples
+        });
+        let result = work();
+        drop(running);
+        (result, sampling.join().expect("sampling does not panic"))
     })
 }
 
