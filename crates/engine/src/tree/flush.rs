@@ -52,6 +52,7 @@ impl Shared {
             self.check_poison()?;
             let oldest = self.views.current().memtables.last().cloned();
             let Some(oldest) = oldest.filter(|it| it.number() < number) else { return Ok(()) };
+            self.purge.release_memtables();
             self.wait_for_l0(L0_RUNS_STOP)?;
             self.flush_memtable(&oldest).map_err(|error| self.fail(error))?;
         }

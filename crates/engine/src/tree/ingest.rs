@@ -25,33 +25,48 @@ use crate::stats::WriteJob;
 use crate::{Cf, EngineSnapshot, Ingestion, Order};
 
 pub(super) struct TreeIngestion {
-    output: RunWriter,
+    /// `None` only once it is committed.
+    output: Option<RunWriter>,
     keys: AscendingKeys,
     shared: Arc<Shared>,
 }
 
 impl TreeIngestion {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { output: writer(shared), keys: AscendingKeys::default(), shared: shared.clone() }
+        Self {
+            output: Some(writer(shared)),
+            keys: AscendingKeys::default(),
+            shared: shared.clone(),
+        }
+    }
+}
+
+impl Drop for TreeIngestion {
+    /// Leaves the deletion to the purge: a store loop may be the one that discards a snapshot.
+    fn drop(&mut self) {
+        if let Some(output) = self.output.take() {
+            self.shared.purge.abandon(output);
+        }
     }
 }
 
 impl Ingestion for TreeIngestion {
     fn add(&mut self, cf: Cf, key: &[u8], value: Option<&[u8]>) -> Result<()> {
         let key = self.keys.check(cf, key, value)?;
-        self.output.add(key, &value.map_or(StoredValue::Tombstone, StoredValue::Inline), 0)
+        let output = self.output.as_mut().expect("not committed");
+        output.add(key, &value.map_or(StoredValue::Tombstone, StoredValue::Inline), 0)
     }
 
     fn sync(&mut self) -> Result<()> {
-        self.output.finish_table()
+        self.output.as_mut().expect("not committed").finish_table()
     }
 
-    fn commit(self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<()> {
-        let Self { output, shared, .. } = *self;
+    fn commit(mut self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<()> {
+        let (output, shared) = (self.output.take().expect("not committed"), &self.shared);
         let mut replaced = Vec::from_iter(replaced.iter().filter(|(_, range)| !range.is_empty()));
         let mut runs = vec![output.finish()?];
         if shared.views.current().version.format == TreeFormat::Legacy {
-            runs.insert(0, write_tombstones(&shared, std::mem::take(&mut replaced))?);
+            runs.insert(0, write_tombstones(shared, std::mem::take(&mut replaced))?);
         }
         // An ingestion can wait, so that it slows no writer down.
         shared.wait_for_l0(L0_RUNS_URGENT)?;
@@ -60,7 +75,7 @@ impl Ingestion for TreeIngestion {
         shared.flush_before(active, &flushing)?;
         shared.wait_for_l0(L0_RUNS_STOP)?;
 
-        let filled = if replaced.is_empty() { filled_gaps(&shared, &runs[0]) } else { Vec::new() };
+        let filled = if replaced.is_empty() { filled_gaps(shared, &runs[0]) } else { Vec::new() };
         let mut versions = lock(&shared.versions);
         let mut next = VersionBuilder::new(&versions.current);
         for (cf, range) in replaced {

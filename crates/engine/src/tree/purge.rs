@@ -4,15 +4,15 @@
 //! takes milliseconds for the first and seconds for the second, where the file system discards
 //! blocks. So a replaced super version is kept here until it is unused.
 
+use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::lock;
+use super::output::RunWriter;
+use super::super_version::SuperVersion;
 use crate::limits::PURGE_INTERVAL;
 
-/// Replaced super version.
-pub(super) type Obsolete = Arc<dyn Send + Sync>;
-
-/// Obsolete super versions.
+/// Obsolete super versions, and the output of abandoned ingestions.
 #[derive(Default)]
 pub(super) struct PurgeQueue {
     state: Mutex<State>,
@@ -23,29 +23,49 @@ pub(super) struct PurgeQueue {
 
 #[derive(Default)]
 struct State {
-    obsolete: Vec<Obsolete>,
+    obsolete: Vec<Arc<SuperVersion>>,
+    abandoned: Vec<RunWriter>,
     is_closed: bool,
 }
 
 impl PurgeQueue {
     /// Adds a super version.
-    pub(super) fn push(&self, version: Obsolete) {
+    pub(super) fn push(&self, version: Arc<SuperVersion>) {
         lock(&self.state).obsolete.push(version);
         self.changed.notify_one();
     }
 
-    /// Releases those without a reader. Afterwards their tables are deleted.
+    /// Adds tables that will not join the tree.
+    pub(super) fn abandon(&self, output: RunWriter) {
+        lock(&self.state).abandoned.push(output);
+        self.changed.notify_one();
+    }
+
+    /// Frees the memtables without a reader, even while a purge waits for the disk.
+    pub(super) fn release_memtables(&self) {
+        let mut state = lock(&self.state);
+        let unused = state.obsolete.iter_mut().filter_map(Arc::get_mut);
+        let memtables = Vec::from_iter(unused.flat_map(|it| take(&mut it.memtables)));
+        drop(state);
+        drop(memtables);
+    }
+
+    /// Releases all without a reader. Afterwards their tables are deleted.
     pub(super) fn purge(&self) {
         let _only_purge = lock(&self.purging);
+        self.release_memtables();
         let unused: Vec<_> =
             lock(&self.state).obsolete.extract_if(.., |it| Arc::strong_count(it) == 1).collect();
-        drop(unused);
+        let abandoned = take(&mut lock(&self.state).abandoned);
+        drop((unused, abandoned));
     }
 
     /// Purges until the engine closes.
     pub(super) fn run(&self) {
         loop {
-            let is_idle = |state: &mut State| state.obsolete.is_empty() && !state.is_closed;
+            let is_idle = |state: &mut State| {
+                state.obsolete.is_empty() && state.abandoned.is_empty() && !state.is_closed
+            };
             let state = self.changed.wait_while(lock(&self.state), is_idle);
             let state = state.unwrap_or_else(PoisonError::into_inner);
             let waited = self.changed.wait_timeout_while(state, PURGE_INTERVAL, |it| !it.is_closed);

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
@@ -49,6 +49,39 @@ fn item(cf: Cf, key: &[u8], value: impl Into<Bytes>) -> SortedItem {
 
 fn tables(directory: &TempDir) -> usize {
     fs::read_dir(directory.path().join("tree/tables")).expect("lists").count()
+}
+
+/// Deletions take seconds on a busy disk that discards blocks.
+#[test]
+fn a_hung_deletion_blocks_no_caller_and_keeps_no_memtable() {
+    let (caller, barrier) = (std::thread::current().id(), Arc::new(Barrier::new(2)));
+    let (inside, is_armed) = (barrier.clone(), Arc::new(AtomicBool::new(false)));
+    let hangs = is_armed.clone();
+    let hook = move |action: &str, _: &Path| {
+        if action == "remove" && hangs.swap(false, Ordering::SeqCst) {
+            assert_ne!(std::thread::current().id(), caller);
+            inside.wait();
+            inside.wait();
+        }
+        Ok(())
+    };
+    let (_directory, engine) =
+        create(Options { io_hook: Some(Arc::new(hook)), ..Options::default() });
+    let mut ingestion = engine.begin_ingestion();
+    ingestion.add(Cf::Default, b"a", Some(b"1")).and_then(|()| ingestion.sync()).expect("adds");
+    is_armed.store(true, Ordering::SeqCst);
+    drop(ingestion);
+    barrier.wait();
+
+    put(&engine, b"b", b"shares the buffer of its memtable");
+    let value = engine.snapshot().get(Cf::Default, b"b").expect("reads").expect("exists");
+    let was_shared = !value.is_unique();
+    engine.flush().expect("flushes");
+    put(&engine, b"c", b"3");
+    engine.flush().expect("flushes");
+    let is_freed = value.is_unique();
+    barrier.wait();
+    assert!(was_shared && is_freed);
 }
 
 /// `DD-disk-full`: without disk space no compaction runs and no write fails; with space,
