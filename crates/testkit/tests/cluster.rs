@@ -131,7 +131,6 @@ fn the_total_of_a_bank_is_constant() {
         assert!(fault_count(&runs, "merges") > 0, "no region was merged");
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
         assert!(fault_count(&runs, "dropped appends") > 0, "no follower was over its budget");
-        assert!(fault_count(&runs, "spooled chunks") > 0, "no snapshot was spooled");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
     }
@@ -253,6 +252,22 @@ fn the_guarantees_hold_on_the_lsm_tree() {
         assert!(fault_count(&runs, name) > runs.len() as u64, "too few {name}");
     }
     assert_eq!(pass(1).1, hashes[1], "not deterministic");
+}
+
+#[test]
+fn lists_stay_complete_with_spooled_snapshots() {
+    let pass = |seed: u64| {
+        simulate(seed, WorkloadKind::Append, FAULT_TIME, &EventTrace::default(), |config| {
+            (config.is_overloaded, config.chunk_size) = (true, 64);
+            if seed.is_multiple_of(2) {
+                config.use_tree(seed);
+            }
+        })
+        .unwrap_or_else(|it| panic!("seed {seed}: {it}"))
+    };
+    let runs = Vec::from_iter((0..(seeds() / 10).max(6)).map(pass));
+    let spooled = fault_count(&runs, "spooled chunks");
+    assert!(spooled > runs.len() as u64, "{spooled} spooled chunks");
 }
 
 /// Two processes, because differences between processes must not matter.

@@ -589,6 +589,10 @@ impl StoreProcess {
         let Some(sending) = self.sending.get_mut(&stream) else { return };
         // The sender reads up to three chunks in the time that the receiver takes for one.
         let spooled = (0..stream % 4).try_for_each(|_| {
+            // Transfers are too short here for a flush to overtake them by chance.
+            if self.pressure_period.is_some() {
+                self.engine.flush()?;
+            }
             self.counted.extend(sending.spool.read_ahead()?.then_some("spooled chunks"));
             Ok(())
         });
