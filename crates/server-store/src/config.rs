@@ -310,6 +310,12 @@ mod tests {
     }
 
     #[test]
+    fn a_small_store_receives_fewer_snapshots_at_a_time() {
+        let memory = |mib: u64| StoreConfig { memory_bytes: mib << 20, ..good() }.memory().unwrap();
+        assert_eq!([128, 512, 65_536].map(|mib| memory(mib).snapshots_receiving_max()), [1, 2, 8]);
+    }
+
+    #[test]
     fn the_parts_are_less_than_the_whole() {
         for mebibytes in [[128, 32, 2], [192, 96, 3], [1024, 448, 32], [65_536, 32_768, 256]] {
             let budget = mebibytes[0] << 20;

@@ -1,5 +1,6 @@
 //! Division of a store's memory budget.
 
+use kiva_raftstore::limits::SNAPSHOTS_RECEIVING_MAX;
 use kiva_server_rpc::config::{ServerConfigError, invalid};
 use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
 
@@ -7,6 +8,9 @@ use crate::limits::{
     STORE_CACHE_BYTES_MIN, STORE_MEMTABLE_BYTES_DEFAULT_MAX, STORE_MEMTABLE_BYTES_MIN,
     STORE_WORKING_BYTES,
 };
+
+/// Approximate memory of an incoming snapshot: its stream window, chunks and table buffers.
+const SNAPSHOT_BUFFER_BYTES: u64 = 8 << 20;
 
 /// Memory limits of a store's parts, in bytes. The remainder is for regions and connections, which
 /// take some kilobytes each.
@@ -31,6 +35,12 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
+    /// Returns the number of snapshots to receive at a time. Their buffers take up to half as much
+    /// as `writes`.
+    pub(crate) fn snapshots_receiving_max(&self) -> usize {
+        (self.writes / 2 / SNAPSHOT_BUFFER_BYTES).clamp(1, SNAPSHOTS_RECEIVING_MAX as u64) as usize
+    }
+
     /// Divides a budget; explicitly configured parts keep their sizes.
     pub(super) fn split(
         budget: u64,

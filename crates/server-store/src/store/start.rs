@@ -277,6 +277,7 @@ impl<'a> StoreStart<'a> {
                 address: Some(store.info.address.clone()),
                 supervisor: self.shutdown.supervisor().clone(),
                 snapshot_bytes_per_second: self.config.snapshot_bytes_per_second.try_into().ok(),
+                snapshots_receiving_max: self.memory.snapshots_receiving_max(),
                 ..TransportOptions::new(random_seed())
             },
             placement: queue.clone(),

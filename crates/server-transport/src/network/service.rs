@@ -23,6 +23,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Shared;
 use crate::limits::LINK_TIMEOUT;
 
+/// Message of the refusal while all slots for incoming snapshots are taken.
+pub(super) const NO_FREE_SLOT: &str = "too many snapshots are being received";
+
 /// Status text for the streams of other stores on shutdown.
 pub(super) const STOPPING: &str = "the store is shutting down";
 
@@ -165,7 +168,7 @@ impl Peers for PeersService {
         // A short wait: the sender may have snapshots for other stores.
         let _slot = timeout(LINK_TIMEOUT, self.shared.receive_slots.acquire())
             .await
-            .map_err(|_| Status::resource_exhausted("too many snapshots are being received"))?;
+            .map_err(|_| Status::resource_exhausted(NO_FREE_SLOT))?;
         let received = self.take_snapshot(id, &mut chunks).await?;
         self.shared.inbox.deliver_snapshot(envelope, received);
         Ok(Response::new(SendSnapshotResponse {}))

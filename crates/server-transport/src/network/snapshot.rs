@@ -24,10 +24,14 @@ use super::Shared;
 use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::link::{LinkError, connect};
-use crate::limits::{SNAPSHOT_SPOOL_DELAY, SNAPSHOT_WAIT_MAX, SNAPSHOT_WAIT_MIN};
+use super::service::NO_FREE_SLOT;
+use crate::limits::{LINK_TIMEOUT, SNAPSHOT_SPOOL_DELAY, SNAPSHOT_WAIT_MAX, SNAPSHOT_WAIT_MIN};
 
 /// Number of chunks that the rate limiter has granted and that wait for the connection.
 const CHUNKS_AHEAD: usize = 1;
+
+/// Number of chunks that buffers may take although the receiver has not accepted the snapshot.
+const CHUNKS_BUFFERED_MAX: u64 = 8;
 
 /// Destination of a requested chunk.
 type ChunkReply = oneshot::Sender<Bytes>;
@@ -52,6 +56,12 @@ enum SnapshotError {
 }
 
 impl SnapshotError {
+    /// True if only other snapshots were in the way, on either side.
+    fn is_queueing(&self) -> bool {
+        matches!(self, Self::Outdated)
+            || matches!(self, Self::Refused(status) if status.message() == NO_FREE_SLOT)
+    }
+
     /// True when the receiver has no capacity at the moment: too many other snapshots, or too
     /// little disk space.
     fn is_busy(&self) -> bool {
@@ -92,7 +102,7 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
         let outcome = deliver(&sender, to, snapshot).await;
         match &outcome {
             Ok(()) => tracing::info!(region_id, store, "sent a snapshot"),
-            Err(SnapshotError::Outdated) => {
+            Err(error) if error.is_queueing() => {
                 tracing::debug!(region_id, store, "renewing a snapshot")
             }
             Err(error) => tracing::warn!(region_id, store, %error, "failed to send a snapshot"),
@@ -184,13 +194,22 @@ async fn attempt(
 /// Reads each chunk on request, and spools the others while none comes. Ends early when the
 /// receiver is gone.
 fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result<(), EngineError> {
-    let mut is_spooling = false;
+    let (mut is_spooling, mut taken) = (false, 0);
     loop {
-        match reads.recv_timeout(if is_spooling { Duration::ZERO } else { SNAPSHOT_SPOOL_DELAY }) {
-            Ok(reply) => match spool.next_chunk()? {
-                Some(chunk) => drop(reply.send(chunk.encoded().clone())),
-                None => return Ok(()),
-            },
+        let delay = if is_spooling {
+            Duration::ZERO
+        } else if taken > CHUNKS_BUFFERED_MAX {
+            SNAPSHOT_SPOOL_DELAY
+        } else {
+            // A receiver without a free slot refuses within one such timeout.
+            10 * LINK_TIMEOUT
+        };
+        match reads.recv_timeout(delay) {
+            Ok(reply) => {
+                let Some(chunk) = spool.next_chunk()? else { return Ok(()) };
+                taken += 1;
+                let _ = reply.send(chunk.encoded().clone());
+            }
             Err(RecvTimeoutError::Timeout) => is_spooling = spool.read_ahead()?,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }

@@ -106,7 +106,11 @@ fn a_snapshot_blocks_no_messages_and_takes_little_memory() {
 fn a_slow_receiver_pins_no_outdated_view() {
     let (address_book, gate) = (AddressBook::default(), Gate::default());
     let before = gate.clone();
-    let disk = Arc::new(WatchedDisk::new(move |_| before.pass()));
+    let disk = Arc::new(WatchedDisk::new(move |write| {
+        if write == 10 {
+            before.pass()
+        }
+    }));
     let mut two =
         Node::start(2, &address_book, NodeSetup { disk, ..NodeSetup::new(&address_book) });
     let mut setup = NodeSetup::new(&address_book);
@@ -127,6 +131,19 @@ fn a_slow_receiver_pins_no_outdated_view() {
     assert_eq!(one.events.feedback(), ended(5, 2, false));
     assert_eq!(one.events.feedback(), ended(4, 2, true));
     assert_eq!(two.events.snapshot().1.totals().pairs, 300);
+}
+
+#[test]
+fn a_snapshot_is_not_spooled_while_its_receiver_has_no_slot() {
+    let address_book = AddressBook::default();
+    let mut setup = NodeSetup::new(&address_book);
+    setup.options.snapshots_receiving_max = 0;
+    let _two = Node::start(2, &address_book, setup);
+    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
+    let view = GeneratedView { is_outdated: true, ..GeneratedView::new(300, MIB / 10) };
+    one.transport.send_snapshot(store(2), snapshot(4, 17, 2, &view));
+    assert_eq!(one.events.feedback(), ended(4, 2, false));
+    assert!(view.bytes_read() < 16 * MIB as u64, "{}", view.bytes_read());
 }
 
 /// Covers 2C-send-lost, OPT-snap-report: the sender's engine fails half-way.
