@@ -52,6 +52,12 @@ pub trait DiskFile: Send + Sync {
     /// Reads into `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
+    /// Like [`read_at`](Self::read_at), but fails with `WouldBlock` instead of waiting for the
+    /// device, where the system can tell.
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_at(offset, buffer)
+    }
+
     /// Writes all of `bytes` at `offset`, and extends the file if necessary. Not durable before a
     /// sync.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;

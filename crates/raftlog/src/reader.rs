@@ -107,7 +107,7 @@ impl RegionLog {
         assert!(first < end, "entries from {first} to {end}");
         loop {
             let wanted = plan_read(&lock(&self.region), first, end, bytes_max)?;
-            match self.read(&wanted) {
+            match self.read(&wanted, true) {
                 Ok(entries) => return Ok(entries.into()),
                 Err(UnreadableEntry { index, slot, is_there }) => {
                     if self.is_lost(index, &slot, is_there) {
@@ -116,6 +116,23 @@ impl RegionLog {
                     // The entry was moved or compacted during the read: retry.
                 }
             }
+        }
+    }
+
+    /// Like [`entries`](Self::entries), but returns [`LogError::Pending`] unless they are in the
+    /// page cache.
+    pub fn cached_entries(
+        &self,
+        first: Index,
+        end: Index,
+        bytes_max: usize,
+    ) -> Result<Entries, LogError> {
+        let wanted = plan_read(&lock(&self.region), first, end, bytes_max)?;
+        match self.read(&wanted, false) {
+            Ok(entries) => Ok(entries.into()),
+            Err(UnreadableEntry { is_there: false, .. }) => Err(LogError::Pending),
+            // Records the damage.
+            Err(_) => self.entries(first, end, bytes_max),
         }
     }
 
@@ -133,7 +150,11 @@ impl RegionLog {
     }
 
     /// Reads entries from disk, adjacent ones at once.
-    fn read(&self, wanted: &[(Index, IndexSlot)]) -> Result<Vec<Entry>, UnreadableEntry> {
+    fn read(
+        &self,
+        wanted: &[(Index, IndexSlot)],
+        may_block: bool,
+    ) -> Result<Vec<Entry>, UnreadableEntry> {
         let mut entries = Vec::with_capacity(wanted.len());
         let is_near = |before: &(Index, IndexSlot), after: &(Index, IndexSlot)| {
             let end = u64::from(before.1.offset) + u64::from(before.1.size());
@@ -149,7 +170,7 @@ impl RegionLog {
                 };
                 let count = rest.iter().take_while(fits).count().max(1);
                 let (chunk, after) = rest.split_at(count);
-                self.read_chunk(chunk, &mut entries)?;
+                self.read_chunk(chunk, may_block, &mut entries)?;
                 rest = after;
             }
         }
@@ -161,6 +182,7 @@ impl RegionLog {
     fn read_chunk(
         &self,
         chunk: &[(Index, IndexSlot)],
+        may_block: bool,
         entries: &mut Vec<Entry>,
     ) -> Result<(), UnreadableEntry> {
         let (first, last) = (&chunk[0].1, &chunk[chunk.len() - 1].1);
@@ -173,6 +195,10 @@ impl RegionLog {
         let segment = self.shared.segment(first.segment);
         let bytes = segment.and_then(|segment| {
             let is_there = || start + size <= segment.used.load(Ordering::Acquire);
+            if !may_block {
+                let mut bytes = is_there().then(|| vec![0; size as usize])?;
+                return segment.file.read_cached_at(start, &mut bytes).ok().map(|()| bytes.into());
+            }
             if !is_there() {
                 // GC is rewriting the entry, and the index is ahead of the write.
                 drop(self.shared.writer());

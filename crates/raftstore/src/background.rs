@@ -98,6 +98,10 @@ impl BackgroundTask {
                 }
                 Ok(ApplyResult::Notify(region, message))
             }
+            Self::FetchLog(fetch) => {
+                fetch.run();
+                Ok(ApplyResult::NoResult)
+            }
             Self::Scan(RegionScan(scan)) => {
                 scan(engine)?;
                 Ok(ApplyResult::NoResult)

@@ -48,6 +48,7 @@
 //! | [`merge`], [`snapshot`], [`digest`] | merge rules; snapshots; comparison of replicas |
 //! | [`read_delegate`], [`safe_ts`] | lease reads and stale reads |
 //! | [`proposal`], [`load`], [`log_gc`] | waiting callers; load of a region; log truncation |
+//! | `log_fetch` | reads of the log that would block a loop |
 //! | [`timings`] | durations of log writes and of applying |
 //! | [`meta`], [`observer`], [`limits`] | metadata in the engine; port for region events; limits |
 //! | [`sync`] | threads and locks, which unit tests replace |
@@ -85,6 +86,7 @@ pub mod gc_watermark;
 mod ingest;
 pub mod limits;
 pub mod load;
+mod log_fetch;
 pub mod log_gc;
 pub mod lost_peers;
 pub mod mailbox;

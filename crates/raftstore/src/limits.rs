@@ -242,3 +242,10 @@ pub const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 pub(crate) const EXCLUDED_PEER_CHECK_TIMEOUTS: u64 = 20;
 
 const _: () = assert!(ENTRY_SIZE_MAX < LOG_BATCH_SIZE_MAX);
+
+/// Number of log segments that one round of GC frees without a pause.
+pub const LOG_DELETE_BURST: u64 = 8;
+
+/// Pause after each further one. Deleting gigabytes at once, as after giving up on a slow follower,
+/// delays all syncs where the file system discards blocks.
+pub const LOG_DELETE_PAUSE: Duration = Duration::from_millis(500);

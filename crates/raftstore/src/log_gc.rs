@@ -10,6 +10,7 @@ use kiva_base::RegionId;
 use kiva_engine::{Engine, EngineError};
 use kiva_raftlog::{Log, LogWriteError};
 
+use crate::limits::LOG_DELETE_BURST;
 use crate::meta::{self, ApplyState, MetaError};
 
 /// Error of log GC. All of them are final.
@@ -27,16 +28,26 @@ pub enum LogGcError {
 }
 
 /// Flushes the engine, then compacts the log up to the truncation points read before. Slow: must
-/// run on a background thread.
-pub fn flush_and_compact(engine: &dyn Engine, log: &Log) -> Result<(), LogGcError> {
+/// run on a background thread. Calls `pause` to pace the deletion of many segments.
+pub fn flush_and_compact(
+    engine: &dyn Engine,
+    log: &Log,
+    pause: impl FnMut(),
+) -> Result<(), LogGcError> {
     let seen = meta::load_apply_states(&*engine.snapshot())?;
     engine.flush()?;
-    compact(log, seen)
+    compact(log, seen, pause)
 }
 
 /// Compacts the log as far as the engine's own flushes allow. That keeps its memtables full.
-pub fn compact_flushed(engine: &dyn Engine, log: &Log) -> Result<(), LogGcError> {
-    let Some(durable) = engine.durable_snapshot() else { return flush_and_compact(engine, log) };
+pub fn compact_flushed(
+    engine: &dyn Engine,
+    log: &Log,
+    pause: impl FnMut(),
+) -> Result<(), LogGcError> {
+    let Some(durable) = engine.durable_snapshot() else {
+        return flush_and_compact(engine, log, pause);
+    };
     let mut states = meta::load_apply_states(&*durable)?;
     drop(durable);
     // A peer may have been destroyed since the flush.
@@ -44,16 +55,26 @@ pub fn compact_flushed(engine: &dyn Engine, log: &Log) -> Result<(), LogGcError>
     states.retain(|region, old| {
         current.get(region).is_some_and(|now| now.truncated.index >= old.truncated.index)
     });
-    compact(log, states)
+    compact(log, states, pause)
 }
 
 fn compact(
     log: &Log,
     durable: impl IntoIterator<Item = (RegionId, ApplyState)>,
+    mut pause: impl FnMut(),
 ) -> Result<(), LogGcError> {
     for (region, state) in durable {
         log.compact(region, state.truncated.index);
     }
-    while log.gc()?.is_some() {}
+    let before = log.status();
+    while log.gc()?.is_some() {
+        let now = log.status();
+        // Only while the log shrinks half as fast as GC frees it: writes must not outrun GC.
+        let dropped = now.segments_dropped - before.segments_dropped;
+        let shrinks = now.segments + dropped / 2 <= before.segments;
+        if dropped > LOG_DELETE_BURST && shrinks && !log.is_disk_space_low() {
+            pause();
+        }
+    }
     Ok(())
 }

@@ -277,6 +277,7 @@ impl PeerFsm {
             truncated: state.truncated,
             lost_entry: None,
             view: None,
+            fetch: Default::default(),
         }));
         let membership =
             record.as_ref().map(|record| record.membership.clone()).unwrap_or_default();

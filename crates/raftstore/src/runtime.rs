@@ -7,6 +7,7 @@
 //! | `urgent` | flushes splits and merges, on which regions wait |
 //! | `install` | installs snapshots, deletes the data of destroyed peers |
 //! | `digest` | reads whole regions for consistency and split checks, at low priority |
+//! | `log-fetch` | reads log entries that are not in the page cache |
 //! | `flush` | flushes `data` periodically, so that the log can be truncated |
 //! | `disk-space` | monitors the free disk space |
 //!
@@ -33,7 +34,7 @@ use crate::apply::ApplyLoop;
 use crate::apply::queue::{ApplyQueue, EngineWork};
 use crate::limits::{
     APPLY_TIME_MAX, DIGEST_BYTES_PER_SECOND, DISK_SPACE_CHECK_INTERVAL, FLUSH_CHECK_INTERVAL,
-    FLUSH_INTERVAL, FLUSH_LOG_BYTES, SHUTDOWN_GRACE,
+    FLUSH_INTERVAL, FLUSH_LOG_BYTES, LOG_DELETE_PAUSE, SHUTDOWN_GRACE,
 };
 use crate::log_gc;
 use crate::mailbox::{Mailbox, route_result};
@@ -106,15 +107,17 @@ impl StoreThreads {
             spawn("urgent".into(), &group, run)?
         };
         let mut maintenance = Vec::new();
-        let (stop, stopped) = sync_channel::<()>(1);
-        let (data, waiting) = channel();
-        let installer = {
+        let mut start_queue = |name: &str| {
+            let (stop, stopped) = sync_channel::<()>(1);
+            let (queue, waiting) = channel();
             let (engine, mailboxes) = (engine.clone(), mailboxes.clone());
             // The queue may be long. Tasks left at shutdown are started again after the restart.
             let mut should_continue = move |_| stopped.try_recv() == Err(TryRecvError::Empty);
-            move || run_tasks(&waiting, &*engine, &mailboxes, &mut should_continue)
+            let run = move || run_tasks(&waiting, &*engine, &mailboxes, &mut should_continue);
+            maintenance.push((stop, spawn(name.into(), &group, run)?));
+            io::Result::Ok(queue)
         };
-        maintenance.push((stop, spawn("install".into(), &group, installer)?));
+        let (data, log_fetch) = (start_queue("install")?, start_queue("log-fetch")?);
         let (stop, stopped) = sync_channel(1);
         let (low_priority, waiting) = channel();
         let slow_worker = {
@@ -133,7 +136,7 @@ impl StoreThreads {
         let watched = log.clone();
         let watch = move || watch_disk_space(&watched, &stopped);
         maintenance.push((stop, spawn("disk-space".into(), &group, watch)?));
-        let queues = TaskSenders { urgent, data, low_priority };
+        let queues = TaskSenders { urgent, data, low_priority, log_fetch };
         let (mut threads, mut inline_loops) = (Vec::new(), Vec::new());
         for (number, (parts, workers)) in loops.into_iter().zip(all_workers).enumerate() {
             let (mailbox, timings) = (parts.mailbox.clone(), parts.store.timings().clone());
@@ -450,6 +453,7 @@ impl LoopDriver {
 struct TaskSenders {
     urgent: Sender<(usize, BackgroundTask)>,
     data: Sender<(usize, BackgroundTask)>,
+    log_fetch: Sender<(usize, BackgroundTask)>,
     low_priority: Sender<(usize, BackgroundTask)>,
 }
 
@@ -459,6 +463,7 @@ impl TaskSenders {
             TaskQueue::Urgent => &self.urgent,
             TaskQueue::Data => &self.data,
             TaskQueue::LowPriority => &self.low_priority,
+            TaskQueue::LogFetch => &self.log_fetch,
         }
     }
 }
@@ -542,12 +547,14 @@ fn flush(engine: &dyn Engine, log: &Log, stopped: &Receiver<()>) -> ThreadEnd {
         let has_flushed = std::mem::replace(&mut flushes, stats.flushes) < stats.flushes;
         let is_due = grown >= FLUSH_LOG_BYTES + 2 * stats.flush_trigger_bytes && !has_flushed
             || waited >= FLUSH_INTERVAL && now > forced;
+        // Shutdown ends the pauses.
+        let pause = || _ = stopped.recv_timeout(LOG_DELETE_PAUSE);
         let done = if is_due || is_over {
             (waited, flushed, forced) = (Duration::ZERO, now, now);
-            log_gc::flush_and_compact(engine, log)
+            log_gc::flush_and_compact(engine, log, pause)
         } else if has_flushed && grown >= FLUSH_LOG_BYTES / 2 {
             flushed = now;
-            log_gc::compact_flushed(engine, log)
+            log_gc::compact_flushed(engine, log, pause)
         } else {
             Ok(())
         };

@@ -131,6 +131,7 @@ fn the_total_of_a_bank_is_constant() {
         assert!(fault_count(&runs, "merges") > 0, "no region was merged");
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
         assert!(fault_count(&runs, "dropped appends") > 0, "no follower was over its budget");
+        assert!(fault_count(&runs, "log fetches") > 0, "no entries were fetched");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
     }

@@ -193,6 +193,17 @@ impl DiskFile for SystemFile {
         self.file.read_exact_at(buffer, offset).map_err(|error| self.failed("read", error))
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        match rustix::io::preadv2(&self.file, &mut [io::IoSliceMut::new(buffer)], offset, flags) {
+            Ok(read) if read == buffer.len() => Ok(()),
+            Ok(_) | Err(Errno::AGAIN) => Err(io::ErrorKind::WouldBlock.into()),
+            // Not all file systems support the flag.
+            Err(_) => self.read_at(offset, buffer),
+        }
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let counters = &self.directory.counters;
         counters.writes.fetch_add(1, Ordering::Relaxed);

@@ -75,6 +75,7 @@ struct State {
     /// Number of operations before the simulated crash.
     crash_at: Option<u64>,
     crashed: bool,
+    is_cache_cold: bool,
     counters: DiskCounters,
     read_size_max: usize,
     /// Called after the next sync has failed, before the error is returned.
@@ -188,6 +189,11 @@ impl MemoryDisk {
     /// Cancels all scheduled failures.
     pub fn clear_faults(&self) {
         self.lock().failing.clear();
+    }
+
+    /// Makes every [`DiskFile::read_cached_at`] fail, or none.
+    pub fn set_cache_cold(&self, is_cold: bool) {
+        self.lock().is_cache_cold = is_cold;
     }
 
     /// Limits the total size of all files. Operations beyond it fail with `StorageFull`.
@@ -379,6 +385,13 @@ struct MemoryFile {
 }
 
 impl DiskFile for MemoryFile {
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        if self.disk.lock().is_cache_cold {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        self.read_at(offset, buffer)
+    }
+
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let state = &mut *self.disk.lock();
         state.check_alive()?;

@@ -11,6 +11,7 @@ use super::{CreatePeer, EntryView, RebuildWaiter, StoreMsg};
 use crate::digest::DigestFilter;
 use crate::flaw::StoreFlaws;
 use crate::gc_watermark::GcWatermark;
+use crate::log_fetch::LogFetch;
 use crate::meta::{ApplyState, RegionRecord};
 use crate::observer::RegionScan;
 use crate::recovery::Rebuild;
@@ -84,6 +85,8 @@ pub enum BackgroundTask {
     },
     /// Runs a scan for the observer.
     Scan(RegionScan),
+    /// Reads log entries into the page cache.
+    FetchLog(LogFetch),
     /// Sends a message to the loop of a local region.
     Notify {
         /// The receiving region.
@@ -104,11 +107,13 @@ pub enum TaskQueue {
     Data,
     /// Scans without a deadline, throttled.
     LowPriority,
+    /// Reads of the log, which must not wait for the engine's flushes.
+    LogFetch,
 }
 
 impl TaskQueue {
     /// All queues.
-    pub const ALL: [Self; 3] = [Self::Urgent, Self::Data, Self::LowPriority];
+    pub const ALL: [Self; 4] = [Self::Urgent, Self::Data, Self::LowPriority, Self::LogFetch];
 }
 
 impl BackgroundTask {
@@ -121,6 +126,7 @@ impl BackgroundTask {
             | Self::DestroyPeer { .. }
             | Self::Rebuild { .. } => TaskQueue::Data,
             Self::ComputeDigest { .. } | Self::CheckSplit { .. } => TaskQueue::LowPriority,
+            Self::FetchLog(_) => TaskQueue::LogFetch,
         }
     }
 }

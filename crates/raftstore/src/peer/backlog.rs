@@ -9,6 +9,8 @@
 //!   waiting for followers that are far behind, which then get snapshots. Its followers take no new
 //!   entries while they are that far behind with applying.
 
+use std::sync::PoisonError;
+
 use kiva_raft::{Body, EntryId, Index, Message};
 use kiva_raftlog::Log;
 
@@ -17,6 +19,7 @@ use crate::command::LogCommand;
 use crate::limits::{
     COMPACT_BYTES_MIN, COMPACT_ENTRIES_MIN, LAG_SHARE, LOG_RETENTION_TICKS, UNSYNCED_SENDERS_MAX,
 };
+use crate::message::{BackgroundTask, Outbox};
 use crate::options::Options;
 use crate::transport::Content;
 
@@ -84,6 +87,16 @@ impl PeerFsm {
             self.drops_appends = self.is_too_far_behind(applied, commit, log, options);
         }
         self.node.has_entries_in_flight()
+    }
+
+    /// Starts a requested fetch, or tells Raft of a finished one. Called with every tick.
+    pub(crate) fn poll_log_fetch(&mut self, out: &mut Outbox) {
+        let start = |fetch| out.tasks.push(BackgroundTask::FetchLog(fetch));
+        if !self.is_destroying()
+            && self.log_state.lock().unwrap_or_else(PoisonError::into_inner).fetch.poll(start)
+        {
+            self.node.on_log_fetched();
+        }
     }
 
     fn is_too_far_behind(&self, at: Index, end: Index, log: &Log, options: &Options) -> bool {

@@ -9,6 +9,7 @@ use kiva_raft::{
 };
 use kiva_raftlog::RegionLog;
 
+use crate::log_fetch::LogFetchState;
 use crate::meta;
 use crate::snapshot::size_estimate;
 
@@ -20,6 +21,7 @@ pub(super) struct SharedLogState {
     pub(super) lost_entry: Option<Index>,
     /// View of the most recent snapshot that Raft has requested, until it is sent.
     pub(super) view: Option<SnapshotView>,
+    pub(super) fetch: LogFetchState,
 }
 
 /// Data of a snapshot that Raft has requested.
@@ -84,10 +86,11 @@ impl LogStore for PeerStorage {
         if first <= truncated.index {
             return Err(LogError::Compacted { first: truncated.index.next() });
         }
-        let found = self.log.entries(first, end, bytes_max);
+        let mut state = self.log_state.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = state.fetch.read(&self.log, first, end, bytes_max);
         // An I/O error may be temporary, and proves no loss.
         if let (Err(LogError::Damaged { index }), Some(_)) = (&found, self.log.damage()) {
-            self.log_state.lock().unwrap_or_else(PoisonError::into_inner).lost_entry = Some(*index);
+            state.lost_entry = Some(*index);
         }
         found
     }

@@ -169,6 +169,7 @@ impl StoreLoop {
             }
             let is_busy = peer.limit_backlog(share.min(WINDOW_BYTES_MAX), &self.log, &self.options);
             self.busy_peers += usize::from(is_busy);
+            peer.poll_log_fetch(&mut self.out);
             // Once one leader has waited for the disk in vain, the others need not.
             let patience = if self.is_disk_stalled { Duration::ZERO } else { DISK_STALL_MIN };
             if peer.resign_if_disk_stalls(patience) && !self.is_disk_stalled {

@@ -473,7 +473,7 @@ impl TestCluster {
     /// Flushes the engine of a store and compacts its log.
     pub(crate) fn flush(&mut self, number: u64) {
         let store = self.store(number);
-        if let Err(error) = log_gc::flush_and_compact(&store.engine, &store.opened.log) {
+        if let Err(error) = log_gc::flush_and_compact(&store.engine, &store.opened.log, || ()) {
             self.mark_dead(number, &error.to_string());
         }
     }

@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use kiva_raft::{Body, Message};
+use kiva_raftstore::limits::LOG_DELETE_BURST;
+use kiva_raftstore::log_gc;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
 
@@ -137,4 +139,38 @@ fn garbage_between_retained_entries_counts_towards_the_limit_of_the_log() {
     assert!((1_800_000..2_100_000).contains(&peak), "{peak}");
     cluster.heal();
     assert_catches_up(&mut cluster);
+}
+
+/// The leader reads its log for a follower's slow disk, and a follower for its slow engine.
+#[test]
+fn no_loop_waits_for_entries_that_have_left_the_page_cache() {
+    for (is_disk, reader) in [(true, 1), (false, 3)] {
+        let mut cluster =
+            with_slow_store(Options { entry_memory_max: 40_000, ..Options::new(7) }, is_disk);
+        write(&mut cluster, 30);
+        cluster.store(reader).machine.disk.set_cache_cold(true);
+        cluster.store(reader).is_task_stalled = true;
+        let reads = cluster.store(reader).opened.log.status().disk_reads;
+        cluster.resume_disk(3);
+        cluster.resume_apply(3);
+        // Long enough to hibernate.
+        cluster.tick(400);
+        assert_eq!(cluster.store(reader).opened.log.status().disk_reads, reads);
+        assert_ne!(cluster.data(3), cluster.data(1));
+        cluster.resume_tasks(reader);
+        assert_catches_up(&mut cluster);
+        assert!(!cluster.sent.iter().any(is_snapshot));
+    }
+}
+
+#[test]
+fn the_deletion_of_a_long_log_is_paced() {
+    let mut cluster = with_slow_store(Options { log_gc_ticks: 5, ..Options::new(7) }, true);
+    write(&mut cluster, 130);
+    assert_catches_up(&mut cluster);
+    let (store, mut pauses) = (cluster.store(1), Vec::new());
+    let dropped = || store.opened.log.status().segments_dropped;
+    log_gc::flush_and_compact(&store.engine, &store.opened.log, || pauses.push(dropped()))
+        .expect("collects");
+    assert_eq!(pauses[..3], [1, 2, 3].map(|it| LOG_DELETE_BURST + it));
 }

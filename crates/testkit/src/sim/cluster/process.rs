@@ -384,6 +384,10 @@ impl StoreProcess {
                 BackgroundTask::Rebuild { .. } => "starts rebuilding a replica",
                 BackgroundTask::CheckSplit { .. } => "starts measuring a region",
                 BackgroundTask::ComputeDigest { .. } => "starts comparing replicas",
+                BackgroundTask::FetchLog(_) => {
+                    self.counted.push("log fetches");
+                    "starts fetching entries"
+                }
                 BackgroundTask::Scan(_) => "starts scanning data",
                 BackgroundTask::Notify { flush_first: true, .. } => "starts flushing for a merge",
                 BackgroundTask::Notify { .. } => "starts a notification",
@@ -519,9 +523,10 @@ impl StoreProcess {
             0 => self.engine.flush().map_err(|error| error.to_string())?,
             1 => drop(self.snapshot_dir.gc(local).map_err(|error| error.to_string())?),
             2 => self.engine.compact(rng).map_err(|error| error.to_string())?,
-            3 => log_gc::compact_flushed(&*self.engine, &self.log).map_err(|it| it.to_string())?,
+            3 => log_gc::compact_flushed(&*self.engine, &self.log, || ())
+                .map_err(|it| it.to_string())?,
             _ => {
-                log_gc::flush_and_compact(&*self.engine, &self.log)
+                log_gc::flush_and_compact(&*self.engine, &self.log, || ())
                     .map_err(|error| error.to_string())?;
                 self.events.push("compacted the log");
             }
@@ -539,7 +544,8 @@ impl StoreProcess {
             self.write_log(Moment::default())?;
         }
         self.sync_log()?;
-        log_gc::flush_and_compact(&*self.engine, &self.log).map_err(|error| error.to_string())
+        log_gc::flush_and_compact(&*self.engine, &self.log, || ())
+            .map_err(|error| error.to_string())
     }
 
     /// Returns true when unapplied entries may change the members or the range of the region.

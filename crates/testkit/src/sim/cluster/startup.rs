@@ -73,6 +73,7 @@ impl SimCluster {
         let scheduler = SimConnection::new(ports.clone(), self.scheduler.leader.cluster_id());
         let options = kiva_raftlog::Options { segment_size: self.config.segment_size };
         let machine = self.machine(host);
+        machine.dir.log_disk.set_cache_cold(number.is_multiple_of(4));
         let opened = Log::open(Arc::new(machine.dir.log_disk.clone()), options)?;
         if !opened.damage.is_empty() || !opened.unreadable.is_empty() {
             return Err("the log is damaged without a disk fault".into());
