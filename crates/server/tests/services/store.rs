@@ -4,6 +4,7 @@ mod import;
 mod tinykv;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -149,26 +150,22 @@ async fn pessimistic_lock_responses_match_the_request() {
 
     let response = lock(&["a"], 11, |request| request.wait_timeout = -1).await;
     assert_eq!(response.errors[0].locked.as_ref().map(|lock| lock.lock_version), Some(10));
-    // The two transactions wait for each other. The first one continues after the second has given
-    // up.
-    let waits = lock(&["a"], 11, |_| ());
-    let closes = async {
-        loop {
-            // The first attempts find an ordinary lock, until the other transaction waits.
-            let response = lock(&["c"], 10, |request| request.wait_timeout = 1).await;
-            if let Some(deadlock) = response.errors[0].deadlock.clone() {
-                let request = GetLockWaitInfoRequest { context: Some(context.clone()) };
-                let waits = store.clone().get_lock_wait_info(request).await.unwrap().into_inner();
-                let waits = waits.entries.iter().map(|wait| (wait.txn, wait.wait_for_txn));
-                assert_eq!(waits.collect::<Vec<_>>(), [(11, 10)]);
-                let request = requests::unlock(&context, 10);
-                store.clone().kv_pessimistic_rollback(request).await.unwrap();
-                return deadlock;
-            }
-        }
-    };
-    let (waited, deadlock) = tokio::join!(waits, closes);
-    assert_eq!(waited, PessimisticLockResponse::default());
+    // The request that closes a cycle is refused, so 11 must be waiting before 10 asks.
+    let mut waiting = pin!(lock(&["a"], 11, |_| ()));
+    let mut waits = Vec::new();
+    while waits.is_empty() {
+        let request = GetLockWaitInfoRequest { context: Some(context.clone()) };
+        let mut store = store.clone();
+        let listed = tokio::select! {
+            response = &mut waiting => panic!("it has not waited: {response:?}"),
+            listed = store.get_lock_wait_info(request) => listed.unwrap().into_inner().entries,
+        };
+        waits.extend(listed.iter().map(|wait| (wait.txn, wait.wait_for_txn)));
+    }
+    assert_eq!(waits, [(11, 10)]);
+    let deadlock = lock(&["c"], 10, |_| ()).await.errors.remove(0).deadlock.expect("a cycle");
+    store.clone().kv_pessimistic_rollback(requests::unlock(&context, 10)).await.unwrap();
+    assert_eq!(waiting.await, PessimisticLockResponse::default());
     assert_eq!((deadlock.lock_ts, &deadlock.lock_key[..]), (11, &b"c"[..]));
     // FarmHash fingerprint of "a".
     assert_eq!(deadlock.deadlock_key_hash, 12_917_804_110_809_363_939);
