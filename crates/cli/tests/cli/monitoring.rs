@@ -54,6 +54,13 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
     samples
 }
 
+/// Returns the status address of the first store.
+fn status_address(server: &Server) -> String {
+    let (_, stores) = get(&server.address, "/pd/api/v1/stores");
+    let stores: Value = serde_json::from_str(&stores).expect("JSON");
+    stores["stores"][0]["store"]["status_address"].as_str().expect("an address").to_owned()
+}
+
 /// Starts a server that need not become ready.
 fn spawn(line: &str) -> Process {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kiva"));
@@ -74,8 +81,7 @@ pub(crate) fn is_alive_but_not_ready(address: &str, line: &str) {
 #[test]
 fn the_metrics_of_a_playground_count_its_commands() {
     let server = Server::playground(&["--stores", "1"]);
-    let stores: Value = serde_json::from_str(&get(&server.address, "/pd/api/v1/stores").1).unwrap();
-    let status = stores["stores"][0]["store"]["status_address"].as_str().unwrap();
+    let status = &status_address(&server);
     server.ctl(&["raw", "put", "fruit", "apple"]).done();
     (0..3).for_each(|_| drop(server.ctl(&["raw", "get", "fruit"]).done()));
     server.ctl(&["tso"]).done();
@@ -112,6 +118,38 @@ fn the_metrics_of_a_playground_count_its_commands() {
     let manual = include_str!("../../../../docs/monitoring.md");
     for name in store.keys().chain(scheduler.keys()).filter_map(|it| it.strip_prefix("# TYPE ")) {
         assert!(manual.contains(&format!("`{name}`")), "docs/monitoring.md lacks {name}");
+    }
+}
+
+#[test]
+fn the_metrics_of_the_engine_follow_a_value_from_the_memtable_to_the_cache() {
+    let server = Server::playground(&["--stores", "1"]);
+    let status = status_address(&server);
+    let sum = |prefix: &str| -> f64 {
+        let samples = scrape(&status).into_iter();
+        samples.filter(|(series, _)| series.starts_with(prefix)).map(|(_, value)| value).sum()
+    };
+    let flushed = r#"kiva_engine_written_bytes_total{type="flush"}"#;
+    let cached = r#"kiva_engine_memory_bytes{type="cache"}"#;
+    // Does not compress.
+    let words = (0..2_000).map(|it| format!("{:016x}", kiva_base::split_mix::mix(it)));
+    let value = String::from_iter(words);
+    let size = 0.9 * value.len() as f64;
+    assert!(sum(flushed) < size);
+
+    server.ctl(&["raw", "put", "fruit", &value]).done();
+    // A split flushes.
+    server.ctl(&["region", "split", "g"]).done();
+    eventually(|| (sum("kiva_engine_level_bytes") > size).then_some(()));
+    assert!(sum(flushed) > size && sum("kiva_engine_file_bytes") > size);
+    assert!(sum("kiva_engine_level_tables") >= 1.0);
+    assert!(sum(r#"kiva_engine_jobs_total{type="flush"}"#) >= 1.0);
+    assert_eq!(sum("kiva_engine_stall") + sum("kiva_engine_compaction_debt_bytes"), 0.0);
+
+    (0..2).for_each(|_| drop(server.ctl(&["raw", "get", "fruit"]).done()));
+    assert!(sum(cached) > size);
+    for result in ["hit", "miss"] {
+        assert!(sum(&format!("kiva_engine_cache_reads_total{{result=\"{result}\"}}")) >= 1.0);
     }
 }
 
