@@ -44,7 +44,10 @@ fn round_of(envelope: &Envelope) -> u64 {
 #[test]
 fn what_is_sent_arrives_in_order() {
     let address_book = AddressBook::default();
-    let mut one = Node::start(1, &address_book, NodeSetup::new(&address_book));
+    let mut setup = NodeSetup::new(&address_book);
+    // All 36 MiB may be queued before the link gets a core.
+    setup.options.queue_bytes_max = 64 << 20;
+    let mut one = Node::start(1, &address_book, setup);
     let mut two = Node::start(2, &address_book, NodeSetup::new(&address_book));
     for round in 0..500 {
         for region in 1..=4 {
