@@ -117,8 +117,10 @@ pub enum KeyAccess<'a> {
 /// Size of a response, for statistics and limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReadStats {
-    /// Number of pairs.
+    /// Number of pairs in the response.
     pub pairs: usize,
+    /// Number of pairs that a SQL plan has read. They take no memory, so no limit counts them.
+    pub scanned: usize,
     /// Bytes of keys and values.
     pub bytes: usize,
     /// Set if a lock blocked the read.

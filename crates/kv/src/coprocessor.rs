@@ -67,9 +67,11 @@ impl ReadCommand for Coprocess {
 
     fn stats(reply: &Self::Reply) -> ReadStats {
         match reply {
-            Ok(response) => {
-                ReadStats { pairs: response.scanned, bytes: response.data.len(), met_lock: false }
-            }
+            Ok(response) => ReadStats {
+                scanned: response.scanned,
+                bytes: response.data.len(),
+                ..Default::default()
+            },
             Err(error) => {
                 ReadStats { met_lock: matches!(error, PlanError::Key(_)), ..Default::default() }
             }

@@ -161,7 +161,7 @@ impl CommandTimer<'_> {
             region_id = self.region,
             start_ts = %self.start_ts,
             keys = self.keys,
-            found = self.stats.pairs,
+            found = self.stats.pairs + self.stats.scanned,
             found_bytes = self.stats.bytes,
             took_ms = took_us / 1_000,
             latches_ms = latches,

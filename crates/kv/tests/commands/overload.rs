@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
-use kiva_base::{Clock, Key, RegionError, Timestamp};
+use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
 use kiva_kv::limits::LONG_READS_MAX;
-use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Error, Executor, Options};
+use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::{
     BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
@@ -189,6 +189,28 @@ fn a_transactional_response_is_complete_or_refused() {
     };
     assert_eq!(get(10).ok(), Some(10));
     assert!(is_too_large(get(11)));
+}
+
+/// The plan reads 500 rows, and a response has room for 82 pairs.
+#[test]
+fn a_plan_may_read_more_rows_than_a_response_may_have() {
+    let store = Store::new();
+    let keys = Vec::from_iter((0..500).map(|number| format!("k{number:03}")));
+    let puts = Vec::from_iter(keys.iter().map(|key| (key.as_str(), MutationOp::Put("v".into()))));
+    store.write(prewrite(&puts, 10)).expect("a write").expect("no conflict");
+    let keys = keys.into_iter().map(Key::from).collect();
+    let commit = Commit { keys, start_ts: Timestamp(10), commit_ts: Timestamp(11) };
+    store.write(commit).expect("a write").expect("its locks");
+
+    let request = kiva_coprocessor::Request {
+        kind: kiva_coprocessor::CHECKSUM,
+        plan: Default::default(),
+        ranges: vec![KeyRange::prefix("k")],
+        paging_size: 0,
+    };
+    let plan = Coprocess { request, version: Timestamp(20), clock: store.clock.clone() };
+    let response = block_on(executor_with_small_responses(&store).read(&store.ctx, plan));
+    assert_eq!(response.expect("it is answered").expect("a valid plan").scanned, 500);
 }
 
 /// The limit of 10,500 bytes has room for 82 pairs, however small they are.
