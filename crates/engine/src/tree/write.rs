@@ -3,13 +3,17 @@
 //! Each operation has a sequence number, so the last one on a key wins. Readers never use a number
 //! inside a batch, so all its operations become visible together. A small range delete becomes
 //! deletes of the existing keys, and a large one a [range tombstone](super::memtable).
+//!
+//! A replay of the Raft log joins thousands of writes into one batch, which may clear and refill a
+//! range again and again. Each key gets one tombstone for each time that it was put, and no more.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kiva_base::KeyRange;
+use kiva_base::{KeyRange, RangeSet};
 use lsm_tree::SeqNo;
 
 use super::approximate_size::approximate;
@@ -34,12 +38,15 @@ pub(super) struct WritePipeline {
     published: Condvar,
 }
 
-/// Keys that a range delete removes.
-enum CoveredKeys {
-    /// Stored keys, each of which gets a tombstone.
-    Listed(Vec<Bytes>),
-    /// All keys of a span, with their approximate size in tables.
-    Span(KeySpan, u64),
+/// Keys that the range deletes of a batch remove.
+#[derive(Default)]
+struct RangeDeletes {
+    /// Stored keys from before the batch, each of which gets a tombstone.
+    listed: Vec<(Cf, Bytes)>,
+    /// Spans with too many of them, and their approximate size in tables.
+    spans: Vec<(KeySpan, u64)>,
+    /// For each range delete, the stored keys that the batch has put and not yet deleted by range.
+    own: Vec<Vec<Bytes>>,
 }
 
 impl WritePipeline {
@@ -68,13 +75,13 @@ impl Shared {
         let size = if batch.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
             // The keys in the ranges must not change.
             let active = active.write().unwrap_or_else(PoisonError::into_inner);
-            let size = self.insert(&active, batch, self.covered_keys(batch)?)?;
+            let size = self.insert(&active, batch, Some(self.range_deletes(batch)?))?;
             if active.has_range_tombstones() {
                 self.background.request_flush();
             }
             size
         } else {
-            self.insert(&active.read().unwrap_or_else(PoisonError::into_inner), batch, Vec::new())?
+            self.insert(&active.read().unwrap_or_else(PoisonError::into_inner), batch, None)?
         };
         self.background.set_active_bytes(size);
         if size >= self.store.options.memtable_bytes {
@@ -105,17 +112,28 @@ impl Shared {
         &self,
         memtable: &Memtable,
         batch: &WriteBatch,
-        covered: Vec<CoveredKeys>,
+        deletes: Option<RangeDeletes>,
     ) -> Result<u64> {
         let _guard = PoisonOnPanic(self);
-        let (seqnos, mut covered) = (self.writers.reserve(batch.len()), covered.into_iter());
+        // Keys from before the batch are deleted ahead of its operations, under a number of their
+        // own: nobody can tell in which of them they went.
+        let ahead = usize::from(deletes.is_some());
+        let seqnos = self.writers.reserve(ahead + batch.len());
+        let RangeDeletes { listed, spans, own } = deletes.unwrap_or_default();
+        if !listed.is_empty() {
+            memtable.insert(listed.into_iter().map(|(cf, key)| (cf, tombstone(key, seqnos.start))));
+        }
+        for (span, bytes) in spans {
+            memtable.delete_range(&span, seqnos.start, bytes);
+        }
+        let mut own = own.into_iter();
         // A single allocation for all keys and values: they are freed together with the memtable.
         let mut buffer = BytesMut::with_capacity(batch.size());
         let mut copy = |parts: &[&[u8]]| {
             parts.iter().for_each(|part| buffer.put_slice(part));
             buffer.split().freeze()
         };
-        memtable.insert(batch.ops().zip(seqnos.clone()).filter_map(|(op, seqno)| {
+        memtable.insert(batch.ops().zip(seqnos.clone().skip(ahead)).filter_map(|(op, seqno)| {
             let entry = |bytes: Bytes, value_len: Option<usize>| {
                 let key_len = (bytes.len() - value_len.unwrap_or(0)) as u32;
                 (
@@ -128,15 +146,9 @@ impl Shared {
                     Some(entry(copy(&[&[cf.byte()], key, value]), Some(value.len())))
                 }
                 Op::Delete { cf, key } => Some(entry(copy(&[&[cf.byte()], key]), None)),
-                Op::DeleteRange { .. } => {
-                    match covered.next().expect("one per range delete") {
-                        CoveredKeys::Listed(keys) => {
-                            memtable.insert(keys.into_iter().map(|it| entry(it, None)));
-                        }
-                        CoveredKeys::Span(span, bytes) => {
-                            memtable.delete_range(&span, seqno, bytes)
-                        }
-                    }
+                Op::DeleteRange { cf, .. } => {
+                    let keys = own.next().expect("one per range delete");
+                    memtable.insert(keys.into_iter().map(|key| (cf, tombstone(key, seqno))));
                     None
                 }
             }
@@ -162,43 +174,61 @@ impl Shared {
         Ok(())
     }
 
-    /// Finds the stored keys that each range delete of the batch covers: those in the tree, and
-    /// those put earlier in the batch.
-    fn covered_keys(&self, batch: &WriteBatch) -> Result<Vec<CoveredKeys>> {
-        let mut lists = Vec::new();
-        for (position, op) in batch.ops().enumerate() {
-            let Op::DeleteRange { cf, start, end } = op else { continue };
-            // Only bytes from outside can have the end before the start.
-            let range = KeyRange::new(start.to_vec(), end.to_vec()).unwrap_or(KeyRange::EMPTY);
-            let mut covered = self.existing_keys(cf, &range)?;
-            if let CoveredKeys::Listed(keys) = &mut covered {
-                keys.extend(batch.ops().take(position).filter_map(|op| match op {
-                    Op::Put { cf: of, key, .. } if of == cf && range.contains(key) => {
-                        Some(Bytes::from(stored_key(cf, key)))
-                    }
-                    _ => None,
-                }));
+    /// Finds the stored keys that the range deletes of a batch cover: those in the tree, and those
+    /// put earlier in the batch.
+    fn range_deletes(&self, batch: &WriteBatch) -> Result<RangeDeletes> {
+        let mut deletes = RangeDeletes::default();
+        let mut puts = BTreeSet::new();
+        let mut ranges = Cf::ALL.map(|_| Vec::new());
+        for op in batch.ops() {
+            match op {
+                Op::Put { cf, key, .. } => _ = puts.insert(Bytes::from(stored_key(cf, key))),
+                Op::Delete { .. } => {}
+                Op::DeleteRange { cf, start, end } => {
+                    // Only bytes from outside can have the end before the start.
+                    let range =
+                        KeyRange::new(start.to_vec(), end.to_vec()).unwrap_or(KeyRange::EMPTY);
+                    let span = KeySpan::of(cf, &range);
+                    deletes.own.push(puts.extract_if(span.start..span.end, |_| true).collect());
+                    ranges[cf.index()].push(range);
+                }
             }
-            lists.push(covered);
         }
-        Ok(lists)
+        for cf in Cf::ALL {
+            for range in RangeSet::from_iter(std::mem::take(&mut ranges[cf.index()])).ranges() {
+                self.add_existing_keys(cf, range, &mut deletes)?;
+            }
+        }
+        Ok(deletes)
     }
 
     /// Lists the keys of a range, unless they amount to a table. The legacy format cannot excise.
-    fn existing_keys(&self, cf: Cf, range: &KeyRange) -> Result<CoveredKeys> {
+    fn add_existing_keys(
+        &self,
+        cf: Cf,
+        range: &KeyRange,
+        deletes: &mut RangeDeletes,
+    ) -> Result<()> {
         let version = &self.views.current().version;
         let mut existing = TreeSnapshot::new(&self.views).iter(cf, range, Order::Forward);
-        let (mut keys, mut weight) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut weight = 0;
         while let Some((key, value_len)) = existing.next_key()? {
-            keys.push(stored_key(cf, &key).into());
+            keys.push((cf, stored_key(cf, &key).into()));
             weight += RANGE_DELETE_KEY_WEIGHT.max(value_len as u64);
             if weight > self.store.options.table_bytes_min() && version.format != TreeFormat::Legacy
             {
                 let span = KeySpan::of(cf, range);
                 let size = approximate(version.levels_of(&span.start), &span);
-                return Ok(CoveredKeys::Span(span, size.bytes));
+                deletes.spans.push((span, size.bytes));
+                return Ok(());
             }
         }
-        Ok(CoveredKeys::Listed(keys))
+        deletes.listed.append(&mut keys);
+        Ok(())
     }
+}
+
+fn tombstone(key: Bytes, seqno: SeqNo) -> MemtableEntry {
+    MemtableEntry { key_len: key.len() as u32, bytes: key, seqno, is_tombstone: true }
 }

@@ -118,6 +118,33 @@ fn a_large_range_delete_hides_older_keys_at_once_and_frees_them_at_the_flush() {
     assert!(stats.file_bytes < 1_200_000, "{stats:?}");
 }
 
+/// A replay of the log joins the rounds into one batch.
+#[test]
+fn a_range_that_is_cleared_and_refilled_costs_no_more_in_one_batch_than_in_many() {
+    const ROUNDS: u32 = 300;
+    let memtable_bytes = |rounds_per_batch: u32| {
+        let (_directory, engine) = create();
+        write(&engine, Cf::Default, (0..100).map(key), 200);
+        let mut batch = WriteBatch::new();
+        for round in 1..=ROUNDS {
+            // The range grows, as that of a queue does, so that no two deletes are the same.
+            batch.delete_range(Cf::Default, &KeyRange::new(key(0), key(100 + round)).unwrap());
+            for number in 0..5 {
+                batch.put(Cf::Default, &key(number), &key(round));
+            }
+            if round % rounds_per_batch == 0 {
+                engine.write(&std::mem::take(&mut batch)).unwrap();
+            }
+        }
+        assert_eq!(count(&engine), 5);
+        assert_eq!(engine.snapshot().get(Cf::Default, &key(0)).unwrap().unwrap(), key(ROUNDS));
+        engine.stats().memtable_bytes
+    };
+    let joined = memtable_bytes(ROUNDS);
+    let separate = memtable_bytes(1);
+    assert!(0 < joined && joined <= separate, "{joined} against {separate}");
+}
+
 #[test]
 fn concurrent_imports_between_other_keys_go_straight_to_the_last_level() {
     let (_directory, engine) = create();
