@@ -12,11 +12,13 @@ use http::Request;
 use http_body::Body;
 use tonic::{ConnectError, Status};
 
+use crate::flow_control::ConnectionWindow;
 use crate::frame::{DEFAULT_WINDOW, ErrorCode, FrameHead, NUMBER_MAX, PREFACE, kind, setting};
 use crate::hpack::HpackDecoder;
 use crate::incoming::{IncomingBody, SharedStream};
-use crate::limits::{INITIAL_STREAMS_MAX, OUTPUT_SIZE};
+use crate::limits::{INITIAL_STREAMS_MAX, OUTPUT_SIZE, SMALL_CHUNK_SIZE_MAX};
 use crate::output::OutputBuffer;
+use crate::send_queue::SendQueue;
 use crate::settings::Http2Settings;
 use crate::stream::{HandlerFuture, OpenStream, Receiving, SendStop, Sending};
 use crate::wakeups::ConnectionWakeups;
@@ -53,7 +55,7 @@ pub(crate) struct Http2Connection<B> {
     /// Streams that have been woken. Ids may be stale, here and in `blocked`.
     runnable: VecDeque<u32>,
     /// Streams that take turns at the socket and at the window of the connection.
-    blocked: VecDeque<u32>,
+    blocked: SendQueue,
     /// True if the peer has changed the windows of all streams.
     has_new_windows: bool,
     pub(crate) last_stream: u32,
@@ -62,8 +64,7 @@ pub(crate) struct Http2Connection<B> {
     error_resets: u32,
     /// Limit of the peer; `None` before its first settings.
     peer_streams_max: Option<u32>,
-    /// Data that the peer may still send.
-    window: u32,
+    pub(crate) window: ConnectionWindow,
     decoder: HpackDecoder,
     /// Start of a frame that has not arrived completely.
     partial: Vec<u8>,
@@ -93,14 +94,12 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         };
         let announced = [
             of_role,
-            (setting::INITIAL_WINDOW_SIZE, settings.stream_window),
+            (setting::INITIAL_WINDOW_SIZE, settings.initial_window),
             (setting::MAX_FRAME_SIZE, settings.frame_size_max),
             (setting::MAX_HEADER_LIST_SIZE, settings.headers_size_max),
         ];
-        let encode =
-            |(id, value): (u16, u32)| [&id.to_be_bytes()[..], &value.to_be_bytes()].concat();
         let mut output = OutputBuffer::new(preface);
-        output.frame(kind::SETTINGS, 0, 0, &announced.map(encode).concat());
+        output.settings(&announced);
         output.window_update(0, settings.connection_window - DEFAULT_WINDOW);
         Self {
             role,
@@ -110,13 +109,13 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
             stage: ConnectionStage::Open,
             streams: BTreeMap::new(),
             runnable: VecDeque::new(),
-            blocked: VecDeque::new(),
+            blocked: SendQueue::default(),
             has_new_windows: false,
             last_stream: 0,
             last_reset: 0,
             error_resets: 0,
             peer_streams_max: None,
-            window: settings.connection_window,
+            window: ConnectionWindow::new(settings),
             decoder: HpackDecoder::new(),
             partial: Vec::new(),
             block: None,
@@ -139,7 +138,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Returns true if a run would make progress without a wakeup.
     pub(crate) fn can_run(&self) -> bool {
-        self.is_behind() || (!self.blocked.is_empty() && self.output.room() > 0)
+        self.is_behind() || (self.blocked.len() > 0 && self.output.room() > 0)
     }
 
     /// Returns true if a client may open another stream now.
@@ -159,8 +158,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
             (":authority", authority),
         ];
         self.output.headers(id, &pseudo_fields, request.headers(), false);
-        let (body, window) = (Sending::Body(request.into_body()), self.settings.stream_window);
-        self.insert(id, OpenStream::new(shared, body, Receiving::Response, window));
+        let body = Sending::Body(request.into_body());
+        self.insert(id, OpenStream::new(shared, body, Receiving::Response, &self.window));
     }
 
     fn insert(&mut self, id: u32, stream: Box<OpenStream<B>>) {
@@ -205,7 +204,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
             self.blocked.retain(|id| self.streams.contains_key(id));
         }
         while self.output.room() > 0
-            && let Some(id) = self.blocked.pop_front()
+            && let Some(id) = self.blocked.pop()
         {
             self.streams.entry(id).and_modify(|stream| stream.is_blocked = false);
             self.run_stream(id);
@@ -217,10 +216,28 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
                 break;
             }
         }
-        if let Some(size) = self.wakeups.take_released() {
-            self.window += size;
-            self.output.window_update(0, size);
+        if self.window.update(&self.wakeups.window, self.streams.len(), &mut self.output) {
+            // A stream that has read more than its new window would otherwise wait for ever.
+            for (&id, stream) in &mut self.streams {
+                stream.update_window(id, &mut self.window, &mut self.output);
+            }
         }
+    }
+
+    /// Resets the streams that have been [stalled](OpenStream::check_stall) for `checks_max` calls
+    /// of this function. Returns their number.
+    pub(crate) fn reset_stalled(&mut self, progress_min: u64, checks_max: u32) -> usize {
+        let mut stalled = Vec::new();
+        for (&id, stream) in &mut self.streams {
+            if stream.check_stall(progress_min, &self.output) >= checks_max {
+                stalled.push(id);
+            }
+        }
+        for &id in &stalled {
+            // After any other code, etcd's client gives up its watches instead of resuming them.
+            self.reset(id, ErrorCode::Internal);
+        }
+        stalled.len()
     }
 
     /// Adds the streams that have been woken to the next run.
@@ -230,10 +247,15 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     fn run_stream(&mut self, id: u32) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
+        let sent_before = stream.sent;
         match catch_unwind(AssertUnwindSafe(|| stream.send(id, &mut self.output))) {
             Ok(SendStop::Blocked) if !stream.is_blocked => {
                 stream.is_blocked = true;
-                self.blocked.push_back(id);
+                if stream.sent == sent_before && stream.chunk.len() <= SMALL_CHUNK_SIZE_MAX {
+                    self.blocked.push_small(id);
+                } else {
+                    self.blocked.push_bulk(id);
+                }
             }
             Ok(SendStop::Idle | SendStop::Blocked) => {}
             Ok(SendStop::Failed) | Err(_) => return self.reset(id, ErrorCode::Internal),
@@ -249,7 +271,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
             ConnectionRole::Client if has_received || is_abandoned => {
                 self.reset(id, ErrorCode::Cancel);
             }
-            _ => {}
+            _ => stream.update_window(id, &mut self.window, &mut self.output),
         }
     }
 

@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, Version};
 
 use crate::frame::ErrorCode;
 use crate::hpack::{HeaderField, HpackDecoder};
+use crate::limits::HEADER_FIELDS_MAX;
 
 /// Decoded header block.
 #[derive(Default)]
@@ -24,7 +25,8 @@ pub(crate) struct MessageHead {
 }
 
 impl MessageHead {
-    /// Reads a block to its end, and keeps its fields up to `size_max` bytes.
+    /// Reads a block to its end, and keeps its fields up to `size_max` bytes and
+    /// [`HEADER_FIELDS_MAX`].
     pub(crate) fn read(
         &mut self,
         decoder: &mut HpackDecoder,
@@ -32,9 +34,11 @@ impl MessageHead {
         size_max: usize,
     ) -> Result<(), ErrorCode> {
         let mut total = 0;
+        let mut count = 0;
         let decoded = decoder.decode(block, |field, size| {
             total += size;
-            self.is_oversized = total > size_max;
+            count += 1;
+            self.is_oversized = total > size_max || count > HEADER_FIELDS_MAX;
             self.is_malformed |= self.is_oversized || self.add(field).is_none();
         });
         decoded.ok_or(ErrorCode::Compression)

@@ -12,6 +12,7 @@ use http::{HeaderMap, StatusCode};
 use http_body::{Body, Frame};
 use tonic::Status;
 
+use crate::flow_control::ReadPosition;
 use crate::limits::JOINED_SIZE_MAX;
 use crate::wakeups::{ConnectionWakeups, lock};
 
@@ -22,9 +23,8 @@ pub(crate) struct SharedStream {
     pub(crate) is_woken: AtomicBool,
     /// True if the reader has left before the end.
     pub(crate) is_abandoned: AtomicBool,
-    /// Bytes that were read, and not yet returned to the peer's window.
-    released: AtomicU32,
-    connection: Arc<ConnectionWakeups>,
+    pub(crate) position: ReadPosition,
+    pub(crate) connection: Arc<ConnectionWakeups>,
     received: Mutex<ReceivedParts>,
 }
 
@@ -46,7 +46,7 @@ impl SharedStream {
             id: AtomicU32::new(0),
             is_woken: AtomicBool::new(true),
             is_abandoned: AtomicBool::new(false),
-            released: AtomicU32::new(0),
+            position: ReadPosition::new(&connection.window),
             connection: connection.clone(),
             received: Mutex::default(),
         });
@@ -89,16 +89,9 @@ impl SharedStream {
 
     fn release(&self, size: u32) {
         self.connection.release(size);
-        let released = self.released.fetch_add(size, Ordering::Relaxed) + size;
-        if released >= self.connection.stream_update_size {
+        if self.position.consume(size) {
             self.schedule();
         }
-    }
-
-    /// Takes the released bytes, if they are worth an update.
-    pub(crate) fn take_released(&self) -> Option<u32> {
-        let is_due = self.released.load(Ordering::Relaxed) >= self.connection.stream_update_size;
-        is_due.then(|| self.released.swap(0, Ordering::Relaxed))
     }
 
     /// Makes the connection run the stream.
@@ -136,6 +129,19 @@ pub struct IncomingBody {
 }
 
 impl IncomingBody {
+    /// Declares that the reader has memory for `size` more bytes, and will take them as they come.
+    /// The peer may then send them however small the window of the stream is.
+    pub fn expect(&self, size: usize) {
+        if self.stream.position.expect(size) {
+            self.stream.schedule();
+        }
+    }
+
+    /// Returns the bytes that the peer may send on a new stream before anything is read.
+    pub fn initial_window(&self) -> usize {
+        self.stream.connection.window.initial() as usize
+    }
+
     pub(crate) fn poll_response(
         &self,
         context: &Context<'_>,

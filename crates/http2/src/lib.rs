@@ -11,7 +11,8 @@
 //!
 //! Invariants:
 //!
-//! - Received data counts against the flow-control windows until a body has returned it.
+//! - Received data counts against the [windows](flow_control) until a body has returned it.
+//! - A stream that is not read stops no other one, in either direction.
 //! - A stream holds at most one chunk of its outgoing body, until the last byte of it is buffered.
 //! - A reset drops the handler of its stream, so resets cannot exceed the limit of streams.
 //! - A peer that does not read is no longer read, so its pings and errors cannot fill the memory.
@@ -19,6 +20,7 @@
 
 mod client;
 mod connection;
+mod flow_control;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -28,6 +30,7 @@ mod incoming;
 mod limits;
 mod output;
 mod runtime;
+mod send_queue;
 mod server;
 mod settings;
 mod stream;
@@ -36,5 +39,6 @@ mod wakeups;
 pub use client::{ChannelFuture, ClientSocket, Http2Channel};
 pub use frame::PREFACE;
 pub use incoming::IncomingBody;
+pub use limits::CONGESTED_WINDOW;
 pub use server::ServerConnection;
 pub use settings::{Http2Settings, Keepalive};

@@ -62,6 +62,15 @@ impl OutputBuffer {
         self.tail.extend_from_slice(payload);
     }
 
+    pub(crate) fn settings(&mut self, settings: &[(u16, u32)]) {
+        let mut payload = Vec::new();
+        for (id, value) in settings {
+            payload.extend(id.to_be_bytes());
+            payload.extend(value.to_be_bytes());
+        }
+        self.frame(kind::SETTINGS, 0, 0, &payload);
+    }
+
     pub(crate) fn window_update(&mut self, stream: u32, size: u32) {
         self.frame(kind::WINDOW_UPDATE, 0, stream, &size.to_be_bytes());
     }

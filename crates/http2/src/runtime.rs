@@ -14,7 +14,9 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::connection::{ConnectionRole, Http2Connection, RequestHandler};
 use crate::frame::kind;
-use crate::limits::{CLIENT_READ_SIZE, OUTPUT_SIZE_MAX, READ_SIZE};
+use crate::limits::{
+    CLIENT_READ_SIZE, OUTPUT_SIZE_MAX, READ_SIZE, SIGN_OF_LIFE_INTERVAL, SIGN_OF_LIFE_SIZE_MIN,
+};
 use crate::settings::Keepalive;
 
 thread_local! {
@@ -28,6 +30,9 @@ pub(crate) struct SocketDriver<S, B> {
     /// True if the socket will wake the task when more arrives.
     awaits_input: bool,
     pinger: Option<Pinger>,
+    started: Instant,
+    /// Time of the first read since the last write, and the bytes from then on.
+    unanswered: Option<(Instant, usize)>,
 }
 
 struct Pinger {
@@ -45,7 +50,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
             last_read: Instant::now(),
             is_unanswered: false,
         });
-        Self { connection, socket, awaits_input: false, pinger }
+        Self {
+            connection,
+            socket,
+            awaits_input: false,
+            pinger,
+            started: Instant::now(),
+            unanswered: None,
+        }
     }
 
     /// Begins a round: reads, and collects the woken streams. Does neither while streams of the
@@ -98,11 +110,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
                 Poll::Ready(read) => result = read,
             }
         }
-        if let Some(pinger) = self.pinger.as_mut().filter(|_| !input.filled().is_empty()) {
-            pinger.last_read = Instant::now();
-            if std::mem::take(&mut pinger.is_unanswered) {
-                pinger.timer.as_mut().reset(pinger.last_read + pinger.keepalive.interval);
-            }
+        if !input.filled().is_empty() {
+            self.on_input(input.filled().len());
         }
         if let Err(code) = self.connection.receive(input.filled(), handler) {
             self.connection.go_away(code);
@@ -110,6 +119,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
             return Err(io::Error::new(ErrorKind::InvalidData, format!("HTTP/2 error: {code:?}")));
         }
         result
+    }
+
+    /// Notes that the peer is alive, and lets a client that uploads know that the server is.
+    fn on_input(&mut self, size: usize) {
+        let now = Instant::now();
+        self.connection.window.now = now - self.started;
+        if let Some(pinger) = &mut self.pinger {
+            pinger.last_read = now;
+            if std::mem::take(&mut pinger.is_unanswered) {
+                pinger.timer.as_mut().reset(now + pinger.keepalive.interval);
+            }
+        }
+        let (since, bytes) = self.unanswered.get_or_insert((now, 0));
+        *bytes += size;
+        // Servers of other libraries close a connection with frequent pings.
+        if self.connection.role == ConnectionRole::Server
+            && *bytes >= SIGN_OF_LIFE_SIZE_MIN
+            && now - *since >= SIGN_OF_LIFE_INTERVAL
+        {
+            self.connection.output.frame(kind::PING, 0, 0, &[0; 8]);
+        }
     }
 
     /// Sends a ping after a silence, and fails if that goes on.
@@ -137,6 +167,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
     /// Runs the streams, and writes what they produce.
     pub(crate) fn send(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.connection.run(has_budget_remaining);
+        if self.connection.output.size() > 0 {
+            self.unanswered = None;
+        }
         let _is_written = self.poll_write(context)?;
         Ok(())
     }

@@ -41,6 +41,13 @@ where
         self.driver.connection.shut_down();
     }
 
+    /// Resets the streams whose client does not read a large chunk, and returns their number. To be
+    /// called at intervals: a stream is reset when it has sent less than `progress_min` bytes since
+    /// `checks_max` calls. Streams that wait for the socket are left alone.
+    pub fn reset_stalled(&mut self, progress_min: u64, checks_max: u32) -> usize {
+        self.driver.connection.reset_stalled(progress_min, checks_max)
+    }
+
     /// Polls the future. Asks `yields` between creating handlers and polling them, so that its
     /// owner can move it to the runtime that a request calls for.
     pub fn poll_serve(

@@ -5,8 +5,12 @@ use std::time::Duration;
 /// Limits on what one end of a connection receives.
 #[derive(Clone, Copy, Debug)]
 pub struct Http2Settings {
-    /// Flow-control window of a stream in bytes, from 64 KiB.
+    /// Flow-control window of a new stream in bytes, from 64 KiB.
+    pub initial_window: u32,
+    /// Flow-control window of a stream that is being read, from `initial_window`.
     pub stream_window: u32,
+    /// Most bytes by which all streams together grow beyond the initial window.
+    pub growth_max: u32,
     /// Flow-control window over all streams in bytes, from 64 KiB.
     pub connection_window: u32,
     /// Largest frame in bytes, from 16 KiB.
@@ -22,7 +26,9 @@ pub struct Http2Settings {
 impl Http2Settings {
     /// Smallest windows and frames of the protocol, with few streams.
     pub const MINIMAL: Self = Self {
+        initial_window: 64 * 1024,
         stream_window: 64 * 1024,
+        growth_max: 0,
         connection_window: 64 * 1024,
         frame_size_max: 16 * 1024,
         streams_max: 16,
@@ -30,10 +36,13 @@ impl Http2Settings {
         keepalive: None,
     };
 
-    /// Settings of a client, with windows that hold a page of a scan.
+    /// Settings of a client, with windows that hold a page of a scan. It has asked for all that it
+    /// receives, so the window of the connection is rarely a limit.
     pub const CLIENT: Self = Self {
+        initial_window: 4 * 1024 * 1024,
         stream_window: 4 * 1024 * 1024,
-        connection_window: 16 * 1024 * 1024,
+        growth_max: 64 * 1024 * 1024,
+        connection_window: 256 * 1024 * 1024,
         frame_size_max: 64 * 1024,
         ..Self::MINIMAL
     };

@@ -12,9 +12,11 @@ use http::Response;
 use http_body::Body;
 use tonic::Status;
 
+use crate::flow_control::{ConnectionWindow, StreamWindow};
 use crate::frame::{ErrorCode, FrameHead, ensure, flag};
 use crate::head::MessageHead;
 use crate::incoming::SharedStream;
+use crate::limits::STALLED_CHUNK_SIZE_MIN;
 use crate::output::OutputBuffer;
 
 /// Future of a handler.
@@ -50,12 +52,18 @@ pub(crate) struct OpenStream<B> {
     pub(crate) sending: Sending<B>,
     /// Unsent rest of the last chunk of the body.
     pub(crate) chunk: Bytes,
+    /// Size of that whole chunk, all of which stays in memory.
+    chunk_size: usize,
+    /// Data that has been sent.
+    pub(crate) sent: u64,
+    /// Value of `sent` at the last check that found progress, and the checks since.
+    checked_sent: u64,
+    stalled_checks: u32,
     /// Window for sending less the initial one, which the peer may change for all streams.
     pub(crate) credit: i64,
     pub(crate) is_blocked: bool,
     pub(crate) receiving: Receiving,
-    /// Data that the peer may still send.
-    window: u32,
+    window: StreamWindow,
     /// Data that `content-length` has announced and that has not arrived.
     pub(crate) content_left: Option<u64>,
 }
@@ -65,25 +73,34 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
         shared: Arc<SharedStream>,
         sending: Sending<B>,
         receiving: Receiving,
-        window: u32,
+        window: &ConnectionWindow,
     ) -> Box<Self> {
         Box::new(Self {
             waker: shared.clone().into(),
             shared,
             sending,
             chunk: Bytes::new(),
+            chunk_size: 0,
+            sent: 0,
+            checked_sent: 0,
+            stalled_checks: 0,
             credit: 0,
             is_blocked: false,
             receiving,
-            window,
+            window: StreamWindow::new(window),
             content_left: None,
         })
     }
 
-    pub(crate) fn on_data(&mut self, frame: FrameHead, data: &[u8]) -> Result<(), ErrorCode> {
+    pub(crate) fn on_data(
+        &mut self,
+        frame: FrameHead,
+        data: &[u8],
+        connection: &ConnectionWindow,
+    ) -> Result<(), ErrorCode> {
         ensure(self.receiving != Receiving::Done, ErrorCode::StreamClosed)?;
         ensure(self.receiving == Receiving::Body, ErrorCode::Protocol)?;
-        self.window = self.window.checked_sub(frame.size as u32).ok_or(ErrorCode::FlowControl)?;
+        self.window.on_data(frame.size as u32, connection)?;
         if let Some(left) = &mut self.content_left {
             *left = left.checked_sub(data.len() as u64).ok_or(ErrorCode::Protocol)?;
         }
@@ -120,15 +137,37 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
         Ok(())
     }
 
+    /// Lets the peer send more, if that is due.
+    pub(crate) fn update_window(
+        &mut self,
+        id: u32,
+        connection: &mut ConnectionWindow,
+        output: &mut OutputBuffer,
+    ) {
+        if self.receiving != Receiving::Done {
+            let shared = &self.shared.connection.window;
+            self.window.update(id, &self.shared.position, shared, connection, output);
+        }
+    }
+
+    /// Returns the number of checks in a row at which the peer has kept a large chunk waiting for
+    /// the window of this stream, without taking `progress_min` bytes.
+    pub(crate) fn check_stall(&mut self, progress_min: u64, output: &OutputBuffer) -> u32 {
+        let is_waiting = !self.chunk.is_empty()
+            && self.chunk_size >= STALLED_CHUNK_SIZE_MIN
+            && output.stream_window + self.credit <= 0;
+        if is_waiting && self.sent - self.checked_sent < progress_min {
+            self.stalled_checks = self.stalled_checks.saturating_add(1);
+        } else {
+            self.checked_sent = self.sent;
+            self.stalled_checks = 0;
+        }
+        self.stalled_checks
+    }
+
     /// Polls the handler and the body, and writes all frames that are due and allowed.
     pub(crate) fn send(&mut self, id: u32, output: &mut OutputBuffer) -> SendStop {
         self.shared.is_woken.swap(false, Ordering::AcqRel);
-        if self.receiving != Receiving::Done
-            && let Some(size) = self.shared.take_released()
-        {
-            self.window += size;
-            output.window_update(id, size);
-        }
         let context = &mut Context::from_waker(&self.waker);
         if let Sending::Response(handler) = &mut self.sending {
             let Poll::Ready(Ok(response)) = handler.as_mut().poll(context) else {
@@ -148,7 +187,10 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
                     Poll::Ready(None) => break output.data(id, Bytes::new(), true),
                     Poll::Ready(Some(Ok(frame))) => match frame.trailers_ref() {
                         Some(trailers) => break output.headers(id, &[], trailers, true),
-                        None => self.chunk = frame.into_data().unwrap_or_default(),
+                        None => {
+                            self.chunk = frame.into_data().unwrap_or_default();
+                            self.chunk_size = self.chunk.len();
+                        }
                     },
                 }
                 continue;
@@ -159,6 +201,7 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
                 (window, room) => room.min(window as usize).min(self.chunk.len()),
             };
             self.credit -= size as i64;
+            self.sent += size as u64;
             let is_last = size == self.chunk.len() && body.is_end_stream();
             output.data(id, self.chunk.split_to(size), is_last);
             if is_last {
@@ -172,6 +215,7 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
 
 impl<B> Drop for OpenStream<B> {
     fn drop(&mut self) {
+        self.window.close(&self.shared.connection.window);
         // Later wakeups have nothing to run.
         self.shared.is_woken.store(true, Ordering::Release);
         if self.receiving != Receiving::Done {

@@ -1,10 +1,10 @@
 //! Wakeups of a connection: only the first one after a round wakes its task.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+use crate::flow_control::SharedWindow;
 use crate::settings::Http2Settings;
 
 /// Id that wakes the connection, and none of its streams.
@@ -17,12 +17,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Part of a connection that other tasks and threads reach.
 pub(crate) struct ConnectionWakeups {
     woken: Mutex<WokenStreams>,
-    /// Bytes that were read from bodies, and not yet returned to the peer's window.
-    released: AtomicU32,
-    /// Bytes from which that is due. Unread streams may hold most of the window, so it is little.
-    update_size: u32,
-    /// The same for the window of a stream.
-    pub(crate) stream_update_size: u32,
+    pub(crate) window: SharedWindow,
 }
 
 #[derive(Default)]
@@ -34,12 +29,7 @@ struct WokenStreams {
 
 impl ConnectionWakeups {
     pub(crate) fn new(settings: &Http2Settings) -> Self {
-        Self {
-            woken: Mutex::default(),
-            released: AtomicU32::new(0),
-            update_size: settings.connection_window / 16,
-            stream_update_size: settings.stream_window / 4,
-        }
+        Self { woken: Mutex::default(), window: SharedWindow::new(settings) }
     }
 
     pub(crate) fn wake(&self, stream: u32) {
@@ -68,15 +58,8 @@ impl ConnectionWakeups {
 
     /// Notes that received bytes have left the memory of the connection.
     pub(crate) fn release(&self, size: u32) {
-        let before = self.released.fetch_add(size, Ordering::Relaxed);
-        if before < self.update_size && before + size >= self.update_size {
+        if self.window.release(size) {
             self.wake(NO_STREAM);
         }
-    }
-
-    /// Takes the released bytes, if they are worth an update.
-    pub(crate) fn take_released(&self) -> Option<u32> {
-        let is_due = self.released.load(Ordering::Relaxed) >= self.update_size;
-        is_due.then(|| self.released.swap(0, Ordering::Relaxed))
     }
 }

@@ -8,6 +8,7 @@ use tonic::Status;
 use super::{
     ConnectionRole, ConnectionStage, Http2Connection, RequestHandler, SHUTDOWN_PING, unsent,
 };
+use crate::flow_control::PROBE_PING;
 use crate::frame::ErrorCode::{self, FlowControl, FrameSize, Protocol};
 use crate::frame::{
     DEFAULT_FRAME_SIZE, FrameHead, HEADER_SIZE, NUMBER_MAX, ensure, exactly, flag, kind, number,
@@ -74,14 +75,19 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
                 let [parent @ .., _weight] = exactly::<5>(payload)?;
                 ensure(number(parent) != id, Protocol)
             }
-            (kind::RST_STREAM, id) if was_opened => {
+            // RFC 9113 §5.1 forbids this frame and `WINDOW_UPDATE` before the headers of a stream.
+            // gRPC's C core sends it if a call is cancelled early, and grpc-go ignores both.
+            (kind::RST_STREAM, id @ 1..) => {
                 exactly(payload).map(|code| self.on_reset(id, u32::from_be_bytes(code)))
             }
-            (kind::SETTINGS, 0) if frame.has(flag::ACK) => ensure(payload.is_empty(), FrameSize),
+            (kind::SETTINGS, 0) if frame.has(flag::ACK) => {
+                self.window.on_settings_ack();
+                ensure(payload.is_empty(), FrameSize)
+            }
             (kind::SETTINGS, 0) => self.on_settings(payload),
             (kind::PING, 0) => exactly(payload).map(|payload| self.on_ping(frame, payload)),
             (kind::GOAWAY, 0) => self.on_go_away(payload),
-            (kind::WINDOW_UPDATE, id) if id == 0 || was_opened => {
+            (kind::WINDOW_UPDATE, id) => {
                 self.on_window_update(id, number(exactly(payload)?).into())
             }
             (kind::PUSH_PROMISE, _) => Err(Protocol),
@@ -92,8 +98,9 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     fn on_data(&mut self, frame: FrameHead, payload: &[u8]) -> FrameOutcome {
         let (id, data) = (frame.stream, frame.unpadded(payload)?);
-        self.window = self.window.checked_sub(frame.size as u32).ok_or(FlowControl)?;
-        let error = match self.streams.get_mut(&id).map(|stream| stream.on_data(frame, data)) {
+        self.window.on_data(frame.size as u32)?;
+        let stream = self.streams.get_mut(&id);
+        let error = match stream.map(|stream| stream.on_data(frame, data, &self.window)) {
             Some(Ok(())) => {
                 self.after_frame(frame);
                 return Ok(());
@@ -198,9 +205,11 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         }
         let receiving = if is_last { Receiving::Done } else { Receiving::Body };
         let sending = Sending::Response(handler(request));
-        let mut stream = OpenStream::new(shared, sending, receiving, self.settings.stream_window);
+        let mut stream = OpenStream::new(shared, sending, receiving, &self.window);
         stream.content_left = content_left;
         self.insert(id, stream);
+        // Rare errors must not add up to the end of a connection that lasts for months.
+        self.error_resets = self.error_resets.saturating_sub(1);
         Ok(())
     }
 
@@ -244,6 +253,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
     fn on_ping(&mut self, frame: FrameHead, payload: [u8; 8]) {
         if !frame.has(flag::ACK) {
             self.output.frame(kind::PING, flag::ACK, 0, &payload);
+        } else if payload == PROBE_PING {
+            self.window.on_probe_ack();
         } else if payload == SHUTDOWN_PING && self.stage == ConnectionStage::Announced {
             self.go_away(ErrorCode::NoError);
         }

@@ -1,14 +1,17 @@
 //! Calls between ends that follow the rules.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt, Full};
 use kiva_http2::{Http2Channel, Http2Settings, Keepalive};
 use tokio::io::DuplexStream;
 use tonic::Code;
+use tonic::body::Body;
 
 use crate::support::{bodies, call, channel_to, pipe_to, serve, turns, unless_stuck, until};
 
@@ -90,6 +93,31 @@ async fn cancelled_calls_and_panics_free_their_streams_and_windows() {
         assert_eq!(failed.unwrap_err().code(), Code::Internal);
     }
     assert!(unless_stuck(call(&channel, "/", body.clone())).await.unwrap().unwrap() == body);
+}
+
+/// Together the unread bodies have ten times the window of the connection.
+#[tokio::test]
+async fn requests_that_are_not_read_stop_no_other_call() {
+    let channel = channel_to(serve, Http2Settings::MINIMAL);
+    let body = Bytes::from(vec![1; 200_000]);
+    let mut unread = pin!(join_all((0..10).map(|_| call(&channel, "/hang", body.clone()))));
+    assert!(until(turns(1_000), &mut unread).await.is_none());
+    assert!(unless_stuck(call(&channel, "/", body.clone())).await.unwrap().unwrap() == body);
+}
+
+#[tokio::test]
+async fn responses_that_are_not_read_stop_no_other_call() {
+    let channel = channel_to(serve, Http2Settings::MINIMAL);
+    let body = Bytes::from(vec![1; 60_000]);
+    let mut unread = Vec::new();
+    for _ in 0..10 {
+        let request = Request::new(Body::new(Full::new(body.clone())));
+        unread.push(unless_stuck(channel.send(request)).await.unwrap().unwrap());
+    }
+    assert!(unless_stuck(call(&channel, "/", body.clone())).await.unwrap().unwrap() == body);
+    for response in unread {
+        assert!(unless_stuck(response.collect()).await.unwrap().unwrap().to_bytes() == body);
+    }
 }
 
 #[tokio::test]

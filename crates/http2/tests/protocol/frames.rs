@@ -1,11 +1,14 @@
 //! Frames that break rules or exceed limits.
 
+use std::time::Duration;
+
 use kiva_base::split_mix;
 use kiva_http2::PREFACE;
 use kiva_http2::fuzzing::exchange;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
-use crate::support::{pipe_to, serve, unless_stuck};
+use crate::support::{pipe_to, serve, unless_stuck, until};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -15,6 +18,7 @@ const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
+const UNKNOWN: u8 = 0xfa;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -28,6 +32,10 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 fn request(stream: u32, fields: &[u8]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS, stream, &[REQUEST, fields].concat())
+}
+
+fn has(sent: &[u8], part: &[u8]) -> bool {
+    sent.windows(part.len()).any(|it| it == part)
 }
 
 fn streams(count: usize, frames: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
@@ -83,12 +91,60 @@ fn reset_streams_and_the_authorities_of_go_clients_are_no_errors() {
     }
 }
 
+/// gRPC's C core does that if a call is cancelled before its headers have left.
 #[test]
-fn headers_are_limited_by_their_decoded_size() {
-    let repeated = |count| [&b"\x40\x01a\x64"[..], &[b'x'; 100], &vec![0xbe; count]].concat();
-    for (count, status) in [(100, b"200"), (200, b"431")] {
-        assert!(exchange(&request(1, &repeated(count)), 7).windows(3).any(|it| it == status));
+fn the_reset_of_a_stream_that_was_never_opened_is_ignored() {
+    let early = [frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]), frame(WINDOW_UPDATE, 0, 3, &[0, 0, 0, 1])];
+    let frames = [early.concat(), request(5, b""), frame(DATA, END_STREAM, 5, b"echo")].concat();
+    assert_eq!(last_error(&frames), None);
+    assert!(has(&exchange(&frames, 7), b"echo"));
+}
+
+#[test]
+fn rare_errors_never_end_a_connection() {
+    let valid = |id| frame(HEADERS, END_HEADERS | END_STREAM, id, REQUEST);
+    let cancelled = |id| [valid(id), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat();
+    let frames =
+        streams(40_000, |id| if id % 4 == 1 { request(id, REQUEST) } else { cancelled(id) });
+    assert_eq!(last_error(&frames).map(|(kind, _)| kind), Some(RST_STREAM));
+}
+
+#[test]
+fn headers_are_limited_by_their_decoded_size_and_by_their_number() {
+    // A literal whose length has two bytes, and references to it.
+    let long = |count| [&b"\x40\x01a\x7f\x7f"[..], &[b'x'; 254], &vec![0xbe; count]].concat();
+    let empty = |count| [&b"\x40\x01a\0"[..], &vec![0xbe; count]].concat();
+    for (fields, status) in
+        [(long(50), b"200"), (long(60), b"431"), (empty(96), b"200"), (empty(97), b"431")]
+    {
+        assert!(has(&exchange(&request(1, &fields), 7), status));
     }
+}
+
+/// The bulk responses use up the window of the connection, and then it gets room for five bytes.
+#[test]
+fn a_small_response_overtakes_large_ones() {
+    let bulk = |id| [request(id, b""), frame(DATA, 0, id, &[0; 16_000]).repeat(2)].concat();
+    let small = [request(7, b""), frame(DATA, 0, 7, b"small")].concat();
+    let frames = [streams(3, bulk), small, frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 5])].concat();
+    assert!(has(&exchange(&frames, 10), b"small"));
+}
+
+/// The client sends frames that need no answer, as an upload over a slow link does.
+#[tokio::test]
+async fn a_server_that_only_receives_gives_signs_of_life() {
+    let (mut reader, mut writer) = tokio::io::split(pipe_to(serve));
+    let upload = async {
+        writer.write_all(&[PREFACE.to_vec(), frame(SETTINGS, 0, 0, b"")].concat()).await.unwrap();
+        while writer.write_all(&frame(UNKNOWN, 0, 0, &[0; 100])).await.is_ok() {}
+    };
+    let pinged = async {
+        let mut received = Vec::new();
+        while !has(&received, &frame(PING, 0, 0, &[0; 8])) {
+            received.push(reader.read_u8().await.unwrap());
+        }
+    };
+    timeout(Duration::from_secs(60), until(upload, pinged)).await.unwrap().unwrap();
 }
 
 #[tokio::test]
