@@ -22,6 +22,7 @@ mod dialer;
 mod listener;
 mod local;
 mod runtime;
+mod socket;
 mod tls;
 
 pub use causes::{root_cause, with_causes};

@@ -162,11 +162,11 @@ pub enum DetachedStream {
 }
 
 impl ByteStream {
-    /// Detaches the connection from its runtime. Small writes are sent at once from here on.
+    /// Detaches the connection from its runtime, and sets the options of its socket.
     pub fn detach(self) -> io::Result<DetachedStream> {
         Ok(match self {
             Self::Tcp(stream) => {
-                stream.set_nodelay(true)?;
+                crate::socket::configure(&stream)?;
                 DetachedStream::Tcp(stream.into_std()?)
             }
             Self::Unix(stream) => DetachedStream::Unix(stream.into_std()?),
