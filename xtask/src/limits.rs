@@ -1,5 +1,5 @@
-//! Limits of the servers as a table: for each the request just past it, the refusal, its time and
-//! the peak memory.
+//! Limits of the servers as a table: for each the request just past it and the largest honest use
+//! below it, with the outcome, its time and the peak memory.
 //!
 //! The cases are played by a test of `cli`, `tests/cli/limits.rs`, which describes them.
 

@@ -12,8 +12,6 @@
 //! | writes | many commands need the same keys, or the log is slow |
 //! | transaction control | as for writes; separate, because other transactions wait for it |
 //! | lock waits | many transactions need the same lock |
-//! | incoming requests | clients send large requests; separate, so that small ones go on |
-//! | queued streams | as for incoming requests, on batch streams |
 //!
 //! Invariants:
 //!
@@ -59,11 +57,6 @@ pub enum AdmissionClass {
     TxnControl,
     /// Waits for the lock of another transaction.
     LockWait,
-    /// Large request, from its first byte until it is answered.
-    IncomingRequest,
-    /// Batch stream that waits for capacity among the incoming requests. The bytes received
-    /// meanwhile count.
-    QueuedStream,
 }
 
 /// In-flight commands of one store or port. Clones share the state.
@@ -74,7 +67,7 @@ pub struct Admission {
 
 struct Shared {
     /// Usage by class.
-    classes: [ClassUsage; 7],
+    classes: [ClassUsage; 5],
     rejected: AtomicU64,
 }
 
@@ -99,9 +92,8 @@ pub struct AdmissionPermit {
 }
 
 impl Admission {
-    /// Creates the limits from the memory for writes and for results of long reads. Incoming
-    /// requests and queued streams may each take as much as writes; point reads may take half as
-    /// much as long reads.
+    /// Creates the limits from the memory for writes and for results of long reads. Point reads may
+    /// take half as much as long reads.
     pub fn new(write_memory_max: usize, read_memory_max: usize) -> Self {
         let usage = |name, commands_max, bytes_max| ClassUsage {
             name,
@@ -116,8 +108,6 @@ impl Admission {
             usage("writes", WRITES_MAX, write_memory_max),
             usage("transaction control commands", TXN_CONTROL_MAX, usize::MAX),
             usage("lock waits", LOCK_WAITS_MAX, usize::MAX),
-            usage("incoming requests", WRITES_MAX, write_memory_max),
-            usage("queued streams", WRITES_MAX, write_memory_max),
         ];
         Self { shared: Arc::new(Shared { classes, rejected: AtomicU64::new(0) }) }
     }
@@ -269,8 +259,6 @@ mod tests {
             (AdmissionClass::LongRead, LONG_READS_MAX),
             (AdmissionClass::TxnControl, TXN_CONTROL_MAX),
             (AdmissionClass::LockWait, LOCK_WAITS_MAX),
-            (AdmissionClass::IncomingRequest, WRITES_MAX),
-            (AdmissionClass::QueuedStream, WRITES_MAX),
         ] {
             let all: Vec<_> = (0..most).map(|_| admission.admit(class, 0)).collect();
             assert!(all.iter().all(Result::is_ok), "{class:?}");

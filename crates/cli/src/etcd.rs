@@ -14,7 +14,7 @@ use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_server::config::{EtcdConfig, SchedulerConfig};
+use kiva_server::config::{ConnectionConfig, EtcdConfig, SchedulerConfig};
 use kiva_server::etcd::ETCD_VERSION;
 use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
@@ -80,7 +80,8 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     let health = tls::CLIENT.secure(&flags, &config.data_dir, health)?;
     serve::until_signal(move |shutdown| {
         let member = scheduler::run(&config, clients.remove(0), peers, shutdown)?;
-        let clients = clients.into_iter().map(|it| member.etcd().serve_clients(it));
+        let clients =
+            clients.into_iter().map(|it| member.etcd().serve_clients(it, config.connections));
         let health = health.into_iter().map(|it| member.etcd().serve_health(it));
         Ok(EtcdServers { others: clients.chain(health).collect::<Result<_, _>>()?, member })
     })
@@ -164,6 +165,7 @@ fn settings(
         peer_addr,
         advertise_peer_addr: advertised,
         quorum_reads: flags.is_set("quorum-reads")?,
+        connections: connection_settings(flags)?,
         etcd,
         ..Default::default()
     };
@@ -191,6 +193,22 @@ fn settings(
         config.initial_cluster = None;
     }
     Ok(config)
+}
+
+fn connection_settings(flags: &EtcdFlags) -> Result<ConnectionConfig, CliError> {
+    let default = ConnectionConfig::default();
+    let duration = |name| duration_ms(name, flags.text(name));
+    Ok(ConnectionConfig {
+        max_connections: flags.number("max-connections")?.unwrap_or(default.max_connections),
+        max_concurrent_streams: match flags.number("max-concurrent-streams")? {
+            None => default.max_concurrent_streams,
+            // As in etcd, that is no limit.
+            Some(0) => u32::MAX,
+            Some(streams) => streams,
+        },
+        keepalive_interval_ms: duration("grpc-keepalive-interval")?,
+        keepalive_timeout_ms: duration("grpc-keepalive-timeout")?,
+    })
 }
 
 fn api_settings(flags: &EtcdFlags, bound: &[String]) -> Result<EtcdConfig, CliError> {

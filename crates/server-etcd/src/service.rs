@@ -6,6 +6,7 @@ mod cluster;
 pub(crate) mod gateway;
 mod kv;
 mod lease;
+mod list;
 mod lock;
 mod maintenance;
 mod routes;

@@ -26,6 +26,7 @@ use kiva_scheduler::SchedulerOpenError;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::state::{load_cluster_meta, load_version};
 use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::config::ConnectionConfig;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::resources::MemoryLimit;
 use kiva_server_rpc::runtime::{
@@ -130,10 +131,15 @@ impl EtcdHost {
     }
 
     /// Serves clients on a further address.
-    pub fn serve_clients(self: &Arc<Self>, listener: Listener) -> io::Result<RunningServer> {
+    pub fn serve_clients(
+        self: &Arc<Self>,
+        listener: Listener,
+        connections: ConnectionConfig,
+    ) -> io::Result<RunningServer> {
         let host = self.clone();
         let make = move || {
             PortService::from_router(axum::Router::new())
+                .with_connections(connections)
                 .with_front(ClientFront::start(host.clone()))
         };
         serve("etcd-clients", listener, cores(), make, self.stop.clone())

@@ -10,19 +10,22 @@ use axum::Json;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::uri::PathAndQuery;
-use axum::http::{Request, Response, StatusCode};
+use axum::http::{Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
-use kiva_api::admission::AdmissionClass;
+use futures_util::future::BoxFuture;
+use kiva_api::commands::CallClass::{Node, Open};
 use kiva_base::RegionError;
-use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use crate::access;
-use crate::connection_memory::{ConnectionMemory, HeldMemory};
-use crate::grpc::gateway::gateway_target;
+use crate::connection_memory::{ConnectionMemory, HeldMemory, RequestPart};
+use crate::grpc::gateway::{error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
 use crate::limits::{ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN};
+use RequestPart::{Fields, Message, NodeFields, NodeMessage};
+
+/// Names of the clients' methods that are [urgent](CallMemory::is_urgent).
+const URGENT_METHODS: [&str; 3] = ["LeaseKeepAlive", "KvTxnHeartBeat", "Tso"];
 
 /// Account of one call. Handlers that decode requests themselves find it in the extensions.
 pub struct CallMemory {
@@ -36,17 +39,26 @@ pub struct CallMemory {
     state: Mutex<CallState>,
 }
 
-/// Extension of a read's response: the bytes that its body holds until the client has read it.
-#[derive(Clone, Copy)]
-pub struct BufferedBytes(pub usize);
+/// Extension of the response to a read whose body keeps a buffer until the client has read it.
+#[derive(Clone)]
+pub struct BufferedRead {
+    /// Size of the buffer in bytes.
+    pub size: usize,
+    /// Executes the read again. Without memory for the buffer the response is dropped, and the call
+    /// waits.
+    pub repeat: Arc<dyn Fn() -> BoxFuture<'static, Response<Body>> + Send + Sync>,
+}
 
 #[derive(Default)]
 struct CallState {
-    held: Option<HeldMemory>,
-    /// Place among the decoded requests of the connection.
-    turn: Option<OwnedSemaphorePermit>,
+    message: Option<HeldMemory>,
+    fields: Option<HeldMemory>,
+    /// Buffer of a stream between its messages, or that of a response.
+    buffer: Option<HeldMemory>,
     /// Size of the largest message, which the buffer of a stream keeps to its end.
     buffer_size: usize,
+    /// Bytes that the client can send while the call waits.
+    window: usize,
     /// Reason why the request was not read to its end.
     refusal: Option<Status>,
     /// The same for a response with a region error, if the reason is a lack of memory.
@@ -114,70 +126,106 @@ impl CallMemory {
         ))))
     }
 
-    /// Reserves `memory` bytes in all for a message of `size` bytes, unless the call has as many.
-    pub fn reserve(&self, size: usize, memory: usize) -> Result<(), Status> {
-        let mut state = self.state();
-        state.buffer_size = state.buffer_size.max(size);
-        if state.held.as_ref().is_some_and(|held| held.size() >= memory) {
-            return Ok(());
-        }
-        // Released first, or a request that fills the limit alone would refuse itself.
-        state.held = None;
-        let is_small = state.buffer_size < LARGE_MESSAGE_SIZE_MIN;
-        let reserved = match is_small.then(|| self.connection.take_allowance(memory)).flatten() {
-            Some(held) => Ok(held),
-            None if self.is_between_nodes() => self.connection.reserve_for_node(memory),
-            None => self.connection.reserve_request(memory),
+    /// Returns true for a call that keeps a lease or a transaction alive, gets timestamps or checks
+    /// health, and for a call between nodes. Those never wait behind other responses.
+    pub(crate) fn is_urgent(&self) -> bool {
+        let name = self.method().and_then(|method| method.path.rsplit_once('/')).map(|it| it.1);
+        name.is_some_and(|name| URGENT_METHODS.contains(&name))
+            || matches!(access::class_of(&Method::GET, self.path()), Some(Node | Open))
+    }
+
+    /// Sets the bytes that the client can send while the call waits.
+    pub(crate) fn set_window(&self, window: usize) {
+        self.state().window = window;
+    }
+
+    /// Waits for memory for a message of `size` bytes, unless the call has as much.
+    pub async fn reserve_message(&self, size: usize) -> Result<(), Status> {
+        let (unread, has_buffer) = {
+            let mut state = self.state();
+            state.buffer_size = state.buffer_size.max(size);
+            let received = state.message.as_ref().map_or(0, HeldMemory::size);
+            if received >= size {
+                return Ok(());
+            }
+            // Released first: requests that hold memory and wait for more could wait for ever.
+            state.message = None;
+            state.fields = None;
+            if size < LARGE_MESSAGE_SIZE_MIN {
+                state.message = self.connection.take_allowance(size);
+                if state.message.is_some() {
+                    return Ok(());
+                }
+            }
+            let has_buffer = state.buffer.as_ref().is_some_and(|buffer| buffer.size() >= size);
+            (size.min(received + state.window), has_buffer)
         };
-        match reserved {
-            Ok(held) => {
-                state.held = Some(held);
-                Ok(())
-            }
-            Err(busy) => {
-                let status = exhausted(&busy);
-                state.busy = Some(busy);
-                Err(state.refusal.insert(status).clone())
-            }
+        if size >= COUNTED_BUFFER_SIZE_MIN && !has_buffer && self.keeps_buffer() {
+            self.connection.room_for_buffers().await;
         }
+        let part = if self.is_between_nodes() { NodeMessage } else { Message };
+        let held = self.reserve(part, size, unread).await?;
+        self.state().message = Some(held);
+        Ok(())
     }
 
-    /// Like [`Self::reserve`] for a complete message. A large one counts already, and so may wait.
-    pub(crate) async fn reserve_decoded(
-        self: Arc<Self>,
-        size: usize,
-        memory: usize,
-    ) -> Result<(), Status> {
-        if size >= LARGE_MESSAGE_SIZE_MIN && !self.is_client_streaming() && !self.is_between_nodes()
+    /// Waits for `size` bytes for the decoded fields of a complete message, unless the call has as
+    /// many.
+    pub async fn reserve_fields(&self, size: usize) -> Result<(), Status> {
         {
-            self.state().turn = None;
-            let turn = self.connection.wait_for_fields(memory - size).await;
-            self.state().turn = turn;
+            let mut state = self.state();
+            if state.fields.as_ref().map_or(0, HeldMemory::size) >= size {
+                return Ok(());
+            }
+            state.fields = None;
+            if state.buffer_size < LARGE_MESSAGE_SIZE_MIN {
+                state.fields = self.connection.take_allowance(size);
+                if state.fields.is_some() {
+                    return Ok(());
+                }
+            }
         }
-        self.reserve(size, memory)
+        let part = if self.is_between_nodes() { NodeFields } else { Fields };
+        let held = self.reserve(part, size, 0).await?;
+        self.state().fields = Some(held);
+        Ok(())
     }
 
-    /// Releases the decoded messages of a stream that waits for its next one. Returns true if the
-    /// call still holds memory.
-    pub(crate) fn release_messages(&self) -> bool {
+    async fn reserve(
+        &self,
+        part: RequestPart,
+        size: usize,
+        unread: usize,
+    ) -> Result<HeldMemory, Status> {
+        self.connection.reserve(part, size, unread).await.map_err(|busy| {
+            let status = self.refuse(exhausted(&busy));
+            self.state().busy = Some(busy);
+            status
+        })
+    }
+
+    /// Releases the decoded messages of a stream that waits for its next one.
+    pub(crate) fn release_messages(&self) {
         let mut state = self.state();
-        let Some(held) = &state.held else { return false };
-        if !self.is_client_streaming() {
-            return true;
+        state.fields = None;
+        if state.message.take().is_some()
+            && state.buffer_size >= COUNTED_BUFFER_SIZE_MIN
+            && state.buffer.as_ref().is_none_or(|buffer| buffer.size() < state.buffer_size)
+            && self.keeps_buffer()
+        {
+            state.buffer = Some(self.connection.track_stream_buffer(state.buffer_size));
         }
-        let size = state.buffer_size;
-        // A node has few streams, and they must not be refused for the size of earlier messages.
-        if size < LARGE_MESSAGE_SIZE_MIN || self.is_between_nodes() {
-            state.held = None;
-        } else if held.size() > size {
-            state.held = Some(self.connection.track_request(size));
-        }
-        state.held.is_some()
     }
 
-    /// Returns true if requests of other clients are refused while this one waits for its bytes.
-    pub(crate) fn is_in_the_way(&self) -> bool {
-        self.connection.is_in_the_way(AdmissionClass::IncomingRequest) && !self.is_between_nodes()
+    /// Returns true if the call holds memory for its request.
+    pub(crate) fn holds_memory(&self) -> bool {
+        let state = self.state();
+        state.message.is_some() || state.fields.is_some() || state.buffer.is_some()
+    }
+
+    /// Returns true if the buffer of the call counts between its messages. A node has few streams.
+    fn keeps_buffer(&self) -> bool {
+        self.is_client_streaming() && !self.is_between_nodes()
     }
 
     /// Records why the request is not read to its end, and returns the reason.
@@ -186,27 +234,49 @@ impl CallMemory {
     }
 
     /// Releases the request. Returns the response of the handler, or the refusal if there is one:
-    /// each handler has an error of its own for a failed body.
-    pub(crate) fn finish(&self, response: Response<Body>) -> Response<Body> {
+    /// each handler has an error of its own for a failed body. Fails with a read that has to be
+    /// [repeated](Self::repeat).
+    pub(crate) fn finish(&self, response: Response<Body>) -> Result<Response<Body>, BufferedRead> {
         let mut state = self.state();
-        state.held.take_if(|_| !self.is_client_streaming());
-        state.turn = None;
+        if (state.message.is_some() || state.fields.is_some()) && !self.is_client_streaming() {
+            state.message = None;
+            state.fields = None;
+        }
         let Some(refusal) = state.refusal.take() else {
-            if let Some(&BufferedBytes(size @ COUNTED_BUFFER_SIZE_MIN..)) =
-                response.extensions().get()
+            if let Some(read) = response.extensions().get::<BufferedRead>()
+                && read.size >= COUNTED_BUFFER_SIZE_MIN
             {
-                match self.connection.reserve_buffer(size) {
-                    Ok(held) => state.held = Some(held),
-                    Err(busy) => return exhausted(&busy).into_http(),
-                }
+                let held = self.connection.try_reserve_buffer(read.size);
+                state.buffer = Some(held.ok_or_else(|| read.clone())?);
             }
-            return response;
+            return Ok(response);
         };
         if !self.is_grpc {
-            return http_refusal(&refusal);
+            return Ok(http_refusal(&refusal));
         }
         let busy = state.busy.take().and_then(|busy| busy_response(self.method()?, busy));
-        busy.unwrap_or_else(|| refusal.into_http())
+        Ok(busy.unwrap_or_else(|| refusal.into_http()))
+    }
+
+    /// Executes a read again once there is memory for its buffer.
+    pub(crate) async fn repeat(&self, read: BufferedRead) -> Response<Body> {
+        let _turn = self.connection.wait_for_buffers().await;
+        loop {
+            if let Ok(response) = self.finish((read.repeat)().await) {
+                return response;
+            }
+            // Another connection was faster.
+            self.connection.room_for_buffers().await;
+        }
+    }
+
+    /// Releases a request whose deadline has passed, and returns its response.
+    pub(crate) fn expire(&self, status: Status) -> Response<Body> {
+        *self.state() = CallState::default();
+        if self.is_grpc {
+            return status.into_http();
+        }
+        (StatusCode::GATEWAY_TIMEOUT, Json(error_json(&status))).into_response()
     }
 
     fn state(&self) -> MutexGuard<'_, CallState> {
@@ -226,7 +296,5 @@ fn http_refusal(refusal: &Status) -> Response<Body> {
         Code::DeadlineExceeded => StatusCode::REQUEST_TIMEOUT,
         _ => StatusCode::PAYLOAD_TOO_LARGE,
     };
-    let reason = refusal.message();
-    let body = json!({ "code": refusal.code() as i32, "message": reason, "error": reason });
-    (status, Json(body)).into_response()
+    (status, Json(error_json(refusal))).into_response()
 }

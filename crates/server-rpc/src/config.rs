@@ -1,5 +1,6 @@
 //! Settings and checks that all servers share.
 
+mod connections;
 mod security;
 
 use std::net::SocketAddr;
@@ -7,6 +8,7 @@ use std::path::PathBuf;
 
 use kiva_base::address;
 
+pub use connections::ConnectionConfig;
 pub use security::{NodeSecurity, SecurityConfig, TlsSetting};
 
 /// Reasons why a configuration is invalid.

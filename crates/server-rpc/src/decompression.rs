@@ -62,7 +62,7 @@ impl Messages {
             return Ok(None);
         };
         if let Some(call) = &self.call {
-            self.meter.feed(&chunk, call)?;
+            self.meter.feed(&chunk, call).await?;
         }
         Ok(Some((chunk, self)))
     }

@@ -4,6 +4,7 @@
 //! before any service sees it.
 
 pub mod access;
+pub mod call_deadline;
 pub mod call_memory;
 pub mod clock;
 pub mod config;
@@ -14,7 +15,9 @@ pub mod grpc;
 pub mod grpc_message;
 pub mod http;
 pub mod limits;
+mod memory_queue;
 pub mod monitor;
+pub mod port_memory;
 pub mod reachability;
 pub mod request_memory;
 pub mod resources;

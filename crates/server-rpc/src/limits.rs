@@ -26,9 +26,12 @@ pub const NODE_FIELDS_FACTOR: usize = 4;
 /// ones take less memory than the state of their request.
 pub const COUNTED_CHUNK_SIZE_MIN: usize = 1024;
 
-/// Longest wait of a request with many fields for others of its connection. Clients have given up
-/// by then.
-pub const FIELD_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Multiple of a port's memory for requests that waiting ones may have sent, unless it is a store's:
+/// the first window of some thousand clients.
+pub const QUEUED_FACTOR: usize = 4;
+
+/// Least memory for that in bytes. Half of it holds a burst of 2,000 requests on one connection.
+pub const QUEUED_MEMORY_MIN: usize = 32 * 1024 * 1024;
 
 /// Minimum size at which the fields of a request are counted. A smaller one takes 32 KiB at most
 /// once it is decoded.
@@ -56,13 +59,23 @@ pub const BUFFER_MEMORY_MIN: usize = 96 * 1024 * 1024;
 /// Size from which such a buffer counts: about the state of an open call.
 pub const COUNTED_BUFFER_SIZE_MIN: usize = 32 * 1024;
 
-/// Longest wait for the rest of a request, and for a client that has used up its share to read a
-/// response. Clients give up earlier.
+/// Longest silence in the middle of a request, and of a client that has used up its share without
+/// reading its responses. Clients give up earlier.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same while other clients are refused for lack of that memory: enough for the largest
-/// response at 50 Mbit/s.
+/// The same while other calls wait for that memory: more than a pause for garbage collection, or a
+/// few lost packets in a row.
 pub const CONTENDED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same for an unread stream while other streams of its connection wait. Behind a proxy they
+/// belong to other clients, and the client of a watch resumes it.
+pub const PAUSED_STREAM_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Bytes that end a silence, so that a trickle cannot hold memory: the slowest link has more.
+pub const PROGRESS_SIZE_MIN: usize = 4 * 1024;
+
+/// Longest `grpc-timeout` that counts. Libraries send the largest possible one instead of none.
+pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Interval of the checks of these timeouts.
 pub const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,8 +99,16 @@ pub const ANONYMOUS_CONNECTIONS_MAX: usize = 256;
 /// Memory for the responses to them in bytes, per port: dozens of pages of metrics.
 pub const ANONYMOUS_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
-/// HTTP/2 flow-control window of one stream in bytes.
+/// HTTP/2 flow-control window of a new stream in bytes, and so the memory of a request that waits:
+/// the same as that of grpc-go.
+pub const INITIAL_WINDOW: u32 = 64 * 1024;
+
+/// Window of a stream that is being read, in bytes, before it grows with the link.
 pub const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
+
+/// Most bytes by which the windows of a connection grow, if the port has as much memory for
+/// requests: 200 MiB/s at a round trip of 80 ms.
+pub const WINDOW_GROWTH_MAX: usize = 32 * 1024 * 1024;
 
 /// HTTP/2 flow-control window of one connection in bytes, over all its streams.
 pub const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
@@ -97,15 +118,15 @@ pub const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// memory per connection that no budget counts.
 pub const HTTP_FRAME_SIZE: u32 = 32 * 1024;
 
-/// Concurrent requests per connection. Load generators put some thousands on one connection; each
-/// open stream costs about a kilobyte.
+/// Default limit on the concurrent requests of a connection. Load generators and Kubernetes put some
+/// thousands on one.
 pub const STREAMS_MAX: u32 = 16 * 1024;
 
 /// Largest size of a request's headers in bytes. gRPC clients send some hundred.
 pub const HEADERS_SIZE_MAX: u32 = 16 * 1024;
 
-/// Connections of clients per process, if the limit of open files allows as many.
-pub const CONNECTIONS_MAX: usize = 8 * 1024;
+/// Default limit on the connections of clients per process.
+pub const CONNECTIONS_MAX: u32 = 8 * 1024;
 
 /// Limit of open files to which a server raises its own, if the hard limit allows.
 pub const OPEN_FILES_WANTED: u64 = 1024 * 1024;
@@ -118,19 +139,23 @@ pub const OPEN_FILES_MIN: u64 = 4 * 1024;
 /// connections wait in the system's backlog.
 pub const ACCEPT_QUEUE_MAX: usize = 64;
 
-/// Time for requests in progress to complete after a shutdown was requested.
+/// Time for requests in progress to complete after a shutdown was requested. It starts again while
+/// a large request or response moves.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+/// Longest wait for such transfers. The units of systemd kill a server after a minute.
+pub const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Longest wait for the threads of a runtime at a shutdown. A lookup of a name cannot be cancelled.
 pub const RUNTIME_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval of pings to a silent HTTP/2 peer, which detect machines that have disappeared.
+/// Default interval of pings to a silent HTTP/2 peer, which detect machines that have disappeared.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Timeout of such a ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Timeout for the header of an HTTP/1.1 request.
+/// Timeout for the next HTTP/1.1 request of a client without a certificate.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for the handshake on a port with TLS, and then for the first request or the preface of

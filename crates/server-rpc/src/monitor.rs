@@ -112,7 +112,7 @@ impl Monitor {
 
     /// Adds the connections and the certificates of a port. Ports of one kind are summed up.
     pub fn add_port(&self, kind: &'static str, server: &RunningServer) {
-        self.ports.add(kind, server.security());
+        self.ports.add(kind, server);
     }
 
     /// Reads the certificates of all ports again, without waiting for their next check.

@@ -5,33 +5,37 @@
 //! until it is answered: by the size in its gRPC header, and once it is complete, with its decoded
 //! fields too. An HTTP body counts by the bytes that have arrived.
 //!
-//! A request beyond the limits is refused before its handler has it. So is one whose client stops
-//! sending in the middle. A request that lacks only the memory for its fields first waits for
-//! others of its connection: TiKV's Rust client repeats all keys of a transaction in each of 16
-//! concurrent prewrites, and does not retry on a busy server.
+//! A request for which there is no memory waits in line before its handler has it. Its stream is not
+//! read meanwhile, so flow control stops the client after the first window, and other streams of
+//! the connection go on. The wait has no limit but the deadline of the call: a request that has
+//! memory and whose client falls silent is ended, so the line moves.
 
 mod runtime;
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::BoxError;
-use axum::body::HttpBody;
+use axum::body::{Body, HttpBody};
+use axum::http::Request;
+use axum::http::header::CONTENT_LENGTH;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use kiva_http2::IncomingBody;
 use tonic::Status;
 
 use crate::call_memory::CallMemory;
 use crate::grpc::{FIELD_MEMORY, FIELDS_MAX, FieldCounter};
 use crate::grpc_message::HEADER_SIZE;
 use crate::limits::{
-    CONTENDED_TRANSFER_TIMEOUT, DISCARD_TIMEOUT, INSPECTED_MESSAGE_SIZE_MIN,
-    LARGE_MESSAGE_SIZE_MIN, NODE_FIELDS_FACTOR, NODE_REQUEST_SIZE_MAX, REQUEST_SIZE_MAX,
-    TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
+    CONTENDED_TRANSFER_TIMEOUT, DISCARD_TIMEOUT, HTTP_FRAME_SIZE, INITIAL_WINDOW,
+    INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, NODE_FIELDS_FACTOR, NODE_REQUEST_SIZE_MAX,
+    PROGRESS_SIZE_MIN, STREAM_WINDOW, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
 };
 use runtime::try_spawn;
 
@@ -39,11 +43,26 @@ use runtime::try_spawn;
 pub(crate) trait ArrivingBody:
     HttpBody<Data = Bytes, Error: Into<BoxError> + Send> + Unpin + Send + 'static
 {
+    /// Lets the client send `size` more bytes, for which there is memory.
+    fn expect(&self, _size: usize) {}
+
+    /// Returns the bytes that arrive before any are read.
+    fn initial_window(&self) -> usize {
+        INITIAL_WINDOW as usize
+    }
 }
 
-impl<B> ArrivingBody for B where
-    B: HttpBody<Data = Bytes, Error: Into<BoxError> + Send> + Unpin + Send + 'static
-{
+/// HTTP/1.1, where the flow control is that of TCP.
+impl ArrivingBody for Body {}
+
+impl ArrivingBody for IncomingBody {
+    fn expect(&self, size: usize) {
+        self.expect(size);
+    }
+
+    fn initial_window(&self) -> usize {
+        self.initial_window()
+    }
 }
 
 /// Request body that is counted while it is read.
@@ -52,19 +71,31 @@ pub(crate) struct CountedRequest<B: ArrivingBody> {
     body: Option<B>,
     call: Arc<CallMemory>,
     meter: MessageMeter,
-    /// Bytes of an HTTP body so far.
+    /// Bytes of an HTTP body so far, and those that its header announces.
     http_size: usize,
+    content_length: usize,
     wait: Option<ClientWait>,
-    /// Last chunk of a request that waits for memory.
-    held_back: Option<BoxFuture<'static, Result<Frame<Bytes>, Status>>>,
+    /// Wait for memory, and the chunk that needs it.
+    reserving: Option<BoxFuture<'static, Result<(), Status>>>,
+    held_back: Option<Frame<Bytes>>,
 }
 
 /// Wait for the rest of a message.
 struct ClientWait {
-    /// Time spent waiting, without the time in which the server did not read.
-    waited: Duration,
+    /// Time since the last progress, without the time in which the server did not read.
+    silence: Duration,
+    /// Bytes since then.
     received: usize,
     next_check: BoxFuture<'static, ()>,
+}
+
+/// Memory that a call has to have before it gets a chunk, in bytes.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct MemoryNeed {
+    /// Largest message that begins in the chunk.
+    message: usize,
+    /// Largest decoded size of the fields of a message that ends in it.
+    fields: usize,
 }
 
 /// Reader of the gRPC messages in a sequence of chunks, which reserves memory for them.
@@ -73,34 +104,35 @@ pub(crate) struct MessageMeter {
     /// Header of the next message, and the number of its bytes read so far.
     header: [u8; HEADER_SIZE],
     header_read: usize,
-    /// Size of the latest message, and its bytes that have not arrived.
-    size: usize,
+    /// Bytes of the latest message that have not arrived.
     left: usize,
     fields: Option<FieldCounter>,
-    /// Memory of the complete message once it is decoded, until that is reserved.
-    decoded: Option<usize>,
 }
 
 impl<B: ArrivingBody> CountedRequest<B> {
-    /// Adds accounting to a body.
-    pub(crate) fn new(body: B, call: Arc<CallMemory>) -> Self {
-        Self {
+    /// Adds accounting to the body of a request.
+    pub(crate) fn wrap(request: Request<B>, call: Arc<CallMemory>) -> Request<Self> {
+        let announced = (!call.is_grpc).then(|| request.headers().get(CONTENT_LENGTH)).flatten();
+        let content_length = announced.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
+        request.map(|body| Self {
             body: Some(body),
             call,
             meter: MessageMeter::default(),
             http_size: 0,
+            content_length,
             wait: None,
+            reserving: None,
             held_back: None,
-        }
+        })
     }
 
-    fn on_chunk(&mut self, chunk: &[u8]) -> Result<(), Status> {
+    fn on_chunk(&mut self, chunk: &[u8]) -> Result<MemoryNeed, Status> {
         if let Some(wait) = &mut self.wait {
             wait.received += chunk.len();
-            // A frame of a batch stream has no size limit, and so gets more time as it goes on.
             let is_last = self.call.is_grpc && chunk.len() >= self.meter.left;
-            if (is_last && self.meter.header_read == 0) || wait.received > REQUEST_SIZE_MAX {
-                self.wait = None;
+            if is_last || wait.received >= PROGRESS_SIZE_MIN {
+                wait.silence = Duration::ZERO;
+                wait.received = 0;
             }
         }
         if self.call.is_grpc {
@@ -108,50 +140,85 @@ impl<B: ArrivingBody> CountedRequest<B> {
         }
         // The gateway counts the objects of a stream one by one.
         if self.call.is_client_streaming() {
-            return Ok(());
+            return Ok(MemoryNeed::default());
         }
         self.http_size += chunk.len();
         self.call.check_size(self.http_size)?;
+        // All at once if the length is known, or the request would queue again as it grows.
+        let size = self.http_size.max(self.content_length.min(NODE_REQUEST_SIZE_MAX));
         // Buffers grow by doubling.
-        self.call.reserve(self.http_size, self.http_size.next_power_of_two())
+        Ok(MemoryNeed { message: size.next_power_of_two(), fields: 0 })
+    }
+
+    /// Begins the wait for memory.
+    fn reserve(&mut self, need: MemoryNeed) {
+        let call = self.call.clone();
+        // Each message of a busy stream queues anew, or the stream would keep its place for ever.
+        if call.is_grpc && need.message > 0 && call.is_client_streaming() {
+            call.release_messages();
+        }
+        let window = match &self.body {
+            Some(body) if !call.is_client_streaming() => body.initial_window(),
+            // The window of a stream has grown.
+            _ => STREAM_WINDOW as usize,
+        };
+        // The chunk with the header has left the window.
+        call.set_window(window + HTTP_FRAME_SIZE as usize);
+        self.reserving = Some(Box::pin(async move { need.reserve(&call).await }));
     }
 
     /// Waits for the client. Ready if the request is refused meanwhile.
     fn poll_refusal(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         let Self { call, meter, .. } = self;
-        if (INSPECTED_MESSAGE_SIZE_MIN..LARGE_MESSAGE_SIZE_MIN).contains(&meter.size)
-            && !call.is_client_streaming()
-            && let Err(refusal) = call.reserve(meter.size, meter.size)
-        {
-            return Poll::Ready(refusal);
-        }
         let is_unfinished = if call.is_grpc { meter.left > 0 } else { !call.is_client_streaming() };
-        if !is_unfinished && !call.release_messages() {
-            self.wait = None;
-            return Poll::Pending;
+        // The handler asks for more, so it has the memory. That holds for a batch stream too.
+        if let Some(body) = self.body.as_ref().filter(|_| meter.left > 0 || self.http_size > 0) {
+            body.expect(if call.is_grpc { meter.left } else { STREAM_WINDOW as usize });
         }
-        let check_later = || call.connection.clock().sleep(TRANSFER_CHECK_INTERVAL);
+        if !is_unfinished {
+            if call.is_client_streaming() {
+                call.release_messages();
+            }
+            if !call.holds_memory() {
+                self.wait = None;
+                return Poll::Pending;
+            }
+        }
+        let connection = &call.connection;
+        let check_later = || connection.clock().sleep(TRANSFER_CHECK_INTERVAL);
         let wait = self.wait.get_or_insert_with(|| ClientWait {
-            waited: Duration::ZERO,
+            silence: Duration::ZERO,
             received: 0,
             next_check: check_later(),
         });
         loop {
             ready!(wait.next_check.as_mut().poll(context));
             wait.next_check = check_later();
-            wait.waited += TRANSFER_CHECK_INTERVAL;
+            wait.silence += TRANSFER_CHECK_INTERVAL;
             // An idle stream keeps a buffer, which mostly is not worth its end.
-            let is_in_the_way =
-                call.is_in_the_way() && (is_unfinished || call.connection.has_large_requests());
-            if (wait.waited >= TRANSFER_TIMEOUT && is_unfinished)
-                || (wait.waited >= CONTENDED_TRANSFER_TIMEOUT && is_in_the_way)
+            let is_idle = !is_unfinished && call.is_client_streaming();
+            let is_in_the_way = if is_idle {
+                connection.has_stream_buffers_in_the_way()
+            } else {
+                connection.has_requests_in_the_way()
+            };
+            if (wait.silence >= TRANSFER_TIMEOUT && !is_idle)
+                || (wait.silence >= CONTENDED_TRANSFER_TIMEOUT && is_in_the_way)
             {
-                let seconds = wait.waited.as_secs();
+                connection.counts.stalls.fetch_add(1, Ordering::Relaxed);
+                let seconds = wait.silence.as_secs();
                 return Poll::Ready(call.refuse(Status::deadline_exceeded(format!(
                     "the server has waited {seconds} s for the rest of the request: send it again"
                 ))));
             }
         }
+    }
+}
+
+impl MemoryNeed {
+    async fn reserve(self, call: &CallMemory) -> Result<(), Status> {
+        call.reserve_message(self.message).await?;
+        call.reserve_fields(self.fields).await
     }
 }
 
@@ -163,21 +230,25 @@ impl<B: ArrivingBody> HttpBody for CountedRequest<B> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(held_back) = &mut self.held_back {
-            let frame = ready!(held_back.as_mut().poll(context));
-            self.held_back = None;
-            return Poll::Ready(Some(frame.map_err(BoxError::from)));
+        if let Some(reserving) = &mut self.reserving {
+            let reserved = ready!(reserving.as_mut().poll(context));
+            self.reserving = None;
+            let frame = self.held_back.take();
+            return Poll::Ready(reserved.map(|()| frame).map_err(BoxError::from).transpose());
         }
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         match Pin::new(body).poll_frame(context) {
             Poll::Ready(Some(Ok(frame))) => {
-                let counted = frame.data_ref().map_or(Ok(()), |chunk| self.on_chunk(chunk));
-                if let Some(memory) = self.meter.decoded.take() {
-                    let reserved = self.call.clone().reserve_decoded(self.meter.size, memory);
-                    self.held_back = Some(Box::pin(async { reserved.await.map(|()| frame) }));
-                    return self.poll_frame(context);
+                let need = match frame.data_ref() {
+                    Some(chunk) => self.on_chunk(chunk)?,
+                    None => MemoryNeed::default(),
+                };
+                if need == MemoryNeed::default() {
+                    return Poll::Ready(Some(Ok(frame)));
                 }
-                Poll::Ready(Some(counted.map(|()| frame).map_err(BoxError::from)))
+                self.held_back = Some(frame);
+                self.reserve(need);
+                self.poll_frame(context)
             }
             Poll::Ready(end) => {
                 self.body = None;
@@ -217,56 +288,54 @@ impl<B: ArrivingBody> Drop for CountedRequest<B> {
 }
 
 impl MessageMeter {
-    /// Reads the next chunk. Fails if a message in it is refused.
-    pub(crate) fn feed(&mut self, chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
-        self.count(chunk, call)?;
-        self.reserve_decoded(call)
+    /// Reads the next chunk, and waits for its memory. Fails if a message in it is refused.
+    pub(crate) async fn feed(&mut self, chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
+        self.count(chunk, call)?.reserve(call).await
     }
 
-    fn reserve_decoded(&mut self, call: &CallMemory) -> Result<(), Status> {
-        self.decoded.take().map_or(Ok(()), |memory| call.reserve(self.size, memory))
-    }
-
-    /// Like [`Self::feed`], but leaves the fields of a message that ends the chunk to the caller.
-    fn count(&mut self, mut chunk: &[u8], call: &CallMemory) -> Result<(), Status> {
+    /// Like [`Self::feed`], but leaves the wait to the caller.
+    fn count(&mut self, mut chunk: &[u8], call: &CallMemory) -> Result<MemoryNeed, Status> {
+        let mut need = MemoryNeed::default();
         while !chunk.is_empty() {
-            self.reserve_decoded(call)?;
             if self.left == 0 {
                 let (new, rest) = chunk.split_at(chunk.len().min(HEADER_SIZE - self.header_read));
                 self.header[self.header_read..][..new.len()].copy_from_slice(new);
                 self.header_read += new.len();
                 chunk = rest;
                 if self.header_read == HEADER_SIZE {
-                    self.begin_message(call)?;
+                    need.message = need.message.max(self.begin_message(chunk.len(), call)?);
                 }
             } else {
                 let (content, rest) = chunk.split_at(chunk.len().min(self.left));
                 self.left -= content.len();
                 chunk = rest;
-                self.count_fields(content, call)?;
+                need.fields = need.fields.max(self.count_fields(content, call)?);
             }
         }
-        Ok(())
+        Ok(need)
     }
 
-    fn begin_message(&mut self, call: &CallMemory) -> Result<(), Status> {
+    /// Returns the memory of the message, of which `arrived` bytes are at hand.
+    fn begin_message(&mut self, arrived: usize, call: &CallMemory) -> Result<usize, Status> {
         let [is_compressed, size @ ..] = self.header;
         let size = u32::from_be_bytes(size) as usize;
-        *self = Self { size, left: size, ..Self::default() };
+        *self = Self { left: size, ..Self::default() };
         if size < INSPECTED_MESSAGE_SIZE_MIN || call.is_batch {
-            return Ok(());
+            return Ok(0);
         }
         call.check_size(size)?;
         if is_compressed == 0 {
             self.fields = call.method().map(|method| FieldCounter::new(method.request, size));
         }
+        // A small message that is complete takes no more than the state of its call.
+        let is_free = size < LARGE_MESSAGE_SIZE_MIN && arrived >= size;
         // No service accepts more than this.
-        let size = size.min(NODE_REQUEST_SIZE_MAX);
-        if size < LARGE_MESSAGE_SIZE_MIN { Ok(()) } else { call.reserve(size, size) }
+        Ok(if is_free { 0 } else { size.min(NODE_REQUEST_SIZE_MAX) })
     }
 
-    fn count_fields(&mut self, content: &[u8], call: &CallMemory) -> Result<(), Status> {
-        let Some(counter) = &mut self.fields else { return Ok(()) };
+    /// Returns the memory of the decoded fields if the message is complete, and has many.
+    fn count_fields(&mut self, content: &[u8], call: &CallMemory) -> Result<usize, Status> {
+        let Some(counter) = &mut self.fields else { return Ok(0) };
         let Ok(fields) = counter.feed(content) else {
             return Err(call.refuse(Status::internal("a request is malformed")));
         };
@@ -276,10 +345,7 @@ impl MessageMeter {
             return Err(call.refuse(too_many_fields()));
         }
         let decoded = fields * FIELD_MEMORY;
-        if self.left == 0 && decoded >= LARGE_MESSAGE_SIZE_MIN {
-            self.decoded = Some(self.size + decoded);
-        }
-        Ok(())
+        Ok(if self.left == 0 && decoded >= LARGE_MESSAGE_SIZE_MIN { decoded } else { 0 })
     }
 }
 

@@ -8,8 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 use crate::limits::{
-    CONNECTIONS_MAX, OPEN_FILES_MIN, OPEN_FILES_WANTED, PORT_MEMORY, STORE_MEMORY_BYTES,
-    STORE_MEMORY_BYTES_MIN,
+    OPEN_FILES_MIN, OPEN_FILES_WANTED, PORT_MEMORY, STORE_MEMORY_BYTES, STORE_MEMORY_BYTES_MIN,
 };
 
 /// Memory that a process can use, in bytes.
@@ -119,10 +118,10 @@ pub fn raise_open_files_limit() {
     }
 }
 
-/// Returns the most connections of clients. With the reserve for nodes they take less than half of
-/// the file descriptors.
+/// Returns the most connections of clients that the limit of open files allows. With the reserve for
+/// nodes they take less than half of the file descriptors.
 pub(crate) fn client_connections_max() -> usize {
-    usize::try_from(open_files_max() / 8 * 3).unwrap_or(usize::MAX).min(CONNECTIONS_MAX)
+    usize::try_from(open_files_max() / 8 * 3).unwrap_or(usize::MAX)
 }
 
 /// Returns the number of files that an engine may keep open. A process may have several engines.

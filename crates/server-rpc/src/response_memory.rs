@@ -6,12 +6,15 @@
 //!
 //! | response | consequence |
 //! |---|---|
-//! | of a store's read | it is replaced by `server is busy`, and the client repeats the read |
-//! | of a stream | the stream waits until the client has read |
+//! | of a stream | the stream waits before its next chunk |
 //! | of any other call | it is sent, and the next calls of the connection wait until it is read |
 //!
-//! Calls that run already can still exceed the limit of the port many times over. As a last resort
-//! their responses are dropped, and the client learns that the outcome is unknown.
+//! [Urgent](CallMemory::is_urgent) calls and streams never wait. The others do not wait long for a
+//! stream that is not read, because that one is then reset.
+//!
+//! Calls that run already can still exceed the share many times over. The response to a store's read
+//! is then replaced by `server is busy`, and the client repeats the read. As a last resort other
+//! responses are dropped, and the client learns that the outcome is unknown.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,7 +30,9 @@ use kiva_api::commands::COMMANDS;
 use kiva_base::RegionError;
 use tonic::Status;
 
+use crate::call_deadline::CallDeadline;
 use crate::call_memory::CallMemory;
+use crate::grpc::gateway::error_line;
 use crate::grpc::{MethodInfo, busy_response};
 use crate::grpc_message;
 use crate::limits::COUNTED_CHUNK_SIZE_MIN;
@@ -39,15 +44,17 @@ const STREAMED: AdmissionClass = AdmissionClass::LongRead;
 pub(crate) struct CountedResponse {
     body: Body,
     call: Arc<CallMemory>,
-    has_started: bool,
+    deadline: Option<CallDeadline>,
+    /// Size of the latest chunk; `None` before the first.
+    chunk_size: Option<usize>,
     /// Wait of a stream for its client.
     pause: Option<BoxFuture<'static, ()>>,
 }
 
 impl CountedResponse {
     /// Adds accounting to a body.
-    pub(crate) fn new(body: Body, call: Arc<CallMemory>) -> Self {
-        Self { body, call, has_started: false, pause: None }
+    pub(crate) fn new(body: Body, call: Arc<CallMemory>, deadline: Option<CallDeadline>) -> Self {
+        Self { body, call, deadline, chunk_size: None, pause: None }
     }
 
     fn is_stream(&self) -> bool {
@@ -55,7 +62,7 @@ impl CountedResponse {
     }
 
     fn count(&mut self, chunk: Bytes) -> Result<Bytes, RegionError> {
-        let has_started = std::mem::replace(&mut self.has_started, true);
+        let has_started = self.chunk_size.replace(chunk.len()).is_some();
         let call = &self.call;
         let size = chunk.len();
         if size < COUNTED_CHUNK_SIZE_MIN || call.is_batch {
@@ -80,26 +87,21 @@ impl CountedResponse {
         let read = self.call.method().filter(|method| read_class(method).is_some());
         Ok(match read.and_then(|method| busy_response(method, busy)) {
             Some(response) => response.into_body(),
-            None => Body::new(grpc_message::response(stream::empty(), async { status })),
+            None => only_status(status),
         })
     }
-}
 
-impl HttpBody for CountedResponse {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
+    fn poll_counted(
+        &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let connection = &self.call.connection;
         if self.pause.is_none()
-            && connection.is_at_share(STREAMED)
+            && let Some(pause) = self.call.connection.pause_stream(self.chunk_size.unwrap_or(0))
             && self.is_stream()
             && !self.call.is_batch
+            && !self.call.is_urgent()
         {
-            self.pause = Some(Box::pin(connection.clone().below_share(STREAMED)));
+            self.pause = Some(Box::pin(pause));
         }
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -120,6 +122,27 @@ impl HttpBody for CountedResponse {
             }
         }
     }
+}
+
+impl HttpBody for CountedResponse {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = &mut *self;
+        let polled = this.poll_counted(context);
+        // A stream that waits is between two messages, where it can end.
+        let (Poll::Pending, Some(deadline)) = (&polled, &mut this.deadline) else { return polled };
+        let status = ready!(deadline.poll(this.call.connection.clock(), context));
+        this.deadline = None;
+        this.pause = None;
+        this.body =
+            if this.call.is_grpc { only_status(status) } else { error_line(&status).into() };
+        Pin::new(&mut this.body).poll_frame(context)
+    }
 
     fn is_end_stream(&self) -> bool {
         self.body.is_end_stream()
@@ -131,10 +154,20 @@ impl HttpBody for CountedResponse {
 }
 
 /// Returns the wait of a new call for its client to read earlier responses, if it has to wait.
-pub(crate) fn backpressure(call: &CallMemory) -> Option<BoxFuture<'static, ()>> {
-    let class = response_class(call);
-    let has_to_wait = call.connection.is_at_share(class) && !call.is_between_nodes();
-    has_to_wait.then(|| call.connection.clone().below_share(class).boxed())
+pub(crate) fn backpressure(call: &CallMemory) -> Option<BoxFuture<'_, ()>> {
+    let connection = &call.connection;
+    // Saves the lookup of the method.
+    if !connection.has_unread_responses() {
+        return None;
+    }
+    let class = call.method().and_then(read_class).unwrap_or_else(|| response_class(call));
+    let has_to_wait = connection.is_at_share(class) && !call.is_urgent();
+    has_to_wait.then(|| connection.pause_call(class).boxed())
+}
+
+/// Returns the body of a gRPC response without messages.
+fn only_status(status: Status) -> Body {
+    Body::new(grpc_message::response(stream::empty(), async { status }))
 }
 
 /// Returns the class of a response that is neither a stream nor that of a store's read.

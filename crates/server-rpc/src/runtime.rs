@@ -21,7 +21,8 @@
 //! - Malformed input ends its connection, a panic in a handler ends its request; no other
 //!   connection or request is affected. Any other panic fails the server, see [`Supervisor`].
 //! - After [`ShutdownTrigger::request`] no connection is accepted, and requests in progress have
-//!   [`SHUTDOWN_GRACE`] to complete. Handlers of endless streams watch [`Shutdown`] themselves.
+//!   some time to complete: more while their bytes move, and [`SHUTDOWN_TIME_MAX`] at most. Handlers
+//!   of endless streams watch [`Shutdown`] themselves.
 #![expect(
     clippy::disallowed_methods,
     reason = "this is where the threads and tasks of a server start"
@@ -32,6 +33,7 @@ mod connection;
 mod connections;
 mod cors;
 mod front;
+mod progress;
 mod security;
 mod supervisor;
 mod websocket;
@@ -62,10 +64,11 @@ use tracing::{debug, warn};
 
 use crate::access::UserTable;
 use crate::clock::SystemClock;
-use crate::connection_memory::{PortMemory, StoreAdmission};
+use crate::config::ConnectionConfig;
 use crate::decompression;
 use crate::grpc::{BATCH_COMMANDS, is_grpc, is_gzip};
-use crate::limits::{ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, REFUSAL_LOG_INTERVAL, SHUTDOWN_GRACE};
+use crate::limits::{ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, REFUSAL_LOG_INTERVAL, SHUTDOWN_TIME_MAX};
+use crate::port_memory::{BackpressureCounts, PortMemory, StoreAdmission};
 use crate::resources::MemoryLimit;
 use crate::throttle::is_due;
 use connection::handle_connection;
@@ -132,6 +135,7 @@ pub struct PortService {
     admission: Option<StoreAdmission>,
     /// Users to whom the port is restricted, if it serves Kiva's clients.
     users: Option<UserTable>,
+    connections: ConnectionConfig,
     front: Option<Arc<dyn FrontService>>,
     /// Runtimes that take over the connections of `front`.
     front_runtimes: Option<Arc<[Arc<FrontRuntime>]>>,
@@ -170,6 +174,13 @@ impl PortService {
         Self { users, ..self }
     }
 
+    /// Sets the ceilings and the keepalive of connections. Their number holds for all ports of the
+    /// process, which share its file descriptors.
+    pub fn with_connections(self, connections: ConnectionConfig) -> Self {
+        connections::PROCESS.configure(connections.max_connections);
+        Self { connections, ..self }
+    }
+
     /// Puts a service in front of the routes.
     pub fn with_front(self, front: Arc<dyn FrontService>) -> Self {
         Self { front: Some(front), ..self }
@@ -196,6 +207,7 @@ impl PortService {
             http: router,
             admission: None,
             users: None,
+            connections: ConnectionConfig::default(),
             front: None,
             front_runtimes: None,
         }
@@ -253,6 +265,7 @@ impl PortService {
 pub struct RunningServer {
     address: SocketAddr,
     security: Arc<PortSecurity>,
+    backpressure: Arc<BackpressureCounts>,
     threads: Vec<thread::JoinHandle<()>>,
 }
 
@@ -267,8 +280,13 @@ impl RunningServer {
         self.security.clone()
     }
 
+    /// Returns the counters of the port's memory limits.
+    pub(crate) fn backpressure(&self) -> Arc<BackpressureCounts> {
+        self.backpressure.clone()
+    }
+
     /// Waits until the server has ended after a requested shutdown, at most a little longer than
-    /// [`SHUTDOWN_GRACE`].
+    /// [`SHUTDOWN_TIME_MAX`].
     pub fn join(self) {
         for thread in self.threads {
             if thread.join().is_err() {
@@ -336,13 +354,14 @@ fn serve_within(
         handles.push(handle);
         workers.push(WorkerHandle { sender, load: Arc::default() });
     }
+    let backpressure = limits.memory.counts.clone();
     let port = AcceptingPort { security: security.clone(), limits: Arc::new(limits), workers };
     let run = supervisor.thread("the listener of a port", move || {
         accepting.block_on(accept(listener, port, shutdown));
     });
     let handle = thread::Builder::new().name(format!("{name}-accept")).spawn(run)?;
     handles.push(handle);
-    Ok(RunningServer { address, security, threads: handles })
+    Ok(RunningServer { address, security, backpressure, threads: handles })
 }
 
 /// Runs `work`, which may block on the disk, on a thread of the blocking pool.
@@ -533,7 +552,7 @@ async fn run_worker(
     }
     shutdown.requested().await;
     let finished = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(SHUTDOWN_GRACE, finished).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIME_MAX, finished).await.is_err() {
         warn!("shutdown timeout: aborting requests in progress");
     }
 }

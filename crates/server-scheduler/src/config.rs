@@ -9,7 +9,8 @@ use kiva_scheduler::limits::{REPLICAS_MAX, STORE_DOWN_MS_MAX, STORE_DOWN_MS_MIN}
 use kiva_scheduler::{ApiVersion, RequestedSettings};
 use kiva_server_etcd::EtcdConfig;
 use kiva_server_rpc::config::{
-    ServerConfigError, addresses, check_address, check_advertised, check_range, invalid,
+    ConnectionConfig, ServerConfigError, addresses, check_address, check_advertised, check_range,
+    invalid,
 };
 use kiva_server_transport::replicas::ENGINE_FOLDER;
 use serde::Deserialize;
@@ -63,6 +64,8 @@ pub struct SchedulerConfig {
     /// Version of PD and TiKV that the scheduler reports for itself and for all stores. Tools check
     /// it, and Kiva behaves the same. The value of the leader counts. Default `8.5.0`.
     pub reported_version: String,
+    /// Ceilings and keepalive of the connections of clients.
+    pub connections: ConnectionConfig,
     /// Settings of etcd's API.
     pub etcd: EtcdConfig,
 }
@@ -86,6 +89,7 @@ impl Default for SchedulerConfig {
             upgrade_delay_ms: None,
             quorum_reads: false,
             reported_version: kiva_server_rpc::REPORTED_VERSION.to_owned(),
+            connections: ConnectionConfig::default(),
             etcd: EtcdConfig::default(),
         }
     }
@@ -103,6 +107,7 @@ impl SchedulerConfig {
         if self.data_dir.as_os_str().is_empty() {
             return Err(invalid("scheduler.data-dir", "is missing: set a directory"));
         }
+        self.connections.validate()?;
         check_address("scheduler.addr", &self.addr)?;
         check_address("scheduler.peer-addr", &self.peer_addr)?;
         check_advertised("scheduler.addr", &self.addr, self.advertise_addr.as_deref())?;

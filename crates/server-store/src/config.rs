@@ -12,7 +12,8 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 use kiva_scheduler::limits::LABELS_MAX;
 use kiva_server_rpc::config::{
-    ServerConfigError, addresses, advertised_address, check_address, check_advertised, invalid,
+    ConnectionConfig, ServerConfigError, addresses, advertised_address, check_address,
+    check_advertised, invalid,
 };
 use kiva_server_rpc::limits::{STORE_MEMORY_BYTES, STORE_MEMORY_BYTES_MIN};
 use kiva_server_rpc::resources::MemoryLimit;
@@ -93,6 +94,8 @@ pub struct StoreConfig {
     /// Artificial delay of every sync of the log in microseconds, for benchmarks: with a known
     /// latency of the disk, the number of writes per sync can be calculated. Default 0.
     pub sync_delay_us: u64,
+    /// Ceilings and keepalive of connections.
+    pub connections: ConnectionConfig,
 }
 
 impl Default for StoreConfig {
@@ -123,6 +126,7 @@ impl Default for StoreConfig {
             quorum_reads: false,
             slow_query_ms: SLOW_QUERY_MS,
             sync_delay_us: 0,
+            connections: ConnectionConfig::default(),
         }
     }
 }
@@ -137,6 +141,7 @@ impl StoreConfig {
             return Err(invalid("store.data-dir", "is missing: set a directory"));
         }
         self.scheduler_addresses()?;
+        self.connections.validate()?;
         check_address("store.addr", &self.addr)?;
         check_address("store.status-addr", &self.status_addr)?;
         check_advertised("store.addr", &self.addr, self.advertise_addr.as_deref())?;

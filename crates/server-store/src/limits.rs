@@ -8,13 +8,8 @@ use kiva_server_rpc::limits::STORE_MEMORY_BYTES_MIN;
 /// the key and the other fields of a response.
 pub const FIXED_CLIENT_VALUE_MAX: usize = 4 * 1024 * 1024 - 32 * 1024;
 
-/// Interval at which a batch stream checks again for free memory before it reads its next message:
-/// about the duration of a write of some megabytes.
-pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Longest wait for free memory before the commands of a batch stream are refused. A stream that
-/// holds memory may itself wait for the rest of its message, for which the connection has no window
-/// left.
+/// Longest wait for free memory before the large commands of a batch stream are refused. Clients
+/// repeat those, and their commits and heartbeats wait behind them.
 pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Largest number of commands in a frame. Clients send 128 by default, and a decoded command takes

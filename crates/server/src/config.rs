@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 pub use kiva_server_etcd::EtcdConfig;
 pub use kiva_server_rpc::config::{
-    NodeSecurity, SecurityConfig, ServerConfigError, TlsSetting, check_advertised,
+    ConnectionConfig, NodeSecurity, SecurityConfig, ServerConfigError, TlsSetting, check_advertised,
 };
 pub use kiva_server_scheduler::config::{BootstrapMode, SchedulerConfig};
 pub use kiva_server_store::config::{MemoryBudget, StoreConfig};

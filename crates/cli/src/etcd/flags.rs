@@ -54,6 +54,10 @@ const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("quota-backend-bytes", "BYTES", "0", "Size that raises the alarm NOSPACE; 0 for none"),
     ("max-request-bytes", "BYTES", "", "Largest write request [default: 1572864]"),
     ("max-txn-ops", "N", "", "Most operations of a transaction [default: 128]"),
+    ("max-connections", "N", "", "Most connections of clients [default: 8192]"),
+    ("max-concurrent-streams", "N", "", "Most open calls of a connection [default: 16384]"),
+    ("grpc-keepalive-interval", "DURATION", "1m", "Silence before a ping to a client; 0 for none"),
+    ("grpc-keepalive-timeout", "DURATION", "20s", "Wait for the answer to that ping"),
     ("watch-progress-notify-interval", "DURATION", "10m", "Interval for idle watches"),
     ("auth-token", "KIND", "simple", "With `jwt,ttl=5m` a token ends 5 min after the login"),
     ("auth-token-ttl", "SECONDS", "300", "Life of an unused token"),
@@ -94,9 +98,8 @@ const IGNORED: &str = "\
     bootstrap-defrag-threshold-megabytes cipher-suites compact-hash-check-time \
     compaction-batch-limit compaction-sleep-interval corrupt-check-time discovery-fallback \
     downgrade-check-time enable-distributed-tracing enable-log-rotation enable-pprof enable-v2 \
-    feature-gates grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout \
-    heartbeat-interval initial-election-tick-advance \
-    log-rotation-config-json logger max-concurrent-streams \
+    feature-gates grpc-keepalive-min-time heartbeat-interval initial-election-tick-advance \
+    log-rotation-config-json logger \
     max-snapshots max-wals memory-mlock metrics pre-vote proxy proxy-dial-timeout \
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
     raft-read-timeout raft-write-timeout self-signed-cert-validity \

@@ -1,4 +1,5 @@
-//! Limits of the servers, each with a request just past it, under a cap on memory.
+//! Limits of the servers under a cap on memory: each with a request just past it, and with the
+//! largest honest use below it.
 //!
 //! Every case has a scheduler and a store of its own. While its client still holds what it has
 //! opened, another one writes and scans. `cargo xtask limits` prints all cases as a table.
@@ -7,6 +8,7 @@
 
 mod cases;
 mod client;
+mod honest;
 
 use std::time::{Duration, Instant};
 
@@ -27,12 +29,12 @@ const PEAK_MAX: u64 = 2 * BUDGET;
 /// Timeout of a case: longer than any deadline of a server.
 const CASE_TIMEOUT: Duration = Duration::from_secs(100);
 
-/// One limit, with a client that exceeds it.
+/// One limit, with a client that exceeds it or stays just below it.
 struct LimitCase {
     limit: &'static str,
     request: &'static str,
     setup: CaseSetup,
-    /// Returns the refusal.
+    /// Returns the refusal, or else what has become of the requests.
     run: for<'a> fn(&'a mut GreedyClient) -> LocalBoxFuture<'a, String>,
     /// Words of the refusal.
     expected: &'static str,
@@ -112,12 +114,12 @@ impl CappedCluster {
 }
 
 /// Plays a case, and returns its row of the table: as an error if the case has failed.
-async fn play(case: &LimitCase) -> Result<String, String> {
+async fn play(case: &LimitCase, peak_max: u64) -> Result<String, String> {
     let cluster = CappedCluster::start(case.setup);
     let mut client = GreedyClient::new(&cluster).await;
     let refusal = tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut client)).await;
     let seconds = Instant::now().duration_since(client.started).as_secs_f64();
-    let refusal = refusal.unwrap_or_else(|_| "none".to_owned());
+    let refusal = refusal.unwrap_or_else(|_| "no answer".to_owned());
     let is_served = cluster.serves();
     let peak =
         |server: &Server| server.try_peak_memory().map_or("ended".into(), |it| it.to_string());
@@ -129,13 +131,19 @@ async fn play(case: &LimitCase) -> Result<String, String> {
         if is_served { "yes" } else { "no" },
     );
     let peaks = [&cluster.store, &cluster.scheduler].map(Server::try_peak_memory);
-    let is_small = peaks.iter().all(|peak| peak.is_some_and(|peak| peak <= PEAK_MAX));
+    let is_small = peaks.iter().all(|peak| peak.is_some_and(|peak| peak <= peak_max));
     if refusal.contains(expected) && is_served && is_small { Ok(row) } else { Err(row) }
 }
 
 async fn check(limit: &str) {
     let case = cases::ALL.iter().find(|case| case.limit == limit).expect("a case");
-    play(case).await.unwrap();
+    play(case, PEAK_MAX).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_of_large_puts_waits_for_memory() {
+    let case = honest::ALL.iter().find(|case| case.limit == "share of requests, store");
+    play(case.expect("a case"), CAP).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,12 +173,19 @@ fn a_budget_above_the_memory_of_the_machine_is_named() {
 #[ignore = "takes minutes; `cargo xtask limits` runs it"]
 async fn table() {
     let only = std::env::var("KIVA_LIMITS_ONLY").unwrap_or_default();
-    println!("| limit | request | refusal | s | store, MiB | scheduler, MiB | others served |");
-    println!("|---|---|---|---:|---:|---:|---|");
     let mut failed = Vec::new();
-    for case in cases::ALL.iter().filter(|case| case.limit.contains(&only)) {
-        let row = play(case).await.inspect_err(|_| failed.push(case.limit));
-        println!("{}", row.unwrap_or_else(|row| row));
+    // Honest clients store their data, so the caches of the scheduler fill: it has no budget.
+    for (title, all, peak_max) in
+        [("excess", cases::ALL, PEAK_MAX), ("honest use", honest::ALL, CAP)]
+    {
+        println!(
+            "\n| limit | {title} | outcome | s | store, MiB | scheduler, MiB | others served |"
+        );
+        println!("|---|---|---|---:|---:|---:|---|");
+        for case in all.iter().filter(|case| case.limit.contains(&only)) {
+            let row = play(case, peak_max).await.inspect_err(|_| failed.push((title, case.limit)));
+            println!("{}", row.unwrap_or_else(|row| row));
+        }
     }
     assert!(failed.is_empty(), "failed: {failed:?}");
 }

@@ -42,7 +42,7 @@ pub(crate) fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Returns the samples of a server by name with labels. No name or sample may occur twice.
-fn scrape(address: &str) -> BTreeMap<String, f64> {
+pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
     let (status, text) = get(address, "/metrics");
     assert_eq!(status, 200);
     let mut samples = BTreeMap::new();
@@ -55,7 +55,7 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
 }
 
 /// Returns the status address of the first store.
-fn status_address(server: &Server) -> String {
+pub(crate) fn status_address(server: &Server) -> String {
     let (_, stores) = get(&server.address, "/pd/api/v1/stores");
     let stores: Value = serde_json::from_str(&stores).expect("JSON");
     stores["stores"][0]["store"]["status_address"].as_str().expect("an address").to_owned()

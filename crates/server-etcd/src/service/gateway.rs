@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use kiva_server_rpc::call_memory::CallMemory;
-use kiva_server_rpc::grpc::gateway::grpc_path;
+use kiva_server_rpc::grpc::gateway::{error_json, error_line, grpc_path};
 use kiva_server_rpc::grpc::{FIELD_MEMORY, FIELDS_MAX};
 use kiva_server_rpc::grpc_message::framed;
 use kiva_server_rpc::request_memory::too_many_fields;
@@ -19,7 +19,7 @@ use prost::Message;
 use prost_reflect::{
     DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
-use serde_json::{Deserializer, Serializer, Value, json};
+use serde_json::{Deserializer, Serializer};
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
@@ -103,7 +103,7 @@ async fn call(
     Ok(Body::from_stream(messages.map(|message| {
         Ok::<_, Infallible>(match message {
             Ok(result) => [b"{\"result\":", &result[..], b"}\n"].concat(),
-            Err(status) => format!("{}\n", json!({ "error": error_json(&status) })).into_bytes(),
+            Err(status) => error_line(&status),
         })
     })))
 }
@@ -121,7 +121,7 @@ struct JsonRequests {
 impl JsonRequests {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(frame) = self.take_object()? {
+            if let Some(frame) = self.take_object().await? {
                 return Ok(Some(frame));
             }
             let Some(chunk) = self.chunks.next().await.transpose().map_err(invalid)? else {
@@ -135,16 +135,14 @@ impl JsonRequests {
                 return Err(super::status(kiva_etcd::EtcdError::TOO_LARGE));
             }
             let size = self.buffer.len() + chunk.len();
-            self.reserve(size, size.next_power_of_two())?;
+            if let Some(call) = &self.memory {
+                call.reserve_message(size.next_power_of_two()).await?;
+            }
             self.buffer.extend(chunk);
         }
     }
 
-    fn reserve(&self, size: usize, memory: usize) -> Result<(), Status> {
-        self.memory.as_ref().map_or(Ok(()), |call| call.reserve(size, memory))
-    }
-
-    fn take_object(&mut self) -> Result<Option<Bytes>, Status> {
+    async fn take_object(&mut self) -> Result<Option<Bytes>, Status> {
         let end = self.scanner.find_end(&self.buffer);
         let fields = self.scanner.commas;
         if fields > FIELDS_MAX {
@@ -152,7 +150,9 @@ impl JsonRequests {
         }
         let Some(end) = end else { return Ok(None) };
         self.scanner = ObjectScanner::default();
-        self.reserve(end, end + fields * FIELD_MEMORY)?;
+        if let Some(call) = &self.memory {
+            call.reserve_fields(fields * FIELD_MEMORY).await?;
+        }
         let options = DeserializeOptions::new().deny_unknown_fields(false);
         let message = DynamicMessage::deserialize_with_options(
             self.message.clone(),
@@ -224,11 +224,6 @@ fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Returns an error with the fields of all versions of etcd.
-fn error_json(status: &Status) -> Value {
-    json!({ "code": status.code() as i32, "message": status.message(), "error": status.message() })
-}
-
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
@@ -238,6 +233,7 @@ fn http_status(code: Code) -> StatusCode {
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }

@@ -1,5 +1,7 @@
 //! `etcdserverpb.KV`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use kiva_etcd::auth::{INTERNAL, SAFE_POINT_KEY};
@@ -11,6 +13,7 @@ use kiva_proto::pdpb::pd_client::PdClient;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::list::ListRead;
 use super::{EtcdService, Served, respond, status};
 
 #[tonic::async_trait]
@@ -27,7 +30,8 @@ impl kv_server::Kv for EtcdService {
             return respond(self.member.range(&caller, request).await);
         }
         // The front sends this list instead of the empty message.
-        let list = Box::pin(self.member.range_encoded(&caller, request)).await.map_err(status)?;
+        let read = Arc::new(ListRead { member: self.member.clone(), caller, request });
+        let list = Box::pin(read.execute()).await?;
         let mut response = Response::new(RangeResponse::default());
         response.extensions_mut().insert(list);
         Ok(response)

@@ -5,9 +5,8 @@ use std::sync::OnceLock;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response};
-use futures_util::stream;
+use kiva_etcd::EtcdError;
 use kiva_etcd::limits::REQUEST_TIMEOUT;
-use kiva_etcd::{EncodedList, EtcdError};
 use kiva_net::Identity;
 use kiva_proto::etcdserverpb::auth_server::AuthServer;
 use kiva_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -18,8 +17,6 @@ use kiva_proto::etcdserverpb::watch_server::WatchServer;
 use kiva_proto::v3electionpb::election_server::ElectionServer;
 use kiva_proto::v3lockpb::lock_server::LockServer;
 use kiva_server_rpc::access::Caller;
-use kiva_server_rpc::call_memory::BufferedBytes;
-use kiva_server_rpc::grpc_message;
 use kiva_server_rpc::runtime::spawn;
 use kiva_server_rpc::wake_batch::WakeBatch;
 use tokio::time::timeout;
@@ -27,6 +24,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::Service;
 
+use super::list::ListResult;
 use super::{CERTIFICATE_USER, EtcdService, REQUIRES_LEADER, RESTRICTED, status};
 use crate::counts::calls::RuntimeCalls;
 use crate::host::EtcdHandle;
@@ -98,12 +96,8 @@ impl EtcdApi {
         } else {
             routes.others.clone().call(request).await
         };
-        let Some(list) = response.extensions_mut().remove::<EncodedList>() else { return response };
-        let buffered = BufferedBytes(list.memory());
-        let parts = stream::iter([grpc_message::header(list.size())].into_iter().chain(list));
-        let mut response = grpc_message::response(parts, async { Status::ok("") });
-        response.extensions_mut().insert(buffered);
-        response.map(tonic::body::Body::new)
+        let Some(list) = response.extensions_mut().remove::<ListResult>() else { return response };
+        list.into_response().map(tonic::body::Body::new)
     }
 
     async fn routes(&self) -> &EtcdRoutes {

@@ -3,6 +3,8 @@
 use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, MethodDescriptor};
+use serde_json::{Value, json};
+use tonic::Status;
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(kiva_proto::FILE_DESCRIPTOR_SET).expect("the build has encoded them")
@@ -75,4 +77,14 @@ pub(crate) fn gateway_target(path: &str) -> Option<String> {
 /// Returns the path of a method.
 pub fn grpc_path(method: &MethodDescriptor) -> String {
     format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+/// Returns an error with the fields of all versions of etcd.
+pub fn error_json(status: &Status) -> Value {
+    json!({ "code": status.code() as i32, "message": status.message(), "error": status.message() })
+}
+
+/// Returns the last line of a stream that ends with an error.
+pub fn error_line(status: &Status) -> Vec<u8> {
+    format!("{}\n", json!({ "error": error_json(status) })).into_bytes()
 }

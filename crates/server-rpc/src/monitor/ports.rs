@@ -1,30 +1,45 @@
-//! Connections and certificates of a server's ports.
+//! Connections, backpressure and certificates of a server's ports.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kiva_net::TlsCredentials;
 
 use super::MetricsText;
-use crate::runtime::PortSecurity;
+use crate::port_memory::BackpressureCounts;
+use crate::runtime::{PortSecurity, RunningServer};
 
-/// Ports of one server, each with the name of its kind.
+/// Ports of one server.
 #[derive(Default)]
-pub(super) struct MonitoredPorts(Mutex<Vec<(&'static str, Arc<PortSecurity>)>>);
+pub(super) struct MonitoredPorts(Mutex<Vec<MonitoredPort>>);
+
+#[derive(Clone)]
+struct MonitoredPort {
+    kind: &'static str,
+    security: Arc<PortSecurity>,
+    backpressure: Arc<BackpressureCounts>,
+}
 
 impl MonitoredPorts {
-    pub(super) fn add(&self, kind: &'static str, port: Arc<PortSecurity>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((kind, port));
+    pub(super) fn add(&self, kind: &'static str, server: &RunningServer) {
+        let port = MonitoredPort {
+            kind,
+            security: server.security(),
+            backpressure: server.backpressure(),
+        };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(port);
     }
 
     pub(super) fn reload_certificates(&self) {
-        self.all().iter().flat_map(|(_, port)| port.credentials()).for_each(TlsCredentials::reload);
+        let ports = self.all();
+        ports.iter().flat_map(|port| port.security.credentials()).for_each(TlsCredentials::reload);
     }
 
     pub(super) fn write_metrics(&self, out: &mut MetricsText) {
         let (mut connections, mut expiry, mut has_failed) =
             (BTreeMap::<_, u64>::new(), BTreeMap::new(), false);
-        for (kind, port) in self.all() {
+        for MonitoredPort { kind, security: port, .. } in self.all() {
             let (plain, tls) = port.connections();
             *connections.entry((kind, "no")).or_default() += plain as u64;
             *connections.entry((kind, "yes")).or_default() += tls as u64;
@@ -37,6 +52,13 @@ impl MonitoredPorts {
         for ((port, tls), count) in connections {
             gauge.sample(&[("port", port), ("tls", tls)], count);
         }
+        let total = |counter: fn(&BackpressureCounts) -> &AtomicU64| -> u64 {
+            self.all().iter().map(|port| counter(&port.backpressure).load(Ordering::Relaxed)).sum()
+        };
+        out.counter("kiva_backpressure_waits_total", "Calls that have waited for memory.")
+            .sample(&[], total(|counts| &counts.waits));
+        out.counter("kiva_stalled_transfers_total", "Transfers ended for making no progress.")
+            .sample(&[], total(|counts| &counts.stalls));
         if expiry.is_empty() {
             return;
         }
@@ -49,7 +71,7 @@ impl MonitoredPorts {
             .sample(&[], u64::from(has_failed));
     }
 
-    fn all(&self) -> Vec<(&'static str, Arc<PortSecurity>)> {
+    fn all(&self) -> Vec<MonitoredPort> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

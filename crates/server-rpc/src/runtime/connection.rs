@@ -1,11 +1,13 @@
 //! One accepted connection, from its handshake to its end.
 
 use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::io::{self, Cursor};
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Once, OnceLock};
+use std::task::Poll;
 
 use axum::BoxError;
 use axum::body::Body;
@@ -17,23 +19,26 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kiva_http2::{Http2Settings, Keepalive, PREFACE, ServerConnection};
+use kiva_http2::{Http2Settings, PREFACE, ServerConnection};
 use kiva_net::MaybeTlsStream;
 use tokio::io::AsyncReadExt;
 use tracing::{debug, warn};
 
 use super::connections::{ConnectionSlot, evicted};
 use super::front::{Affinity, MovableSocket};
+use super::progress::{self, CountedSocket};
 use super::security::{self, RequestGuard, SecuredConnection};
 use super::{AcceptedConnection, PortLimits, PortService, Shutdown, cors, websocket};
 use crate::access::AccessDenied;
+use crate::call_deadline::CallDeadline;
 use crate::call_memory::CallMemory;
-use crate::connection_memory::{ConnectionKind, ConnectionMemory};
+use crate::connection_memory::ConnectionMemory;
 use crate::limits::{
     ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW, CONNECTION_WINDOW, HANDSHAKE_TIMEOUT,
-    HEADER_READ_TIMEOUT, HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    REFUSAL_LOG_INTERVAL, STREAM_WINDOW, STREAMS_MAX,
+    HEADER_READ_TIMEOUT, HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, INITIAL_WINDOW, PROGRESS_SIZE_MIN,
+    REFUSAL_LOG_INTERVAL, STREAM_WINDOW, WINDOW_GROWTH_MAX,
 };
+use crate::port_memory::ConnectionKind;
 use crate::request_memory::{ArrivingBody, CountedRequest};
 use crate::response_memory::{CountedResponse, backpressure};
 use crate::throttle::is_due;
@@ -41,28 +46,7 @@ use crate::throttle::is_due;
 /// Start of a TLS handshake of any version.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 3];
 
-const SETTINGS: Http2Settings = Http2Settings {
-    stream_window: STREAM_WINDOW,
-    connection_window: CONNECTION_WINDOW,
-    frame_size_max: HTTP_FRAME_SIZE,
-    streams_max: STREAMS_MAX,
-    headers_size_max: HEADERS_SIZE_MAX,
-    keepalive: Some(Keepalive {
-        interval: KEEPALIVE_INTERVAL,
-        timeout: KEEPALIVE_TIMEOUT,
-        while_idle: true,
-    }),
-};
-
-const ANONYMOUS_SETTINGS: Http2Settings = Http2Settings {
-    stream_window: ANONYMOUS_WINDOW,
-    connection_window: ANONYMOUS_WINDOW,
-    frame_size_max: Http2Settings::MINIMAL.frame_size_max,
-    streams_max: ANONYMOUS_STREAMS_MAX,
-    ..SETTINGS
-};
-
-type SecuredSocket = MaybeTlsStream<MovableSocket>;
+type SecuredSocket = CountedSocket<MaybeTlsStream<MovableSocket>>;
 
 /// State that the requests of a connection share.
 struct OpenConnection {
@@ -72,7 +56,10 @@ struct OpenConnection {
     limits: Arc<PortLimits>,
     slot: Option<ConnectionSlot>,
     memory: Arc<ConnectionMemory>,
+    peer: Option<SocketAddr>,
     has_request: AtomicBool,
+    /// Checks for which a stream may be stalled, while a check is due; zero otherwise.
+    stream_check: AtomicU32,
 }
 
 /// Serves one connection until it closes, or until its requests are answered after a requested
@@ -104,9 +91,18 @@ pub(super) async fn handle_connection(
     } else {
         port_service.admission.clone().map_or(ConnectionKind::Other, ConnectionKind::Store)
     };
-    let memory = limits.memory.connection(kind);
-    let has_request = AtomicBool::new(false);
-    let open = OpenConnection { affinity, port_service, guard, limits, slot, memory, has_request };
+    let open = OpenConnection {
+        affinity,
+        port_service,
+        guard,
+        memory: ConnectionMemory::open(&limits.memory, kind),
+        limits,
+        slot,
+        peer: addresses.map(|(peer, _)| peer),
+        has_request: AtomicBool::new(false),
+        stream_check: AtomicU32::new(0),
+    };
+    let mut stop = shutdown.clone();
     let is_http2 = AtomicBool::new(false);
     let interrupted = async {
         tokio::select! {
@@ -115,17 +111,18 @@ pub(super) async fn handle_connection(
             () = evicted(open.slot.as_ref()) => {
                 warn_of_limit(&open.limits, "closing an unused one");
             }
-            () = open.memory.overdue() => {
-                if let Some((peer, _)) = addresses
-                    && is_due(format!("{} unread", peer.ip()), REFUSAL_LOG_INTERVAL)
-                {
-                    warn!(%peer, "closing a connection: its client does not read its responses");
+            () = progress::unread_responses(&open.memory, |checks| {
+                open.stream_check.store(checks, Ordering::Relaxed);
+            }) => open.on_stalled(1, "closing a connection"),
+            () = stop.requested().then(|()| progress::end_of_transfers(&open.memory)) => {
+                if is_due("shutdown".to_owned(), REFUSAL_LOG_INTERVAL) {
+                    warn!("shutdown timeout: aborting requests in progress");
                 }
             }
         }
     };
     let served = async {
-        let mut stream = stream;
+        let mut stream = CountedSocket { socket: stream, memory: open.memory.clone() };
         let first = tokio::select! {
             first = read_preface(&mut stream) => first?,
             () = shutdown.requested() => return Ok(()),
@@ -171,10 +168,14 @@ fn rarely_woken(future: impl Future<Output = ()>) -> impl Future<Output = ()> + 
 
 impl OpenConnection {
     async fn serve_http2(&self, stream: SecuredSocket, mut shutdown: Shutdown) -> io::Result<()> {
-        let settings = if self.memory.is_anonymous() { ANONYMOUS_SETTINGS } else { SETTINGS };
         let handler = |request| self.serve(request).boxed();
-        let mut connection = ServerConnection::new(stream, settings, handler);
-        let served = std::future::poll_fn(|context| {
+        let mut connection = ServerConnection::new(stream, self.http2_settings(), handler);
+        let served = poll_fn(|context| {
+            if let checks @ 1.. = self.stream_check.load(Ordering::Relaxed) {
+                self.stream_check.store(0, Ordering::Relaxed);
+                let count = connection.reset_stalled(PROGRESS_SIZE_MIN as u64, checks);
+                self.on_stalled(count, "resetting a stream");
+            }
             let was_here = self.affinity.moved_to().is_none();
             connection.poll_serve(context, || was_here && self.affinity.moved_to().is_some())
         });
@@ -185,6 +186,32 @@ impl OpenConnection {
         connection.await
     }
 
+    fn http2_settings(&self) -> Http2Settings {
+        let config = &self.port_service.connections;
+        let settings = Http2Settings {
+            initial_window: INITIAL_WINDOW,
+            stream_window: STREAM_WINDOW,
+            growth_max: self.memory.request_limit().min(WINDOW_GROWTH_MAX) as u32,
+            connection_window: CONNECTION_WINDOW,
+            frame_size_max: HTTP_FRAME_SIZE,
+            streams_max: config.max_concurrent_streams,
+            headers_size_max: HEADERS_SIZE_MAX,
+            keepalive: config.keepalive(),
+        };
+        if !self.memory.is_anonymous() {
+            return settings;
+        }
+        Http2Settings {
+            initial_window: ANONYMOUS_WINDOW,
+            stream_window: ANONYMOUS_WINDOW,
+            growth_max: 0,
+            connection_window: ANONYMOUS_WINDOW,
+            frame_size_max: Http2Settings::MINIMAL.frame_size_max,
+            streams_max: ANONYMOUS_STREAMS_MAX,
+            ..settings
+        }
+    }
+
     async fn serve_http1(
         &self,
         first: &[u8],
@@ -192,8 +219,11 @@ impl OpenConnection {
         mut shutdown: Shutdown,
     ) -> Result<(), BoxError> {
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+        // The timeout runs between requests too. Clients keep their connections for later ones, and
+        // do not repeat a POST that crosses the close.
+        http.header_read_timeout(None);
         if self.memory.is_anonymous() {
+            http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
             http.max_buf_size(HEADERS_SIZE_MAX as usize);
         }
         let (rest, writer) = tokio::io::split(stream);
@@ -230,8 +260,9 @@ impl OpenConnection {
         mut request: Request<B>,
     ) -> impl Future<Output = Result<Response<CountedResponse>, Infallible>> + Send + use<B> {
         self.has_request.store(true, Ordering::Relaxed);
+        let mut deadline = CallDeadline::of(request.headers(), self.memory.clock());
         let call = CallMemory::open(self.memory.clone(), &mut request);
-        let mut request = request.map(|body| CountedRequest::new(body, call.clone()));
+        let mut request = CountedRequest::wrap(request, call.clone());
         let front = self.port_service.front.as_ref();
         let origin =
             front.and_then(|it| cors::take_origin(it.cors_origins(), request.headers_mut()));
@@ -245,10 +276,42 @@ impl OpenConnection {
         if let Some(origin) = origin {
             served = served.map_ok(|response| cors::allow(origin, response)).boxed();
         }
-        if let Some(wait) = backpressure(&call) {
-            served = wait.then(|()| served).boxed();
+        async move {
+            let response = {
+                let mut answered = pin!(async {
+                    // Not before the first poll: calls that have arrived together run one by one.
+                    if let Some(wait) = backpressure(&call) {
+                        wait.await;
+                    }
+                    let Ok(response) = served.await;
+                    match call.finish(response) {
+                        Ok(response) => response,
+                        Err(read) => Box::pin(call.repeat(read)).await,
+                    }
+                });
+                poll_fn(|context| match (answered.as_mut().poll(context), &mut deadline) {
+                    (Poll::Pending, Some(deadline)) => {
+                        deadline.poll(call.connection.clock(), context).map(|it| call.expire(it))
+                    }
+                    (polled, _) => polled,
+                })
+                .await
+            };
+            Ok(response.map(|body| CountedResponse::new(body, call, deadline)))
         }
-        served.map_ok(|response| call.finish(response).map(|body| CountedResponse::new(body, call)))
+    }
+
+    /// Counts and logs the end of responses that their client does not read.
+    fn on_stalled(&self, count: usize, action: &str) {
+        if count == 0 {
+            return;
+        }
+        self.memory.counts.stalls.fetch_add(count as u64, Ordering::Relaxed);
+        if let Some(peer) = self.peer
+            && is_due(format!("{} {action}", peer.ip()), REFUSAL_LOG_INTERVAL)
+        {
+            warn!(%peer, "{action}: its client does not read its responses");
+        }
     }
 
     fn admit<B>(&self, request: &mut Request<B>) -> Result<(), AccessDenied> {
@@ -263,7 +326,7 @@ impl OpenConnection {
     /// Resolves if the client has not begun in time. One that speaks HTTP/2 may stay idle as long
     /// as it answers pings, because gRPC clients connect ahead of their calls.
     async fn silent(&self, is_http2: &AtomicBool) {
-        self.limits.memory.clock().sleep(HANDSHAKE_TIMEOUT).await;
+        self.memory.clock().sleep(HANDSHAKE_TIMEOUT).await;
         let may_idle = is_http2.load(Ordering::Relaxed) && !self.memory.is_anonymous();
         if may_idle || self.has_request.load(Ordering::Relaxed) {
             pending::<()>().await;

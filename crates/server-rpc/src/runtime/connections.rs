@@ -13,12 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::limits::ANONYMOUS_CONNECTIONS_MAX;
+use crate::limits::{ANONYMOUS_CONNECTIONS_MAX, CONNECTIONS_MAX};
 use crate::resources;
 
 /// Open connections of all ports of this process.
@@ -27,8 +27,11 @@ pub(super) static PROCESS: LazyLock<Arc<ConnectionTable>> =
 
 /// Open connections by their place.
 pub(super) struct ConnectionTable {
-    /// Source of the number of the clients' places. The limit of open files may change at any time.
+    /// Source of the most places that clients can have. The limit of open files may change at any
+    /// time.
     clients_max: fn() -> usize,
+    /// Setting for the number of these places.
+    configured: AtomicU32,
     places: Mutex<ConnectionPlaces>,
 }
 
@@ -62,12 +65,25 @@ pub(super) struct ConnectionSlot {
 
 impl ConnectionTable {
     pub(super) fn new(clients_max: fn() -> usize) -> Arc<Self> {
-        Arc::new(Self { clients_max, places: Mutex::default() })
+        Arc::new(Self { clients_max, configured: CONNECTIONS_MAX.into(), places: Mutex::default() })
+    }
+
+    /// Sets the number of the clients' places. Warns if the limit of open files allows fewer than
+    /// an operator has asked for.
+    pub(super) fn configure(&self, places: u32) {
+        let is_new = self.configured.swap(places, Ordering::Relaxed) != places;
+        if is_new && self.clients_max() < places as usize {
+            tracing::warn!(
+                "`max-connections` is {places}, but the limit of open files leaves room for {}: \
+                 raise it (`ulimit -n`, or `LimitNOFILE` of systemd)",
+                self.clients_max()
+            );
+        }
     }
 
     /// Returns the number of the clients' places.
     pub(super) fn clients_max(&self) -> usize {
-        (self.clients_max)()
+        (self.clients_max)().min(self.configured.load(Ordering::Relaxed) as usize)
     }
 
     /// Enters a new connection; `None` if there is no room for it.

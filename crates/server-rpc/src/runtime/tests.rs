@@ -1,13 +1,11 @@
 //! Limits and deadlines of a port, over real sockets and with a manual clock.
 
 use std::future::poll_fn;
-use std::io::Write;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use axum::http::HeaderValue;
 use axum::routing::{get, post};
-use flate2::write::GzEncoder;
+use futures_util::future::{join_all, select_all};
 use futures_util::{FutureExt, StreamExt, stream};
 use http_body_util::BodyExt;
 use kiva_api::admission::AdmissionClass;
@@ -19,13 +17,17 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::*;
-use crate::call_memory::BufferedBytes;
-use crate::connection_memory::{ConnectionKind, ConnectionMemory};
+use crate::call_memory::BufferedRead;
+use crate::connection_memory::{ConnectionMemory, RequestPart};
 use crate::grpc::{FIELDS_MAX, STORE_AGENT};
 use crate::grpc_message::{header, response};
 use crate::limits::{
     CONTENDED_TRANSFER_TIMEOUT, HANDSHAKE_TIMEOUT, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
 };
+use crate::port_memory::ConnectionKind;
+
+mod progress;
+mod waits;
 
 /// Memory of the port for requests, and for single responses.
 const MEMORY: usize = 1_000_000;
@@ -37,6 +39,12 @@ const STREAM: &str = "/pdpb.PD/QueryRegion";
 /// Method with a response of 0.4 of the memory, and one with endless such responses.
 const LARGE: &str = "/pdpb.PD/ScanRegions";
 const ENDLESS: &str = "/etcdserverpb.Watch/Watch";
+/// Stream with a small response each time that it is read, and one that stays silent.
+const RENEWALS: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const QUIET_WATCH: &str = "/v3electionpb.Election/Observe";
+const SILENT: &str = "/grpc.health.v1.Health/Watch";
+/// Method that never responds.
+const LOCK: &str = "/v3lockpb.Lock/Lock";
 /// Method whose response has a buffer of a gigabyte behind it.
 const LIST: &str = "/etcdserverpb.KV/Range";
 
@@ -50,9 +58,13 @@ struct TestPort {
 
 impl TestPort {
     fn start() -> Self {
+        Self::with(ConnectionConfig::default())
+    }
+
+    fn with(connections: ConnectionConfig) -> Self {
         let clock = ManualClock::new(Moment::default(), 0);
         let memory = PortMemory::new(MEMORY, Arc::new(clock.clone()));
-        let observer = memory.connection(ConnectionKind::Other);
+        let observer = ConnectionMemory::open(&memory, ConnectionKind::Other);
         let limits = PortLimits { memory, connections: ConnectionTable::new(|| 8) };
         let read = post(async |body: Body| {
             let status = body.collect().await.map_or(Status::aborted(""), |_| Status::ok(""));
@@ -64,13 +76,18 @@ impl TestPort {
                 response(chunks, async { Status::ok("") }).map(Body::new)
             })
         };
-        let list = post(async || {
-            let chunks = stream::repeat(Bytes::from(vec![0; 100_000])).take(20);
-            let body = response(chunks, async { Status::ok("") }).map(Body::new);
-            (axum::Extension(BufferedBytes(1 << 30)), body)
+        let small = post(async || {
+            let chunks = stream::repeat(Bytes::from_static(&[0; 100]));
+            response(chunks, async { Status::ok("") }).map(Body::new)
         });
+        let silent =
+            post(async || response(stream::pending(), async { Status::ok("") }).map(Body::new));
         let router = Router::new()
-            .route(LIST, list)
+            .route(LIST, post(async || list()))
+            .route(RENEWALS, small.clone())
+            .route(QUIET_WATCH, small)
+            .route(SILENT, silent)
+            .route(LOCK, post(std::future::pending::<()>))
             .route(UNARY, read.clone())
             .route(OF_NODES, read.clone())
             .route(STREAM, read.clone())
@@ -79,7 +96,7 @@ impl TestPort {
             .route(ENDLESS, chunks(usize::MAX))
             .route("/livez", get(async || "live"))
             .fallback(async || Status::unimplemented("").into_http::<Body>());
-        let make = move || PortService::from_router(router.clone());
+        let make = move || PortService::from_router(router.clone()).with_connections(connections);
         let (trigger, stop) = shutdown();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap().into();
         let address =
@@ -95,7 +112,21 @@ impl TestPort {
 
     /// Waits until the memory of a class meets a condition.
     async fn until(&self, class: AdmissionClass, condition: impl Fn(usize) -> bool) {
-        while !condition(self.observer.admission().bytes(class)) {
+        while !condition(self.observer.response_bytes_of_port(class)) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until the memory of the requests of clients meets a condition.
+    async fn until_requests(&self, condition: impl Fn(usize) -> bool) {
+        while !condition(self.observer.request_bytes_of_port()) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until so many calls have had to wait for memory.
+    async fn until_waits(&self, count: u64) {
+        while self.observer.counts.waits.load(Ordering::Relaxed) < count {
             tokio::task::yield_now().await;
         }
     }
@@ -121,6 +152,14 @@ impl TestPort {
         socket.read_to_string(&mut response).await.unwrap();
         response
     }
+}
+
+fn list() -> Response<Body> {
+    let chunks = stream::repeat(Bytes::from(vec![0; 100_000])).take(20);
+    let mut response = response(chunks, async { Status::ok("") }).map(Body::new);
+    let repeat = Arc::new(|| async { list() }.boxed());
+    response.extensions_mut().insert(BufferedRead { size: 1 << 30, repeat });
+    response
 }
 
 /// Returns a message of about `size` bytes with a single field.
@@ -163,33 +202,6 @@ async fn call(channel: &Channel, path: &str, body: impl Into<Body>) -> Status {
 }
 
 #[tokio::test]
-async fn unfinished_requests_take_only_the_share_of_their_connection() {
-    let port = TestPort::start();
-    let greedy = port.connect().await;
-    let other = port.connect().await;
-    let _stalled = start(&greedy, grpc(UNARY, stalled(header(400_000)))).await;
-    port.until(AdmissionClass::IncomingRequest, |bytes| bytes == 400_000).await;
-    let reason = "the requests of this connection take 400000 bytes";
-    for path in [UNARY, STREAM] {
-        let refusal = call(&greedy, path, stalled(header(200_000))).await;
-        assert_eq!(refusal.code(), Code::ResourceExhausted);
-        assert!(refusal.message().contains(reason), "{refusal}");
-    }
-
-    let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(&message(200_000)[5..]).unwrap();
-    let compressed = encoder.finish().unwrap();
-    let mut request = grpc(UNARY, [&[1], &header(compressed.len())[1..], &compressed].concat());
-    request.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
-    assert!(status_of(start(&greedy, request).await.await).await.message().contains(reason));
-
-    let json = Request::post("/json").body(tonic::body::Body::new(stalled(vec![b' '; 200_000])));
-    assert_eq!(start(&greedy, json.unwrap()).await.await.status(), 429);
-    assert_eq!(call(&greedy, UNARY, message(10_000)).await.code(), Code::Ok);
-    assert_eq!(call(&other, UNARY, message(400_000)).await.code(), Code::Ok);
-}
-
-#[tokio::test]
 async fn requests_count_by_their_decoded_fields_at_any_depth() {
     let port = TestPort::start();
     let channel = port.connect().await;
@@ -206,7 +218,7 @@ async fn requests_count_by_their_decoded_fields_at_any_depth() {
     assert_eq!(call(&channel, UNARY, nested(FIELDS_MAX - 1)).await.code(), Code::Ok);
     assert_eq!(call(&channel, UNARY, nested(FIELDS_MAX)).await.code(), Code::OutOfRange);
     let _unanswered = start(&channel, grpc(UNARY, stalled(nested(5_000)))).await;
-    port.until(AdmissionClass::IncomingRequest, |bytes| bytes > 5_000 * 128).await;
+    port.until_requests(|bytes| bytes >= MEMORY / 2).await;
 }
 
 #[tokio::test]
@@ -225,16 +237,19 @@ async fn a_stalled_request_ends_but_an_idle_stream_goes_on() {
 #[tokio::test]
 async fn a_stalled_request_that_blocks_clients_ends_early_and_never_blocks_nodes() {
     let port = TestPort::start();
-    let greedy = port.connect().await;
+    let mut unfinished = Vec::new();
+    for _ in 0..2 {
+        unfinished.push(start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await);
+    }
+    port.until_requests(|bytes| bytes == MEMORY).await;
     let other = port.connect().await;
-    let stalled = start(&greedy, grpc(UNARY, stalled(header(MEMORY)))).await;
-    port.until(AdmissionClass::IncomingRequest, |bytes| bytes == MEMORY).await;
-    assert_eq!(call(&other, UNARY, message(100_000)).await.code(), Code::ResourceExhausted);
+    let waiting = start(&other, grpc(UNARY, message(100_000))).await;
+    port.until_waits(1).await;
     assert_eq!(call(&other, OF_NODES, message(100_000)).await.code(), Code::Ok);
-    let refusal = status_of(port.time_of(stalled).await.0).await;
+    let refusal = status_of(port.time_of(select_all(unfinished)).await.0.0).await;
     let waited = format!("has waited {} s", CONTENDED_TRANSFER_TIMEOUT.as_secs());
     assert!(refusal.message().contains(&waited), "{refusal}");
-    assert_eq!(call(&other, UNARY, message(100_000)).await.code(), Code::Ok);
+    assert_eq!(status_of(waiting.await).await.code(), Code::Ok);
 }
 
 #[tokio::test]
@@ -263,14 +278,14 @@ async fn a_client_that_reads_gets_all_its_large_responses() {
     let port = TestPort::start();
     let channel = port.connect().await;
     let calls = (0..20).map(|_| call(&channel, LARGE, message(1)));
-    let statuses = futures_util::future::join_all(calls).await;
+    let statuses = join_all(calls).await;
     assert!(statuses.iter().all(|status| status.code() == Code::Ok), "{statuses:?}");
 }
 
 #[test]
 fn responses_are_dropped_only_far_beyond_the_limit_of_the_port() {
     let clock = Arc::new(ManualClock::default());
-    let connection = PortMemory::new(MEMORY, clock).connection(ConnectionKind::Other);
+    let connection = ConnectionMemory::open(&PortMemory::new(MEMORY, clock), ConnectionKind::Other);
     let reserve = |size| connection.reserve_response(AdmissionClass::PointRead, size);
     let _held = [reserve(8 * MEMORY - 1).unwrap(), reserve(100 * MEMORY).unwrap()];
     assert!(reserve(100_000).is_err() && reserve(2_000).is_ok());
@@ -285,14 +300,14 @@ async fn streams_wait_for_their_reader_and_go_on() {
         streams.push(start(&channel, grpc(ENDLESS, message(1))).await.await);
     }
     assert_eq!(call(&channel, UNARY, message(1)).await.code(), Code::Ok);
-    assert_eq!(port.observer.admission().bytes(AdmissionClass::LongRead), 1_200_000);
+    assert_eq!(port.observer.response_bytes_of_port(AdmissionClass::LongRead), 1_200_000);
     let mut last = streams.pop().unwrap().into_body();
     drop(streams);
     assert!(last.frame().await.unwrap().unwrap().is_data());
 }
 
 #[tokio::test]
-async fn a_connection_is_closed_if_its_unread_responses_block_others() {
+async fn unread_responses_that_block_others_are_ended() {
     let port = TestPort::start();
     let mut unread = Vec::new();
     for _ in 0..3 {
@@ -357,8 +372,10 @@ async fn an_idle_stream_outlasts_the_overload_by_another_client() {
     let port = TestPort::start();
     let channel = port.connect().await;
     let idle = start(&channel, grpc(STREAM, stalled(message(20_000)))).await;
-    port.until(AdmissionClass::IncomingRequest, |bytes| bytes > 0).await;
-    let _overload = port.observer.track_request(MEMORY);
+    let _overload = port.observer.reserve(RequestPart::Message, MEMORY, 0).await;
+    let _stalled = start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await;
+    let _waiting = start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await;
+    port.until_waits(1).await;
     port.time_of(port.clock.sleep(3 * CONTENDED_TRANSFER_TIMEOUT)).await;
     assert_eq!(call(&channel, UNARY, message(1)).await.code(), Code::Ok);
     assert!(idle.now_or_never().is_none());
@@ -368,9 +385,15 @@ async fn an_idle_stream_outlasts_the_overload_by_another_client() {
 async fn unread_lists_take_only_the_share_of_their_connection() {
     let port = TestPort::start();
     let greedy = port.connect().await;
-    let _unread = start(&greedy, grpc(LIST, message(1))).await.await;
-    assert_eq!(call(&greedy, LIST, message(1)).await.code(), Code::ResourceExhausted);
+    let unread = start(&greedy, grpc(LIST, message(1))).await.await;
+    let mut later = pin!(join_all((0..5).map(|_| call(&greedy, LIST, message(1)))));
+    tokio::select! {
+        statuses = &mut later => panic!("{statuses:?}"),
+        () = port.until_waits(5) => {}
+    }
     assert_eq!(call(&port.connect().await, LIST, message(1)).await.code(), Code::Ok);
+    assert_eq!(status_of(unread).await.code(), Code::Ok);
+    assert!(later.await.iter().all(|status| status.code() == Code::Ok));
 }
 
 /// The client does not stop sending after the response, as if that were still on its way.

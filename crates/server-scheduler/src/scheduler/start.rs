@@ -286,8 +286,10 @@ impl<'a> MemberStart<'a> {
         };
         let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
         let users = self.users.as_ref().map(|users| users.table.clone());
+        let connections = self.config.connections;
         let make = move || {
             let service = scheduler.clone().into_port_service().with_http_routes(page.clone());
+            let service = service.with_connections(connections);
             service.with_users(users.clone()).with_front(ClientFront::start(etcd.clone()))
         };
         let address = super::local_addr(&listener)?;

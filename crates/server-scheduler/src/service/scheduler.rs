@@ -87,6 +87,7 @@ use kiva_scheduler::{
     Error, Instruction, RegionHeartbeat, RequestError, Scheduler, StoreState, wire,
 };
 use kiva_server_etcd::EtcdHandle;
+use kiva_server_rpc::call_deadline::client_timeout;
 use kiva_server_rpc::grpc::Served;
 use kiva_server_rpc::limits::{REQUEST_SIZE_MAX, RESPONSE_SIZE_MAX};
 use kiva_server_rpc::runtime::Shutdown;
@@ -408,7 +409,7 @@ impl Pd for SchedulerService {
     }
 
     async fn get_region(&self, request: Request<GetRegionRequest>) -> Served<GetRegionResponse> {
-        let client_timeout = leader_streams::client_timeout(request.metadata());
+        let client_timeout = client_timeout(request.metadata().as_ref());
         let request = request.into_inner();
         self.check(&request.header)?;
         let mode = mode_of_key(&request.region_key);
@@ -441,7 +442,7 @@ impl Pd for SchedulerService {
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
     ) -> Served<BoxStream<QueryRegionResponse>> {
-        let client_timeout = leader_streams::client_timeout(request.metadata());
+        let client_timeout = client_timeout(request.metadata().as_ref());
         let answer = move |service, request| query_region::answer(service, request, client_timeout);
         Ok(Response::new(stream::answers(self.clone(), request.into_inner(), answer)))
     }

@@ -24,8 +24,8 @@ pub struct MemoryBudget {
     /// Raft proposals in flight: a sixteenth. The queue for them may hold as much again.
     /// The entries that wait for a slow disk or engine may take twice as much.
     pub writes: u64,
-    /// Write requests in execution: a sixteenth. Requests that are still arriving, and streams that
-    /// wait for memory, may take as much again each.
+    /// Write requests in execution: a sixteenth. Requests that are still arriving, their decoded
+    /// fields, and requests that wait for memory may take as much again each.
     pub requests: u64,
     /// Results of long reads until the client has read them: a sixteenth. Point reads have half as
     /// much for themselves, and a single response may take twice as much.

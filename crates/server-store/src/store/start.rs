@@ -36,8 +36,8 @@ use kiva_scheduler::cluster_clock::ConfirmedClock;
 use kiva_server_rpc::access::UserTable;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
-use kiva_server_rpc::connection_memory::StoreAdmission;
 use kiva_server_rpc::monitor::Monitor;
+use kiva_server_rpc::port_memory::StoreAdmission;
 use kiva_server_rpc::reachability::{AdvertisedAddress, warn_if_unreachable};
 use kiva_server_rpc::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,
@@ -374,6 +374,7 @@ impl<'a> StoreStart<'a> {
         let importer = importer.clone();
         let inline_runner = running.threads.inline_runner();
         let users = self.users.clone();
+        let connections = self.config.connections;
         let make = move || {
             let wakeups = WakeBatch::default();
             let inline_runner = inline_runner.clone();
@@ -405,6 +406,7 @@ impl<'a> StoreStart<'a> {
                     limits: executor.admission().clone(),
                     count_refusal: Arc::new(move |busy| executor.count_refusal(busy)),
                 })
+                .with_connections(connections)
                 .with_users(users.clone())
                 .with_front(Arc::new(server))
         };

@@ -11,7 +11,7 @@ use axum::http;
 use futures_util::{FutureExt, StreamExt, stream};
 use kiva_proto::codec::FIELDS_MAX;
 use kiva_proto::kvrpcpb::{
-    KvPair, RawBatchPutRequest, RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
+    KvPair, RawBatchPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
 };
 use kiva_proto::tikvpb::batch_commands_request::Request as BatchRequest;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
@@ -19,6 +19,7 @@ use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use kiva_proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use kiva_proto::{coprocessor, errorpb};
+use kiva_server_rpc::grpc_message::framed;
 use prost::Message;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -26,6 +27,7 @@ use tower::Service;
 
 use crate::clients::frame;
 use crate::cluster::{Cluster, get, put};
+use crate::runtime::http_get;
 
 /// Waits for a connection to be ready, and creates a request for it.
 async fn request(
@@ -40,12 +42,22 @@ async fn request(
         .expect("it is well formed")
 }
 
-/// Starts large requests that never complete, until the store refuses another one. Returns them,
-/// and the refusal.
-async fn fill(cluster: &Cluster, other: &RawPutRequest) -> (Box<dyn Any>, errorpb::ServerIsBusy) {
-    let mut store = cluster.store_client().await;
+/// Waits until so many calls have had to wait for memory.
+async fn until_waits(cluster: &Cluster, count: usize) {
+    let waits = |text: String| {
+        let value = text.lines().find_map(|it| it.strip_prefix("kiva_backpressure_waits_total "));
+        value.and_then(|value| value.parse::<usize>().ok()).expect("the store has the metric")
+    };
+    while waits(http_get(cluster.status_address(), "/metrics")) < count {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Starts large requests that never complete. Four take the 64 MiB of the store, and the fifth
+/// waits.
+async fn fill(cluster: &Cluster) -> Box<dyn Any> {
     let mut started = Vec::new();
-    loop {
+    for _ in 0..5 {
         // One connection each, or its share would be used up first.
         let mut channel = cluster.channel().await;
         // The header announces 16 MB, and only 100 bytes follow.
@@ -53,25 +65,22 @@ async fn fill(cluster: &Cluster, other: &RawPutRequest) -> (Box<dyn Any>, errorp
         let pieces = stream::iter([Ok::<_, Infallible>(head)]).chain(stream::pending());
         let request = request(&mut channel, "RawPut", Body::from_stream(pieces)).await;
         started.push((channel.call(request), channel));
-        let response = store.raw_put(other.clone()).await.expect("it is answered").into_inner();
-        if let Some(error) = response.region_error {
-            return (Box::new(started), error.server_is_busy.expect("it has a reason"));
-        }
-        assert!(started.len() < 40, "more than the 64 MiB that writes may take");
     }
+    until_waits(cluster, 1).await;
+    Box::new(started)
 }
 
-/// Large requests are refused, or wait, before they fill the memory together.
+/// Large requests wait before they fill the memory together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn incoming_requests_are_limited() {
+async fn incoming_requests_wait_for_memory() {
     let cluster = Cluster::start("1");
     let (mut store, context) = (cluster.store_client().await, cluster.context().await);
     let large = put(&context, "k", &"v".repeat(100_000));
-    let (started, busy) = fill(&cluster, &large).await;
-    assert_eq!(busy.reason, "incoming requests take 80000000 bytes");
-    assert!(busy.backoff_ms > 0);
-    let refused = TinyKvClient::new(cluster.channel().await).raw_put(large.clone()).await.unwrap();
-    assert!(refused.into_inner().region_error.is_some_and(|it| it.server_is_busy.is_some()));
+    let started = fill(&cluster).await;
+    let mut channel = cluster.channel().await;
+    let unary = request(&mut channel, "RawPut", Body::from(framed(&large, 0))).await;
+    let mut unary = channel.call(unary);
+    until_waits(&cluster, 2).await;
     let small = put(&context, "k", "v");
     let response = store.raw_put(small.clone()).await.unwrap().into_inner();
     assert_eq!(response, RawPutResponse::default());
@@ -85,7 +94,10 @@ async fn incoming_requests_are_limited() {
         store.raw_put(small.clone()).await.unwrap();
     }
     assert!(replies.next().now_or_never().is_none(), "no memory is left for the others");
+    assert!((&mut unary).now_or_never().is_none());
     drop(started);
+    let response = axum::body::to_bytes(Body::new(unary.await.unwrap().into_body()), 1_000).await;
+    assert_eq!(response.unwrap(), framed(&RawPutResponse::default(), 0));
     let mut answered = 0;
     while answered < 2 {
         let replies = commands(replies.next().await.unwrap().unwrap());
@@ -105,7 +117,7 @@ async fn few_streams_wait_and_the_others_are_refused() {
     let cluster = Cluster::start("1");
     let (mut store, context) = (cluster.store_client().await, cluster.context().await);
     let (small, large) = (put(&context, "k", "v"), put(&context, "k", &"v".repeat(1_000_000)));
-    let (_started, _) = fill(&cluster, &large).await;
+    let _started = fill(&cluster).await;
 
     let pairs = vec![KvPair { key: "k".into(), value: large.value.clone(), ..Default::default() }];
     let many = RawBatchPutRequest { context: Some(context.clone()), pairs, ..Default::default() };
@@ -155,10 +167,23 @@ async fn few_streams_wait_and_the_others_are_refused() {
     else {
         panic!("{answers:?}");
     };
-    assert_eq!(busy(&large.region_error), "queued streams take 67108864 bytes");
-    assert_eq!(busy(&many.region_error), "queued streams take 67108864 bytes");
+    const REASON: &str = "requests that wait for memory take 67207168 bytes";
+    assert_eq!(busy(&large.region_error), REASON);
+    assert_eq!(busy(&many.region_error), REASON);
     assert_eq!(*small, RawPutResponse::default());
     assert_eq!(found.value, "v");
+
+    // All responses have a region error, but not in the same field.
+    let value = vec![0; 100_000].into();
+    let plan =
+        coprocessor::Request { context: Some(context.clone()), data: value, ..<_>::default() };
+    let refused = store.coprocessor(plan).await.unwrap().into_inner();
+    assert_eq!(busy(&refused.region_error), REASON);
+    let mut tinykv = TinyKvClient::new(cluster.channel().await);
+    let refused = tinykv.raw_put(put(&context, "k", &"v".repeat(100_000))).await.unwrap();
+    let refused = refused.into_inner().region_error;
+    assert_eq!(busy(&refused), REASON);
+    assert!(refused.unwrap().server_is_busy.unwrap().backoff_ms > 0);
 }
 
 /// A client that requests much and reads nothing is refused before it fills the memory.
@@ -204,32 +229,27 @@ async fn unread_scans_of_one_client_leave_memory_for_others() {
     let (mut store, context) = (cluster.store_client().await, cluster.context().await);
     store.raw_put(put(&context, "k", &"v".repeat(3_000_000))).await.unwrap();
     let scan = RawScanRequest { context: Some(context.clone()), limit: 1, ..Default::default() };
-    let framed = [&[0], &(scan.encoded_len() as u32).to_be_bytes()[..], &scan.encode_to_vec()];
     let mut channel = cluster.channel().await;
+    let mut calls = Vec::new();
+    // Twelve responses exceed the share of the connection.
     let mut unread = Vec::new();
-    for _ in 0..30 {
-        let request = request(&mut channel, "RawScan", Body::from(framed.concat())).await;
-        unread.push(channel.call(request).await.expect("it has headers"));
+    for number in 0..30 {
+        let request = request(&mut channel, "RawScan", Body::from(framed(&scan, 0))).await;
+        let call = channel.call(request);
+        if number < 12 {
+            unread.push(call.await.expect("it has headers"));
+        } else {
+            calls.push(call);
+        }
     }
+    until_waits(&cluster, calls.len()).await;
     assert_eq!(store.raw_scan(scan.clone()).await.unwrap().into_inner().kvs.len(), 1);
-    // The refusal is read once the responses before it have left the window.
-    let last = unread.pop().expect("there are thirty");
-    drop(unread);
-    let last = axum::body::to_bytes(Body::new(last.into_body()), 1_000).await.unwrap();
-    let busy = RawScanResponse::decode(&last[5..]).unwrap().region_error.unwrap().server_is_busy;
-    assert!(busy.unwrap().reason.starts_with("the unread responses of this connection take 3"));
-}
-
-/// All responses of reads have a region error, but not in the same field.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_method_is_refused_with_its_own_region_error() {
-    let cluster = Cluster::start("1");
-    let (mut store, context) = (cluster.store_client().await, cluster.context().await);
-    let _started = fill(&cluster, &put(&context, "k", &"v".repeat(100_000))).await;
-    let data = vec![0; 100_000].into();
-    let plan = coprocessor::Request { context: Some(context), data, ..Default::default() };
-    let refused = store.coprocessor(plan).await.unwrap().into_inner().region_error.unwrap();
-    assert_eq!(refused.server_is_busy.unwrap().reason, "incoming requests take 80000000 bytes");
+    // The later calls have waited, and are answered once the responses before them are gone.
+    let first = calls.swap_remove(0);
+    drop((calls, unread));
+    let first = Body::new(first.await.unwrap().into_body());
+    let first = axum::body::to_bytes(first, usize::MAX).await.unwrap();
+    assert_eq!(RawScanResponse::decode(&first[5..]).unwrap().kvs.len(), 1);
 }
 
 /// An empty command takes two bytes in the frame, and five hundred once decoded.

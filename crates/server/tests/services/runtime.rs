@@ -35,7 +35,7 @@ fn start(threads: usize, http: Router) -> (RunningServer, ShutdownTrigger) {
 }
 
 /// Response to an HTTP/1.1 request on a new connection.
-fn http_get(address: SocketAddr, path: &str) -> String {
+pub(crate) fn http_get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();

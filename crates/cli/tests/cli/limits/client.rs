@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::future::poll_fn;
 use std::io::Write;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::{Request, Response};
@@ -12,7 +12,7 @@ use flate2::write::GzEncoder;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use http_body_util::BodyExt;
-use kiva_net::{Dialer, HttpVersion};
+use kiva_net::{ByteStream, Dialer, HttpVersion, MaybeTlsStream};
 use kiva_proto::kvrpcpb::{Context, RawPutRequest, RawPutResponse};
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, GetRegionRequest, RequestHeader};
@@ -24,6 +24,10 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::CappedCluster;
+use crate::monitoring::{scrape, status_address};
+
+/// Outcome of a request that is not refused.
+pub(super) const SERVED: &str = "served";
 
 pub(super) type CallResult = Result<Response<tonic::body::Body>, Error>;
 
@@ -38,6 +42,8 @@ pub(super) enum CappedPort {
 pub(super) struct GreedyClient {
     dialer: Dialer,
     addresses: [String; 3],
+    /// Status address of the store; empty without a certificate.
+    store_status: String,
     /// Context of the only region; `None` without a certificate.
     pub(super) context: Option<Context>,
     /// Time at which the latest connection was opened, or the latest case began to wait.
@@ -52,12 +58,14 @@ impl GreedyClient {
         let mut client = Self {
             dialer: cluster.dialer(),
             addresses: addresses.map(String::clone),
+            store_status: String::new(),
             context: None,
             started: Instant::now(),
             kept: Vec::new(),
         };
         if cluster.tls_flags.is_empty() {
             assert!(cluster.serves());
+            client.store_status = status_address(&cluster.scheduler);
             client.context = Some(client.find_region().await);
         }
         client.started = Instant::now();
@@ -82,6 +90,26 @@ impl GreedyClient {
         self.dialer.connect(&endpoint).await.unwrap()
     }
 
+    /// Opens a connection on which nothing is sent yet.
+    pub(super) async fn open(
+        &self,
+        port: CappedPort,
+        version: HttpVersion,
+    ) -> MaybeTlsStream<ByteStream> {
+        self.dialer.open(&self.addresses[port as usize], version).await.unwrap()
+    }
+
+    /// Waits until a counter of the server with this port has reached a value.
+    pub(super) async fn until_counted(&self, port: CappedPort, counter: &str, value: usize) {
+        let address = match port {
+            CappedPort::Store => &self.store_status,
+            _ => &self.addresses[CappedPort::Scheduler as usize],
+        };
+        while scrape(address)[counter] < value as f64 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     pub(super) fn keep(&mut self, open: impl Any) {
         self.kept.push(Box::new(open));
     }
@@ -102,28 +130,47 @@ impl GreedyClient {
         refusal(start(&channel, request).await.await).await
     }
 
-    /// Sends `count` requests on one connection, none of which ends after its `bytes`. Returns the
-    /// refusal of the earliest request once all but `admitted` have one. Later ones may be reset
-    /// sooner, if they were sent before the server's limit of streams was known.
+    /// Sends so many requests on each of so many connections, none of which ends after its `bytes`.
+    /// Returns the refusal of the earliest request once all but `admitted` have one. Later ones may
+    /// be reset sooner, if they were sent before the server's limit of streams was known.
     pub(super) async fn unfinished(
         &mut self,
         port: CappedPort,
-        (count, admitted): (usize, usize),
+        (connections, each, admitted): (usize, usize, usize),
         request: impl Fn(Body) -> Request<Body>,
         bytes: Vec<u8>,
     ) -> String {
-        let (channel, bytes) = (self.connect(port).await, Bytes::from(bytes));
-        self.started = Instant::now();
+        let bytes = Bytes::from(bytes);
         let mut calls = FuturesUnordered::new();
-        for number in 0..count {
-            let chunks = stream::iter([Ok::<_, Status>(bytes.clone())]).chain(stream::pending());
-            let call = start(&channel, request(Body::from_stream(chunks))).await;
-            calls.push(call.then(refusal).map(move |refusal| (number, refusal)));
+        for _ in 0..connections {
+            let channel = self.connect(port).await;
+            self.started = Instant::now();
+            for _ in 0..each {
+                let chunks =
+                    stream::iter([Ok::<_, Status>(bytes.clone())]).chain(stream::pending());
+                let call = start(&channel, request(Body::from_stream(chunks))).await;
+                let number = calls.len();
+                calls.push(call.then(refusal).map(move |refusal| (number, refusal)));
+            }
+            self.keep(channel);
         }
-        let refusals = calls.by_ref().take(count - admitted);
-        let (_, first) = refusals.collect::<Vec<_>>().await.into_iter().min().unwrap();
-        self.keep((calls, channel));
-        first
+        let refusals = calls.by_ref().take(connections * each - admitted);
+        let first = refusals.collect::<Vec<_>>().await.into_iter().min();
+        self.keep(calls);
+        first.map(|(_, refusal)| refusal).unwrap_or_default()
+    }
+
+    /// Sends 300 such requests of 3 MB on one connection, of which all but `admitted` have to wait.
+    pub(super) async fn waiting(
+        &mut self,
+        port: CappedPort,
+        admitted: usize,
+        request: impl Fn(Body) -> Request<Body>,
+        bytes: Vec<u8>,
+    ) -> String {
+        self.unfinished(port, (1, 300, 300), request, bytes).await;
+        self.until_counted(port, "kiva_backpressure_waits_total", 300 - admitted).await;
+        format!("{} wait", 300 - admitted)
     }
 
     /// Opens connections to the store, sends `bytes` on each, and waits until the first is closed.
@@ -156,14 +203,15 @@ pub(super) async fn start(
 pub(super) async fn refusal(response: CallResult) -> String {
     let Ok(response) = response else { return "the connection is closed".to_owned() };
     let (head, body) = response.into_parts();
-    let Ok(body) = body.collect().await else { return "the connection is closed".to_owned() };
+    let Ok(body) = body.collect().await else { return "the stream is closed".to_owned() };
     let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
     let content = body.to_bytes();
     match status {
         Some(status) if status.code() != Code::Ok => {
             format!("{:?}: {}", status.code(), status.message())
         }
-        Some(_) => first_text(content.get(5..).unwrap_or_default()).unwrap_or("none".to_owned()),
+        Some(_) => first_text(content.get(5..).unwrap_or_default()).unwrap_or(SERVED.to_owned()),
+        None if head.status.is_success() => SERVED.to_owned(),
         None => {
             let json: serde_json::Value = serde_json::from_slice(&content).unwrap_or_default();
             format!("{}: {}", head.status.as_u16(), json["error"].as_str().unwrap_or_default())

@@ -15,7 +15,6 @@ use kiva_scheduler::limits::LEADER_CHANGE_MAX;
 use kiva_scheduler::{Instruction, RegionHeartbeat, RequestError, Scheduler};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
-use tonic::metadata::MetadataMap;
 
 use crate::limits::INSTRUCTIONS_MAX;
 
@@ -166,44 +165,7 @@ impl Drop for StreamRegistration {
     }
 }
 
-/// Timeout of the client in its gRPC header: up to eight digits and a unit.
-pub(crate) fn client_timeout(metadata: &MetadataMap) -> Option<Duration> {
-    let value = metadata.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
-    let unit = match unit {
-        "H" => Duration::from_secs(60 * 60),
-        "M" => Duration::from_secs(60),
-        "S" => Duration::from_secs(1),
-        "m" => Duration::from_millis(1),
-        "u" => Duration::from_micros(1),
-        "n" => Duration::from_nanos(1),
-        _ => return None,
-    };
-    let count = digits.parse().ok().filter(|_| digits.len() <= 8)?;
-    unit.checked_mul(count)
-}
-
 /// Removes the leader: a connection to a dead store makes some clients fail permanently.
 fn without_leader(report: Arc<RegionHeartbeat>) -> Arc<RegionHeartbeat> {
     Arc::new(RegionHeartbeat { leader: None, ..RegionHeartbeat::clone(&report) })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn valid_timeouts_are_parsed_and_others_ignored() {
-        let read = |value: &str| {
-            let mut metadata = MetadataMap::new();
-            metadata.insert("grpc-timeout", value.parse().unwrap());
-            client_timeout(&metadata)
-        };
-        assert_eq!(read("2000000u"), Some(Duration::from_secs(2)));
-        assert_eq!(read("99999999H"), Some(Duration::from_secs(99_999_999 * 3_600)));
-        for wrong in ["", "5", "S", "-1S", "123456789n", "5s"] {
-            assert_eq!(read(wrong), None, "{wrong}");
-        }
-        assert_eq!(client_timeout(&MetadataMap::new()), None);
-    }
 }

@@ -51,7 +51,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::errors::{refusal, response_from_status, to_response};
-use super::frames::{CommandFrame, CommandMemory, ReadCommands, Reservation, frames};
+use super::frames::{
+    CommandFrame, CommandMemory, ReadCommands, Reservation, carries_values, frames,
+};
 use super::{Methods, permissions};
 use crate::limits::{BATCH_FRAME_SIZE, BATCH_RUNNING_MAX, HEALTH_FEEDBACK_INTERVAL};
 
@@ -199,7 +201,7 @@ impl CommandStream {
                 Poll::Ready(Some(Ok(ReadCommands::Early(position, command, memory)))) => {
                     self.early_writes.push(self.execute_within(&memory, position, command.cmd));
                     self.reserved.extend(memory.reserved);
-                    // It has to count as a write before the reader looks for room for the next.
+                    // The reader may wait for its memory.
                     self.poll_early_writes(context);
                 }
                 // Running commands have been proposed, and are still answered.
@@ -241,15 +243,17 @@ impl CommandStream {
         self.reserved.extend(memory.reserved);
     }
 
-    /// Starts a command that keeps the memory of its frame, unless the executor counts it.
+    /// Starts a command that keeps the memory of its frame, unless it is short and small.
     fn execute_within(
         &self,
         memory: &CommandMemory,
         id: u64,
         command: Option<Command>,
     ) -> Executed {
-        let is_long = || command.as_ref().and_then(read_class) == Some(AdmissionClass::LongRead);
-        if memory.reserved.is_empty() || !(memory.has_many_fields || is_long()) {
+        let is_long = |it| carries_values(it) || read_class(it) == Some(AdmissionClass::LongRead);
+        if memory.reserved.is_empty()
+            || !(memory.has_many_fields || command.as_ref().is_some_and(is_long))
+        {
             return self.execute(id, command);
         }
         let reserved = memory.reserved.clone();

@@ -16,6 +16,9 @@
 //!                 waits, if few do  └ not freed ────────────▶ large commands are refused as busy
 //! ```
 //!
+//! Commands keep that memory until they are answered, so a burst of writes waits here instead of
+//! being refused by the executor. The wait is limited, because small commands queue behind it.
+//!
 //! A waiting stream occupies its flow-control window, so the number of waiting streams is limited
 //! as well. Beyond it large commands are refused at once, and their bytes are discarded as they
 //! arrive. The small commands of the same frame are served.
@@ -29,8 +32,8 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
-use kiva_api::admission::AdmissionClass;
 use kiva_base::RegionError;
+use kiva_base::clock::with_timeout;
 use kiva_kv::{Error, Refusal};
 use kiva_proto::MethodInfo;
 use kiva_proto::codec::{FIELD_SIZE_MIN, FIELDS_MAX, Malformed, MessageFields};
@@ -39,19 +42,19 @@ use kiva_proto::tikvpb::BatchCommandsRequest;
 use kiva_proto::tikvpb::batch_commands_request::Request as Command;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd;
 use kiva_server_rpc::call_memory::exhausted;
-use kiva_server_rpc::connection_memory::ConnectionMemory;
+use kiva_server_rpc::connection_memory::{ConnectionMemory, RequestPart};
 use kiva_server_rpc::decompression::MessageContent;
 use kiva_server_rpc::grpc_message::BodyReader;
 use kiva_server_rpc::limits::{
     COUNTED_BUFFER_SIZE_MIN, INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, REQUEST_SIZE_MAX,
     STREAM_WINDOW,
 };
-use prost::{Message, encode_length_delimiter};
+use prost::{Message, decode_length_delimiter, encode_length_delimiter};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::BATCH_COMMANDS;
-use crate::limits::{BUDGET_POLL_INTERVAL, BUDGET_WAIT_MAX, COMMANDS_MAX};
+use crate::limits::{BUDGET_WAIT_MAX, COMMANDS_MAX};
 
 /// Keys of the fields of a frame: a command, a single id, and packed ids.
 const COMMAND: usize = 1 << 3 | LENGTH;
@@ -72,20 +75,14 @@ pub(super) type Reservation = Arc<dyn Send + Sync>;
 pub(super) trait Budget: Send + Sync + 'static {
     /// True when no memory is left.
     fn is_exhausted(&self) -> bool;
-    /// Reserves memory for a frame.
-    fn reserve_frame(
+    /// Reserves memory for a frame or a command, or for their decoded fields.
+    fn reserve(
         &self,
-        size: usize,
-    ) -> impl Future<Output = Result<Reservation, RegionError>> + Send;
-    /// Reserves memory for one command while others of its frame may be running.
-    fn reserve_command(
-        &self,
+        part: RequestPart,
         size: usize,
     ) -> impl Future<Output = Result<Reservation, RegionError>> + Send;
     /// Reserves memory for what has been decoded of an unfinished frame.
     fn reserve_partial(&self, size: usize) -> Result<Reservation, RegionError>;
-    /// Counts memory that is in use already.
-    fn track(&self, size: usize) -> Reservation;
 }
 
 /// Decoded commands that may start.
@@ -98,7 +95,7 @@ pub(super) enum ReadCommands {
 /// Memory of decoded commands.
 #[derive(Default)]
 pub(super) struct CommandMemory {
-    /// Reserved until the commands have started and reserve their own.
+    /// Reserved until the commands have started, and by writes and long reads until their answer.
     pub(super) reserved: Vec<Reservation>,
     /// Set if they have many fields, which the executor does not count. The reservations then last
     /// until the commands are answered.
@@ -150,9 +147,8 @@ struct PartialFrame {
     /// fields.
     deferred: Vec<(usize, Command)>,
     fields: FieldCounts,
-    /// Reservations of the large ones among these and their total size, and that of the small ones.
+    /// Reservations of the large ones among these, and the total size of the small ones.
     reserved: Vec<Reservation>,
-    reserved_size: usize,
     size: usize,
     refused: Vec<(usize, Command, Error)>,
     /// Refusal of an earlier command. Later ones do not wait while the budget is exhausted.
@@ -198,9 +194,8 @@ impl FrameReader {
                 return Ok(Some(ReadCommands::Early(position, Box::new(command), reserved)));
             }
         }
-        let size = partial.size + partial.reserved_size;
         let reserved = std::mem::take(&mut partial.reserved);
-        let memory = reserve_decoded(budget, reserved, size, partial.fields).await;
+        let memory = reserve_decoded(budget, reserved, partial.fields.inspected).await;
         Ok(Some(ReadCommands::Frame(partial.finish()?.with_memory(memory))))
     }
 
@@ -222,7 +217,7 @@ impl FrameReader {
         }
         let mut reserved = Vec::new();
         if size >= LARGE_MESSAGE_SIZE_MIN {
-            match budget.reserve_frame(size).await {
+            match budget.reserve(RequestPart::Message, size).await {
                 Ok(bytes) => reserved.push(bytes),
                 Err(busy) => {
                     partial.busy = Some(busy);
@@ -231,7 +226,7 @@ impl FrameReader {
             }
         }
         let message = self.read(&mut partial, size).await?;
-        let memory = reserve_decoded(budget, reserved, size, check(&message)?).await;
+        let memory = reserve_decoded(budget, reserved, check(&message)?.inspected).await;
         let commands = BatchCommandsRequest::decode(message).map_err(malformed)?;
         Ok(Ok(CommandFrame { commands, ..Default::default() }.with_memory(memory)))
     }
@@ -293,16 +288,19 @@ impl FrameReader {
         let message = self.read(partial, size).await?;
         let fields = fields(&message)?;
         check_counts(partial.command_count, fields)?;
-        let command = Command::decode(message).map_err(malformed)?;
+        let command = Command::decode(message.clone()).map_err(malformed)?;
         if let Some(reserved) = reserved {
-            if carries_values(&command) {
-                let has_many_fields = fields >= MANY_FIELDS;
-                let decoded = has_many_fields.then(|| budget.track(fields * FIELD_MEMORY));
-                let reserved = decoded.into_iter().chain([reserved]).collect();
-                return Ok(Some((command, CommandMemory { reserved, has_many_fields })));
+            if command.cmd.as_ref().is_some_and(carries_values) {
+                match reserve_decoded(budget, vec![reserved], fields).await {
+                    Ok(memory) => return Ok(Some((command, memory))),
+                    Err(busy) => {
+                        let kind = decode_length_delimiter(message).map_err(malformed)?;
+                        partial.refused.push((position, empty_command(kind)?, busy.into()));
+                        return partial.check(budget).map(|()| None);
+                    }
+                }
             }
             partial.reserved.push(reserved);
-            partial.reserved_size += size;
         } else {
             partial.size += size;
         }
@@ -317,11 +315,7 @@ impl FrameReader {
         let (kind, read) = self.number(partial).await?;
         let left = size.checked_sub(read).ok_or_else(|| malformed("truncated command"))?;
         self.skip(partial, left).await?;
-        let mut command = BytesMut::new();
-        for number in [kind, 0] {
-            encode_length_delimiter(number, &mut command).expect("the buffer grows");
-        }
-        Command::decode(command).map_err(malformed)
+        empty_command(kind)
     }
 
     /// Reads `size` bytes into a buffer of exactly that size.
@@ -364,7 +358,7 @@ impl PartialFrame {
             self.busy = Some(busy.clone());
             return Err(busy.into());
         }
-        let reserved = budget.reserve_command(size).await;
+        let reserved = budget.reserve(RequestPart::Message, size).await;
         self.busy = reserved.as_ref().err().cloned();
         Ok(reserved?)
     }
@@ -424,29 +418,31 @@ impl CommandFrame {
     }
 }
 
-/// Replaces the reservations of `size` bytes of commands by one for their decoded size, if they
-/// have many fields.
+/// Adds a reservation for the decoded size of commands, if they have many fields.
 async fn reserve_decoded(
     budget: &impl Budget,
-    reserved: Vec<Reservation>,
-    size: usize,
-    fields: FieldCounts,
+    mut reserved: Vec<Reservation>,
+    fields: usize,
 ) -> Result<CommandMemory, RegionError> {
-    if fields.inspected < MANY_FIELDS {
-        return Ok(CommandMemory { reserved, has_many_fields: false });
+    let has_many_fields = fields >= MANY_FIELDS;
+    if has_many_fields {
+        reserved.push(budget.reserve(RequestPart::Fields, fields * FIELD_MEMORY).await?);
     }
-    // Released first, or a frame that fills the budget alone would wait for itself.
-    drop(reserved);
-    let reserved = budget.reserve_frame(size + fields.inspected * FIELD_MEMORY).await?;
-    Ok(CommandMemory { reserved: vec![reserved], has_many_fields: true })
+    Ok(CommandMemory { reserved, has_many_fields })
+}
+
+/// Returns a command without content from the key of its field.
+fn empty_command(kind: usize) -> Result<Command, Status> {
+    let mut command = BytesMut::new();
+    for number in [kind, 0] {
+        encode_length_delimiter(number, &mut command).expect("the buffer grows");
+    }
+    Command::decode(command).map_err(malformed)
 }
 
 /// True for writes with values. Their responses are small.
-fn carries_values(command: &Command) -> bool {
-    matches!(
-        command.cmd,
-        Some(Cmd::Prewrite(_) | Cmd::Flush(_) | Cmd::RawPut(_) | Cmd::RawBatchPut(_))
-    )
+pub(super) fn carries_values(command: &Cmd) -> bool {
+    matches!(command, Cmd::Prewrite(_) | Cmd::Flush(_) | Cmd::RawPut(_) | Cmd::RawBatchPut(_))
 }
 
 /// Counts the fields of a frame, and refuses it if they would take too much memory once decoded.
@@ -491,44 +487,25 @@ fn check_counts(commands: usize, fields: usize) -> Result<(), Status> {
 
 impl Budget for Arc<ConnectionMemory> {
     fn is_exhausted(&self) -> bool {
-        !self.has_room_for_request(LARGE_MESSAGE_SIZE_MIN)
+        self.try_reserve(RequestPart::Message, LARGE_MESSAGE_SIZE_MIN).is_none()
     }
 
-    async fn reserve_frame(&self, size: usize) -> Result<Reservation, RegionError> {
-        reserve(self, size, || self.has_room_for_request(size)).await
-    }
-
-    async fn reserve_command(&self, size: usize) -> Result<Reservation, RegionError> {
-        // Backpressure: a frame may be larger than the budget of all writes.
-        let has_room =
-            || self.has_room_for_request(size) && !self.admission().is_full(AdmissionClass::Write);
-        reserve(self, size, has_room).await
+    async fn reserve(&self, part: RequestPart, size: usize) -> Result<Reservation, RegionError> {
+        // Saves the timer.
+        if let Some(held) = self.try_reserve(part, size) {
+            return Ok(Arc::new(held));
+        }
+        let in_line = ConnectionMemory::reserve(self, part, size, STREAM_WINDOW as usize);
+        let Some(held) = with_timeout(self.clock(), BUDGET_WAIT_MAX, in_line).await else {
+            let seconds = BUDGET_WAIT_MAX.as_secs();
+            return Err(self.refuse(format!("a command has waited {seconds} s for memory")));
+        };
+        Ok(Arc::new(held?))
     }
 
     fn reserve_partial(&self, size: usize) -> Result<Reservation, RegionError> {
         Ok(Arc::new(self.reserve_buffer(size)?))
     }
-
-    fn track(&self, size: usize) -> Reservation {
-        Arc::new(self.track_request(size))
-    }
-}
-
-/// Waits until there is room, and reserves `size` bytes.
-async fn reserve(
-    memory: &Arc<ConnectionMemory>,
-    size: usize,
-    has_room: impl Fn() -> bool,
-) -> Result<Reservation, RegionError> {
-    if !has_room() {
-        let _queued = memory.admit(AdmissionClass::QueuedStream, STREAM_WINDOW as usize)?;
-        let clock = memory.clock();
-        let until = clock.now() + BUDGET_WAIT_MAX;
-        while !has_room() && clock.now() < until {
-            clock.sleep(BUDGET_POLL_INTERVAL).await;
-        }
-    }
-    Ok(Arc::new(memory.reserve_request(size)?))
 }
 
 fn malformed_field(_: Malformed) -> Status {
@@ -557,11 +534,7 @@ mod tests {
             self.0.load(Ordering::Relaxed) == 0
         }
 
-        async fn reserve_frame(&self, size: usize) -> Result<Reservation, RegionError> {
-            self.reserve_command(size).await
-        }
-
-        async fn reserve_command(&self, _: usize) -> Result<Reservation, RegionError> {
+        async fn reserve(&self, _: RequestPart, _: usize) -> Result<Reservation, RegionError> {
             if self.is_exhausted() {
                 return Err(RegionError::ServerIsBusy { reason: "full".into() });
             }
@@ -571,10 +544,6 @@ mod tests {
 
         fn reserve_partial(&self, _: usize) -> Result<Reservation, RegionError> {
             Ok(Arc::new(()))
-        }
-
-        fn track(&self, _: usize) -> Reservation {
-            Arc::new(())
         }
     }
 

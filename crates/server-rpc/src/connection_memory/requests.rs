@@ -1,0 +1,75 @@
+//! Memory of a connection's requests, and the wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kiva_base::RegionError;
+use kiva_http2::CONGESTED_WINDOW;
+
+use super::{ConnectionMemory, HeldMemory, MemorySource};
+use crate::limits::CONNECTION_WINDOW;
+
+/// Part of a request with a limit of its own. Who holds fields must not wait for a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RequestPart {
+    /// Encoded message of a client.
+    Message,
+    /// Its decoded fields.
+    Fields,
+    /// Encoded message of another node.
+    NodeMessage,
+    /// Its decoded fields.
+    NodeFields,
+}
+
+impl ConnectionMemory {
+    /// Reserves memory for a part of a request, if that takes no wait.
+    pub fn try_reserve(self: &Arc<Self>, part: RequestPart, size: usize) -> Option<HeldMemory> {
+        let _permit = self.requests[part as usize].try_take(size)?;
+        Some(self.held_memory(size, MemorySource::Request { _permit }))
+    }
+
+    /// Waits for memory for a part of a request. Meanwhile its client may send `unread` bytes that
+    /// nothing else counts. Fails only if those of all waiting requests are too many.
+    pub async fn reserve(
+        self: &Arc<Self>,
+        part: RequestPart,
+        size: usize,
+        unread: usize,
+    ) -> Result<HeldMemory, RegionError> {
+        if let Some(held) = self.try_reserve(part, size) {
+            return Ok(held);
+        }
+        // Nodes are few, and must not be refused for what clients have sent.
+        let _queued =
+            (part == RequestPart::Message).then(|| self.reserve_queued(unread)).transpose()?;
+        self.counts.waits.fetch_add(1, Ordering::Relaxed);
+        let _permit = self.requests[part as usize].take(size).await;
+        Ok(self.held_memory(size, MemorySource::Request { _permit }))
+    }
+
+    /// Returns true if the connection holds memory of requests while those of others wait.
+    pub(crate) fn has_requests_in_the_way(&self) -> bool {
+        self.requests.iter().any(|queue| queue.is_in_the_way())
+    }
+
+    /// Returns the memory that the requests of all clients take.
+    #[cfg(test)]
+    pub(crate) fn request_bytes_of_port(&self) -> usize {
+        self.requests[..2].iter().map(|queue| queue.taken_of_port()).sum()
+    }
+
+    fn reserve_queued(self: &Arc<Self>, unread: usize) -> Result<HeldMemory, RegionError> {
+        let queued = &self.port.queued;
+        if !queued.has_room(&self.queued) {
+            let all = queued.used.load(Ordering::Relaxed);
+            return Err(self.refuse(format!("requests that wait for memory take {all} bytes")));
+        }
+        // The window of the connection stops a burst, and later streams find it congested.
+        let is_congested = self.queued.load(Ordering::Relaxed) >= CONNECTION_WINDOW as usize;
+        let size = if is_congested { unread.min(CONGESTED_WINDOW as usize) } else { unread };
+        self.queued.fetch_add(size, Ordering::Relaxed);
+        queued.used.fetch_add(size, Ordering::Relaxed);
+        Ok(self.held_memory(size, MemorySource::Queued))
+    }
+}
