@@ -197,7 +197,11 @@ fn settings(
 
 fn connection_settings(flags: &EtcdFlags) -> Result<ConnectionConfig, CliError> {
     let default = ConnectionConfig::default();
-    let duration = |name| duration_ms(name, flags.text(name));
+    // In etcd's configuration file, a duration is a number of nanoseconds.
+    let duration = |name| match flags.text(name).parse::<u64>() {
+        Ok(nanoseconds) => Ok(nanoseconds.div_ceil(1_000_000)),
+        Err(_) => duration_ms(name, flags.text(name)),
+    };
     Ok(ConnectionConfig {
         max_connections: flags.number("max-connections")?.unwrap_or(default.max_connections),
         max_concurrent_streams: match flags.number("max-concurrent-streams")? {
