@@ -22,9 +22,8 @@ pub(crate) struct CallDeadline {
 
 impl CallDeadline {
     /// Returns the deadline of a request that has just arrived.
-    pub(crate) fn of(headers: &HeaderMap, clock: &dyn Clock) -> Option<Self> {
-        let timeout = client_timeout(headers).filter(|timeout| *timeout <= CALL_TIMEOUT_MAX)?;
-        Some(Self { at: clock.now() + timeout, timer: None })
+    pub(crate) fn after(timeout: Duration, clock: &dyn Clock) -> Self {
+        Self { at: clock.now() + timeout, timer: None }
     }
 
     /// Ready with the status of the call once the deadline has passed.
@@ -52,7 +51,7 @@ pub fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
         _ => return None,
     };
     let count = digits.parse().ok().filter(|_| digits.len() <= 8)?;
-    unit.checked_mul(count)
+    unit.checked_mul(count).map(|timeout| timeout.min(CALL_TIMEOUT_MAX))
 }
 
 #[cfg(test)]
@@ -67,7 +66,7 @@ mod tests {
             client_timeout(&headers)
         };
         assert_eq!(read("2000000u"), Some(Duration::from_secs(2)));
-        assert_eq!(read("99999999H"), Some(Duration::from_secs(99_999_999 * 3_600)));
+        assert_eq!(read("99999999H"), Some(CALL_TIMEOUT_MAX));
         for wrong in ["", "5", "S", "-1S", "123456789n", "5s"] {
             assert_eq!(read(wrong), None, "{wrong}");
         }

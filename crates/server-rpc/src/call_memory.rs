@@ -5,6 +5,7 @@
 //! even looked up.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -15,13 +16,17 @@ use axum::response::IntoResponse;
 use futures_util::future::BoxFuture;
 use kiva_api::commands::CallClass::{Node, Open};
 use kiva_base::RegionError;
+use kiva_base::clock::with_timeout;
 use tonic::{Code, Status};
 
 use crate::access;
+use crate::call_deadline::client_timeout;
 use crate::connection_memory::{ConnectionMemory, HeldMemory, RequestPart};
 use crate::grpc::gateway::{error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
-use crate::limits::{ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN};
+use crate::limits::{
+    ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, STORE_WAIT_MAX,
+};
 use RequestPart::{Fields, Message, NodeFields, NodeMessage};
 
 /// Names of the clients' methods that are [urgent](CallMemory::is_urgent).
@@ -35,6 +40,8 @@ pub struct CallMemory {
     pub(crate) is_grpc: bool,
     /// Set for a batch stream, which counts its commands and responses one by one.
     pub(crate) is_batch: bool,
+    /// Timeout of the client, if it has named one.
+    pub(crate) timeout: Option<Duration>,
     method: OnceLock<Option<&'static MethodInfo>>,
     state: Mutex<CallState>,
 }
@@ -76,6 +83,7 @@ impl CallMemory {
             path: request.uri().path_and_query().cloned(),
             is_grpc: request.headers().get(CONTENT_TYPE).is_some_and(is_grpc),
             is_batch: request.uri().path() == BATCH_COMMANDS,
+            timeout: client_timeout(request.headers()),
             method: OnceLock::new(),
             state: Mutex::default(),
         });
@@ -197,11 +205,28 @@ impl CallMemory {
         size: usize,
         unread: usize,
     ) -> Result<HeldMemory, Status> {
-        self.connection.reserve(part, size, unread).await.map_err(|busy| {
+        let connection = &self.connection;
+        if let Some(held) = connection.try_reserve(part, size) {
+            return Ok(held);
+        }
+        let in_line = connection.reserve(part, size, unread);
+        let reserved = match self.wait_max() {
+            Some(limit) => with_timeout(connection.clock(), limit, in_line).await,
+            None => Some(in_line.await),
+        };
+        let late = || Err(connection.refuse("the request has waited for memory".to_owned()));
+        reserved.unwrap_or_else(late).map_err(|busy| {
             let status = self.refuse(exhausted(&busy));
             self.state().busy = Some(busy);
             status
         })
+    }
+
+    /// Returns the longest wait for memory of a store's command. Its client repeats it if the server
+    /// is busy, but after its own timeout it cannot know that the command was not executed.
+    fn wait_max(&self) -> Option<Duration> {
+        self.method().filter(|it| !it.is_client_streaming)?.region_error_field?;
+        Some(self.timeout.map_or(STORE_WAIT_MAX, |timeout| timeout / 4 * 3))
     }
 
     /// Releases the decoded messages of a stream that waits for its next one.

@@ -74,7 +74,11 @@ pub const PAUSED_STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes that end a silence, so that a trickle cannot hold memory: the slowest link has more.
 pub const PROGRESS_SIZE_MIN: usize = 4 * 1024;
 
-/// Longest `grpc-timeout` that counts. Libraries send the largest possible one instead of none.
+/// Longest wait of a store's command for memory if its client has named no timeout. Kiva's own
+/// clients give up after five seconds.
+pub const STORE_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// Longest `grpc-timeout`. Libraries send the largest possible one instead of none.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Interval of the checks of these timeouts.

@@ -260,8 +260,8 @@ impl OpenConnection {
         mut request: Request<B>,
     ) -> impl Future<Output = Result<Response<CountedResponse>, Infallible>> + Send + use<B> {
         self.has_request.store(true, Ordering::Relaxed);
-        let mut deadline = CallDeadline::of(request.headers(), self.memory.clock());
         let call = CallMemory::open(self.memory.clone(), &mut request);
+        let mut deadline = call.timeout.map(|it| CallDeadline::after(it, self.memory.clock()));
         let mut request = CountedRequest::wrap(request, call.clone());
         let front = self.port_service.front.as_ref();
         let origin =

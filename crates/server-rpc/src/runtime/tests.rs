@@ -43,6 +43,8 @@ const ENDLESS: &str = "/etcdserverpb.Watch/Watch";
 const RENEWALS: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const QUIET_WATCH: &str = "/v3electionpb.Election/Observe";
 const SILENT: &str = "/grpc.health.v1.Health/Watch";
+/// Method of a store, whose response has a region error.
+const RAW_PUT: &str = "/tikvpb.Tikv/RawPut";
 /// Method that never responds.
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 /// Method whose response has a buffer of a gigabyte behind it.
@@ -91,6 +93,7 @@ impl TestPort {
             .route(UNARY, read.clone())
             .route(OF_NODES, read.clone())
             .route(STREAM, read.clone())
+            .route(RAW_PUT, read.clone())
             .route("/json", read)
             .route(LARGE, chunks(1))
             .route(ENDLESS, chunks(usize::MAX))

@@ -38,6 +38,7 @@ async fn request(
     poll_fn(|context| channel.poll_ready(context)).await.expect("it is connected");
     http::Request::post(format!("http://store/tikvpb.Tikv/{method}"))
         .header("content-type", "application/grpc")
+        .header("grpc-timeout", "10M")
         .body(tonic::body::Body::new(body))
         .expect("it is well formed")
 }

@@ -229,7 +229,8 @@ fn first_text(message: &[u8]) -> Option<String> {
 }
 
 pub(super) fn grpc(path: &str, body: impl Into<Body>) -> Request<Body> {
-    Request::post(path).header("content-type", "application/grpc").body(body.into()).unwrap()
+    let request = Request::post(path).header("content-type", "application/grpc");
+    request.header("grpc-timeout", "10M").body(body.into()).unwrap()
 }
 
 pub(super) fn gzip_grpc(path: &str, body: impl Into<Body>) -> Request<Body> {

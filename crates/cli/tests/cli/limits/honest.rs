@@ -142,7 +142,7 @@ cases! {
     "100 header fields", "a call with that many", Plain, SERVED,
         |client| {
             let mut request = get(client);
-            // Beside the pseudo-fields, the content type and the user agent.
+            // Beside the pseudo-fields, the content type, the timeout and the user agent.
             for _ in 0..93 {
                 request.headers_mut().append("x-baggage", "some=value".parse().unwrap());
             }

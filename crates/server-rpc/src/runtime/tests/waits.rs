@@ -4,9 +4,11 @@ use std::io::Write;
 
 use axum::http::HeaderValue;
 use flate2::write::GzEncoder;
+use kiva_proto::kvrpcpb::RawPutResponse;
+use prost::Message;
 
 use super::*;
-use crate::limits::QUEUED_MEMORY_MIN;
+use crate::limits::{QUEUED_MEMORY_MIN, STORE_WAIT_MAX};
 
 fn with_timeout<B>(mut request: Request<B>, timeout: &'static str) -> Request<B> {
     request.headers_mut().insert("grpc-timeout", HeaderValue::from_static(timeout));
@@ -105,6 +107,20 @@ async fn a_call_ends_at_its_grpc_timeout() {
     assert_eq!(port.time_of(own.send(with_timeout(json, "1S"))).await.0.unwrap().status(), 504);
     let endless = own.send(with_timeout(grpc(UNARY, message(1)), "99999999H")).await.unwrap();
     assert!(is_ok(&status_of(endless).await));
+}
+
+#[tokio::test]
+async fn a_command_of_a_store_is_busy_before_its_client_gives_up() {
+    let port = TestPort::start();
+    let _stalled = start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await;
+    let _taken = port.observer.try_reserve(RequestPart::Message, MEMORY);
+    port.until_requests(|bytes| bytes == MEMORY).await;
+    let response = start(&port.connect().await, grpc(RAW_PUT, message(100_000))).await;
+    let (response, time) = port.time_of(response).await;
+    let body = response.collect().await.unwrap().to_bytes();
+    let error = RawPutResponse::decode(&body[5..]).unwrap().region_error.unwrap();
+    assert_eq!(error.server_is_busy.unwrap().reason, "the request has waited for memory");
+    assert!(time >= STORE_WAIT_MAX);
 }
 
 #[tokio::test]
