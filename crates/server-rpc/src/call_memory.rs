@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 use crate::access;
 use crate::call_deadline::client_timeout;
-use crate::connection_memory::{ConnectionMemory, HeldMemory, RequestPart};
+use crate::connection_memory::{ConnectionMemory, HeldMemory, QueuedBytes, RequestPart};
 use crate::grpc::gateway::{error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
 use crate::limits::{
@@ -149,7 +149,7 @@ impl CallMemory {
 
     /// Waits for memory for a message of `size` bytes, unless the call has as much.
     pub async fn reserve_message(&self, size: usize) -> Result<(), Status> {
-        let (unread, has_buffer) = {
+        let (queued, has_buffer) = {
             let mut state = self.state();
             state.buffer_size = state.buffer_size.max(size);
             let received = state.message.as_ref().map_or(0, HeldMemory::size);
@@ -166,13 +166,13 @@ impl CallMemory {
                 }
             }
             let has_buffer = state.buffer.as_ref().is_some_and(|buffer| buffer.size() >= size);
-            (size.min(received + state.window), has_buffer)
+            (QueuedBytes { received, window: state.window.min(size - received) }, has_buffer)
         };
         if size >= COUNTED_BUFFER_SIZE_MIN && !has_buffer && self.keeps_buffer() {
             self.connection.room_for_buffers().await;
         }
         let part = if self.is_between_nodes() { NodeMessage } else { Message };
-        let held = self.reserve(part, size, unread).await?;
+        let held = self.reserve(part, size, queued).await?;
         self.state().message = Some(held);
         Ok(())
     }
@@ -194,7 +194,7 @@ impl CallMemory {
             }
         }
         let part = if self.is_between_nodes() { NodeFields } else { Fields };
-        let held = self.reserve(part, size, 0).await?;
+        let held = self.reserve(part, size, QueuedBytes::default()).await?;
         self.state().fields = Some(held);
         Ok(())
     }
@@ -203,13 +203,13 @@ impl CallMemory {
         &self,
         part: RequestPart,
         size: usize,
-        unread: usize,
+        queued: QueuedBytes,
     ) -> Result<HeldMemory, Status> {
         let connection = &self.connection;
         if let Some(held) = connection.try_reserve(part, size) {
             return Ok(held);
         }
-        let in_line = connection.reserve(part, size, unread);
+        let in_line = connection.reserve(part, size, queued);
         let reserved = match self.wait_max() {
             Some(limit) => with_timeout(connection.clock(), limit, in_line).await,
             None => Some(in_line.await),

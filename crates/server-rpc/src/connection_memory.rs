@@ -28,7 +28,7 @@ use crate::limits::CONNECTION_ALLOWANCE;
 use crate::memory_queue::{MemoryQueue, QueuePermit, WaiterCount};
 use crate::port_memory::{BackpressureCounts, ClientLimits, ConnectionKind, PortMemory};
 
-pub use requests::RequestPart;
+pub use requests::{QueuedBytes, RequestPart};
 
 /// Memory that the calls of one connection take.
 pub struct ConnectionMemory {

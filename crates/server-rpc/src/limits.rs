@@ -41,7 +41,11 @@ pub const INSPECTED_MESSAGE_SIZE_MIN: usize = 512;
 /// Smaller ones mostly fit into one frame.
 pub const LARGE_MESSAGE_SIZE_MIN: usize = 16 * 1024;
 
-/// Memory of a connection for smaller ones in bytes, which it has however busy its port is.
+/// Size in bytes that a large HTTP body without a length is taken to have: the most that etcd's
+/// gateway accepts by default.
+pub const CHUNKED_BODY_SIZE: usize = 4 * 1024 * 1024;
+
+/// Memory of a connection for small messages in bytes, which it has however busy its port is.
 pub const CONNECTION_ALLOWANCE: usize = 256 * 1024;
 
 /// Least and most memory for requests on a port that is not a store's, in bytes. Clients that look

@@ -3,7 +3,7 @@
 //! Large requests arrive concurrently and in chunks: a thousand clients with a megabyte each would
 //! fill the memory before the first request is complete. So a message counts from its first chunk
 //! until it is answered: by the size in its gRPC header, and once it is complete, with its decoded
-//! fields too. An HTTP body counts by the bytes that have arrived.
+//! fields too. An HTTP body counts by its announced length.
 //!
 //! A request for which there is no memory waits in line before its handler has it. Its stream is not
 //! read meanwhile, so flow control stops the client after the first window, and other streams of
@@ -33,9 +33,10 @@ use crate::call_memory::CallMemory;
 use crate::grpc::{FIELD_MEMORY, FIELDS_MAX, FieldCounter};
 use crate::grpc_message::HEADER_SIZE;
 use crate::limits::{
-    CONTENDED_TRANSFER_TIMEOUT, DISCARD_TIMEOUT, HTTP_FRAME_SIZE, INITIAL_WINDOW,
-    INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, NODE_FIELDS_FACTOR, NODE_REQUEST_SIZE_MAX,
-    PROGRESS_SIZE_MIN, STREAM_WINDOW, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
+    CHUNKED_BODY_SIZE, CONTENDED_TRANSFER_TIMEOUT, DISCARD_TIMEOUT, HTTP_FRAME_SIZE,
+    INITIAL_WINDOW, INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, NODE_FIELDS_FACTOR,
+    NODE_REQUEST_SIZE_MAX, PROGRESS_SIZE_MIN, STREAM_WINDOW, TRANSFER_CHECK_INTERVAL,
+    TRANSFER_TIMEOUT,
 };
 use runtime::try_spawn;
 
@@ -71,9 +72,10 @@ pub(crate) struct CountedRequest<B: ArrivingBody> {
     body: Option<B>,
     call: Arc<CallMemory>,
     meter: MessageMeter,
-    /// Bytes of an HTTP body so far, and those that its header announces.
+    /// Bytes of an HTTP body so far, those that its header announces, and its memory.
     http_size: usize,
-    content_length: usize,
+    content_length: Option<usize>,
+    http_memory: usize,
     wait: Option<ClientWait>,
     /// Wait for memory, and the chunk that needs it.
     reserving: Option<BoxFuture<'static, Result<(), Status>>>,
@@ -113,13 +115,14 @@ impl<B: ArrivingBody> CountedRequest<B> {
     /// Adds accounting to the body of a request.
     pub(crate) fn wrap(request: Request<B>, call: Arc<CallMemory>) -> Request<Self> {
         let announced = (!call.is_grpc).then(|| request.headers().get(CONTENT_LENGTH)).flatten();
-        let content_length = announced.and_then(|it| it.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let content_length = announced.and_then(|it| it.to_str().ok()?.parse().ok());
         request.map(|body| Self {
             body: Some(body),
             call,
             meter: MessageMeter::default(),
             http_size: 0,
             content_length,
+            http_memory: 0,
             wait: None,
             reserving: None,
             held_back: None,
@@ -144,10 +147,15 @@ impl<B: ArrivingBody> CountedRequest<B> {
         }
         self.http_size += chunk.len();
         self.call.check_size(self.http_size)?;
-        // All at once if the length is known, or the request would queue again as it grows.
-        let size = self.http_size.max(self.content_length.min(NODE_REQUEST_SIZE_MAX));
+        // All at once: requests that queue again as they grow would keep their bytes meanwhile.
+        let expected = match self.content_length {
+            Some(length) => length.min(NODE_REQUEST_SIZE_MAX),
+            None if self.http_size < LARGE_MESSAGE_SIZE_MIN / 2 => 0,
+            None => CHUNKED_BODY_SIZE,
+        };
         // Buffers grow by doubling.
-        Ok(MemoryNeed { message: size.next_power_of_two(), fields: 0 })
+        self.http_memory = self.http_size.max(expected).next_power_of_two();
+        Ok(MemoryNeed { message: self.http_memory, fields: 0 })
     }
 
     /// Begins the wait for memory.
@@ -172,8 +180,9 @@ impl<B: ArrivingBody> CountedRequest<B> {
         let Self { call, meter, .. } = self;
         let is_unfinished = if call.is_grpc { meter.left > 0 } else { !call.is_client_streaming() };
         // The handler asks for more, so it has the memory. That holds for a batch stream too.
-        if let Some(body) = self.body.as_ref().filter(|_| meter.left > 0 || self.http_size > 0) {
-            body.expect(if call.is_grpc { meter.left } else { STREAM_WINDOW as usize });
+        let expected = if call.is_grpc { meter.left } else { self.http_memory - self.http_size };
+        if let Some(body) = self.body.as_ref().filter(|_| expected > 0) {
+            body.expect(expected);
         }
         if !is_unfinished {
             if call.is_client_streaming() {

@@ -22,6 +22,15 @@ pub enum RequestPart {
     NodeFields,
 }
 
+/// Bytes of a request that nothing else counts while it waits.
+#[derive(Clone, Copy, Default)]
+pub struct QueuedBytes {
+    /// Bytes that its handler has already.
+    pub received: usize,
+    /// Bytes that its client may send meanwhile.
+    pub window: usize,
+}
+
 impl ConnectionMemory {
     /// Reserves memory for a part of a request, if that takes no wait.
     pub fn try_reserve(self: &Arc<Self>, part: RequestPart, size: usize) -> Option<HeldMemory> {
@@ -29,20 +38,20 @@ impl ConnectionMemory {
         Some(self.held_memory(size, MemorySource::Request { _permit }))
     }
 
-    /// Waits for memory for a part of a request. Meanwhile its client may send `unread` bytes that
-    /// nothing else counts. Fails only if those of all waiting requests are too many.
+    /// Waits for memory for a part of a request. Fails only if the queued bytes of all waiting
+    /// requests are too many.
     pub async fn reserve(
         self: &Arc<Self>,
         part: RequestPart,
         size: usize,
-        unread: usize,
+        queued: QueuedBytes,
     ) -> Result<HeldMemory, RegionError> {
         if let Some(held) = self.try_reserve(part, size) {
             return Ok(held);
         }
         // Nodes are few, and must not be refused for what clients have sent.
         let _queued =
-            (part == RequestPart::Message).then(|| self.reserve_queued(unread)).transpose()?;
+            (part == RequestPart::Message).then(|| self.reserve_queued(queued)).transpose()?;
         self.counts.waits.fetch_add(1, Ordering::Relaxed);
         let _permit = self.requests[part as usize].take(size).await;
         Ok(self.held_memory(size, MemorySource::Request { _permit }))
@@ -59,7 +68,7 @@ impl ConnectionMemory {
         self.requests[..2].iter().map(|queue| queue.taken_of_port()).sum()
     }
 
-    fn reserve_queued(self: &Arc<Self>, unread: usize) -> Result<HeldMemory, RegionError> {
+    fn reserve_queued(self: &Arc<Self>, bytes: QueuedBytes) -> Result<HeldMemory, RegionError> {
         let queued = &self.port.queued;
         if !queued.has_room(&self.queued) {
             let all = queued.used.load(Ordering::Relaxed);
@@ -67,7 +76,8 @@ impl ConnectionMemory {
         }
         // The window of the connection stops a burst, and later streams find it congested.
         let is_congested = self.queued.load(Ordering::Relaxed) >= CONNECTION_WINDOW as usize;
-        let size = if is_congested { unread.min(CONGESTED_WINDOW as usize) } else { unread };
+        let window_max = if is_congested { CONGESTED_WINDOW as usize } else { usize::MAX };
+        let size = bytes.received + bytes.window.min(window_max);
         self.queued.fetch_add(size, Ordering::Relaxed);
         queued.used.fetch_add(size, Ordering::Relaxed);
         Ok(self.held_memory(size, MemorySource::Queued))

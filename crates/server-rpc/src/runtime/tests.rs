@@ -375,7 +375,7 @@ async fn an_idle_stream_outlasts_the_overload_by_another_client() {
     let port = TestPort::start();
     let channel = port.connect().await;
     let idle = start(&channel, grpc(STREAM, stalled(message(20_000)))).await;
-    let _overload = port.observer.reserve(RequestPart::Message, MEMORY, 0).await;
+    let _overload = port.observer.try_reserve(RequestPart::Message, MEMORY);
     let _stalled = start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await;
     let _waiting = start(&port.connect().await, grpc(UNARY, stalled(header(MEMORY)))).await;
     port.until_waits(1).await;

@@ -8,6 +8,7 @@ use kiva_proto::kvrpcpb::RawPutResponse;
 use prost::Message;
 
 use super::*;
+use crate::connection_memory::QueuedBytes;
 use crate::limits::{QUEUED_MEMORY_MIN, STORE_WAIT_MAX};
 
 fn with_timeout<B>(mut request: Request<B>, timeout: &'static str) -> Request<B> {
@@ -80,9 +81,9 @@ async fn requests_are_refused_once_the_waiting_ones_have_sent_too_much() {
     let memory = PortMemory::new(MEMORY, Arc::new(ManualClock::default()));
     let connections = [(); 4].map(|()| ConnectionMemory::open(&memory, ConnectionKind::Other));
     let _taken = connections.each_ref().map(|it| it.try_reserve(RequestPart::Message, MEMORY));
-    let mut waits = connections
-        .each_ref()
-        .map(|it| it.reserve(RequestPart::Message, MEMORY, QUEUED_MEMORY_MIN / 3 + 1).boxed());
+    let queued = QueuedBytes { received: QUEUED_MEMORY_MIN / 3, window: 1 };
+    let mut waits =
+        connections.each_ref().map(|it| it.reserve(RequestPart::Message, MEMORY, queued).boxed());
     let refusals = waits.each_mut().map(|wait| wait.now_or_never().map(|it| it.is_err()));
     assert_eq!(refusals, [None, None, None, Some(true)]);
 }

@@ -42,7 +42,7 @@ use kiva_proto::tikvpb::BatchCommandsRequest;
 use kiva_proto::tikvpb::batch_commands_request::Request as Command;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd;
 use kiva_server_rpc::call_memory::exhausted;
-use kiva_server_rpc::connection_memory::{ConnectionMemory, RequestPart};
+use kiva_server_rpc::connection_memory::{ConnectionMemory, QueuedBytes, RequestPart};
 use kiva_server_rpc::decompression::MessageContent;
 use kiva_server_rpc::grpc_message::BodyReader;
 use kiva_server_rpc::limits::{
@@ -495,7 +495,8 @@ impl Budget for Arc<ConnectionMemory> {
         if let Some(held) = self.try_reserve(part, size) {
             return Ok(Arc::new(held));
         }
-        let in_line = ConnectionMemory::reserve(self, part, size, STREAM_WINDOW as usize);
+        let queued = QueuedBytes { received: 0, window: STREAM_WINDOW as usize };
+        let in_line = ConnectionMemory::reserve(self, part, size, queued);
         let Some(held) = with_timeout(self.clock(), BUDGET_WAIT_MAX, in_line).await else {
             let seconds = BUDGET_WAIT_MAX.as_secs();
             return Err(self.refuse(format!("a command has waited {seconds} s for memory")));
