@@ -71,8 +71,8 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// few lost packets in a row.
 pub const CONTENDED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same for an unread stream while other streams of its connection wait. Behind a proxy they
-/// belong to other clients, and the client of a watch resumes it.
+/// The same for an unread stream while other streams of its connection wait: behind a proxy they
+/// belong to other clients. It also holds for a connection that fills a limit of its port alone.
 pub const PAUSED_STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Bytes that end a silence, so that a trickle cannot hold memory: the slowest link has more.

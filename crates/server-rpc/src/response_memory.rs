@@ -12,9 +12,9 @@
 //! [Urgent](CallMemory::is_urgent) calls and streams never wait. The others do not wait long for a
 //! stream that is not read, because that one is then reset.
 //!
-//! Calls that run already can still exceed the share many times over. The response to a store's read
-//! is then replaced by `server is busy`, and the client repeats the read. As a last resort other
-//! responses are dropped, and the client learns that the outcome is unknown.
+//! Calls that run already can still exceed the limit of the port many times over. As a last resort
+//! the response to a store's read is replaced by `server is busy`, and the client repeats the read.
+//! Other responses are dropped then, and the client learns that the outcome is unknown.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -14,40 +14,24 @@ use crate::limits::{
 };
 
 impl ConnectionMemory {
-    /// Reserves memory for the response to a read that the client repeats if the server is busy.
-    /// The work is done by now, so it is refused only beyond the share, or at twice the port's
-    /// limit.
+    /// Reserves memory for the response to a store's read. The store holds back further reads once
+    /// its limit is reached, so this rarely fails.
     pub fn reserve_read(
         self: &Arc<Self>,
         class: AdmissionClass,
         size: usize,
     ) -> Result<HeldMemory, RegionError> {
-        if let Some(held) = self.small_response(size) {
-            return Ok(held);
-        }
-        if self.is_at_share(class) {
-            let held = self.unread(class).load(Ordering::Relaxed);
-            let reason = format!("the unread responses of this connection take {held} bytes");
-            return Err(self.refuse(reason));
-        }
-        self.check_unread(class, self.port.responses.bytes_max(class).saturating_mul(2))?;
-        // A single scan on a slow link must not make the store refuse those of other connections.
-        Ok(self.large_response(class, size, size.min(self.share(class))))
+        // A single scan on a slow link must not hold back those of other connections.
+        self.reserve_counting(class, size, size.min(self.share(class)))
     }
 
-    /// Reserves memory for any other response. Its loss looks like a failure of the call, so it is
-    /// refused only if the process would run out of memory otherwise.
+    /// Reserves memory for any other response.
     pub fn reserve_response(
         self: &Arc<Self>,
         class: AdmissionClass,
         size: usize,
     ) -> Result<HeldMemory, RegionError> {
-        if let Some(held) = self.small_response(size) {
-            return Ok(held);
-        }
-        let limit = self.port.responses.bytes_max(PointRead);
-        self.check_unread(class, limit.saturating_mul(UNREAD_FACTOR_MAX))?;
-        Ok(self.large_response(class, size, size))
+        self.reserve_counting(class, size, size)
     }
 
     /// Counts a response until the client has read it, regardless of the limits.
@@ -95,7 +79,9 @@ impl ConnectionMemory {
     pub(crate) fn read_timeout(&self) -> Option<Duration> {
         let is_in_the_way =
             |class| self.has_unread_bytes(class, 1) && self.port.responses.is_full(class);
-        if self.paused_streams.is_any() {
+        let has_limit = |class| self.has_unread_bytes(class, 2 * self.share(class));
+        let blocks_all = |class| has_limit(class) && is_in_the_way(class);
+        if self.paused_streams.is_any() || [PointRead, LongRead].into_iter().any(blocks_all) {
             Some(PAUSED_STREAM_TIMEOUT)
         } else if self.paused_calls.is_any()
             || self.has_buffers_in_the_way()
@@ -141,7 +127,6 @@ impl ConnectionMemory {
         if size < LARGE_MESSAGE_SIZE_MIN { self.take_allowance(size) } else { None }
     }
 
-    /// Counts `size` bytes for the connection, and `port_size` for its port.
     fn large_response(
         self: &Arc<Self>,
         class: AdmissionClass,
@@ -155,12 +140,22 @@ impl ConnectionMemory {
         self.held_memory(size, MemorySource::Response { class, _permit })
     }
 
-    fn check_unread(&self, class: AdmissionClass, limit: usize) -> Result<(), RegionError> {
-        let bytes = self.port.responses.bytes(class);
-        if bytes < limit {
-            return Ok(());
+    /// Counts `size` bytes for the connection, and `port_size` for its port. The work is done by now,
+    /// so a response is refused only if the process would run out of memory otherwise.
+    fn reserve_counting(
+        self: &Arc<Self>,
+        class: AdmissionClass,
+        size: usize,
+        port_size: usize,
+    ) -> Result<HeldMemory, RegionError> {
+        if let Some(held) = self.small_response(size) {
+            return Ok(held);
         }
-        Err(self.refuse(format!("unread responses take {bytes} bytes")))
+        let bytes = self.port.responses.bytes(class);
+        if bytes >= self.port.responses.bytes_max(PointRead).saturating_mul(UNREAD_FACTOR_MAX) {
+            return Err(self.refuse(format!("unread responses take {bytes} bytes")));
+        }
+        Ok(self.large_response(class, size, port_size))
     }
 
     fn share(&self, class: AdmissionClass) -> usize {

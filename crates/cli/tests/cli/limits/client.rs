@@ -26,6 +26,8 @@ use tower::Service;
 use super::CappedCluster;
 use crate::monitoring::{scrape, status_address};
 
+const REFUSAL_SIZE_MAX: usize = 64 * 1024;
+
 /// Outcome of a request that is not refused.
 pub(super) const SERVED: &str = "served";
 
@@ -210,6 +212,8 @@ pub(super) async fn refusal(response: CallResult) -> String {
         Some(status) if status.code() != Code::Ok => {
             format!("{:?}: {}", status.code(), status.message())
         }
+        // Refusals are short, and the search would take seconds.
+        Some(_) if content.len() > REFUSAL_SIZE_MAX => SERVED.to_owned(),
         Some(_) => first_text(content.get(5..).unwrap_or_default()).unwrap_or(SERVED.to_owned()),
         None if head.status.is_success() => SERVED.to_owned(),
         None => {
