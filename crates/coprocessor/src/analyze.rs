@@ -191,10 +191,6 @@ impl Sampler {
         if (1..self.rows.len()).contains(&self.size_max) {
             self.size -= self.rows.pop_first().map_or(0, |(_, row)| size(&row));
         }
-        if self.size > MEMORY_MAX {
-            Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX })
-        } else {
-            Ok(())
-        }
+        if self.size > MEMORY_MAX { Err(Error::ResultTooLarge) } else { Ok(()) }
     }
 }

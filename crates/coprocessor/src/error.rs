@@ -34,15 +34,9 @@ pub enum Error {
         /// Limit in bytes.
         limit: usize,
     },
-    /// Result that does not fit a response.
-    #[error(
-        "the result of one region exceeds {limit} bytes: set tidb_enable_paging to ON, or \
-         select fewer rows"
-    )]
-    ResultTooLarge {
-        /// Limit in bytes.
-        limit: usize,
-    },
+    /// Rows, groups or samples that exceed a response or the memory. Those of fewer rows may fit.
+    #[error("the result of a coprocessor request is too large")]
+    ResultTooLarge,
     /// Lock or conflict that a read has met.
     #[error(transparent)]
     Key(Box<KeyError>),

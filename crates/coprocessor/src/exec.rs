@@ -141,13 +141,10 @@ impl Pipeline<'_> {
             self.push(0, Batch::from_pairs(decoder.clone(), pairs))?;
             let memory =
                 self.output.size + self.executors.iter().map(Executor::size).sum::<usize>();
-            if memory > MEMORY_MAX {
-                return Err(Error::TooLarge { what: "memory", limit: MEMORY_MAX });
-            }
             let (rows, size) =
                 self.outputs().fold((0, 0), |(rows, size), it| (rows + it.rows, size + it.size));
-            if size > self.environment.result_size_max {
-                return Err(Error::ResultTooLarge { limit: self.environment.result_size_max });
+            if size > self.environment.result_size_max || memory > MEMORY_MAX {
+                return Err(Error::ResultTooLarge);
             }
             let is_full = rows >= paging_size || memory >= PAGE_SIZE;
             is_page = paging_size > 0 && is_full && self.wanted_rows() > 0;

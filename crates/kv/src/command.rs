@@ -46,6 +46,8 @@ pub struct CommandContext {
     pub flashback: Timestamp,
     /// True for a request of a SQL server, which cannot retry a transaction of its user.
     pub is_sql: bool,
+    /// True if the client requests fewer keys after a response was too large, and needs no split.
+    pub asks_for_less: bool,
 }
 
 impl CommandContext {
@@ -143,6 +145,9 @@ impl ReadStats {
 /// Callback for the keys that a command accesses.
 pub type KeyVisitor<'a> = &'a mut dyn FnMut(KeyAccess<'_>) -> Result<(), Error>;
 
+/// Callback for the key of a pair, and the bytes that the pair adds to a response.
+pub type PairVisitor<'a> = &'a mut dyn FnMut(&Key, usize);
+
 /// Properties of every command.
 pub trait Command: Send + 'static {
     /// Type of the reply.
@@ -231,6 +236,17 @@ pub trait ReadCommand: Command {
 
     /// Executes the read.
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error>;
+
+    /// Visits all pairs of an encoded range in ascending order, as the command reads them. They
+    /// determine where the region is split if the response is too large.
+    fn visit_pairs(
+        &self,
+        _view: &RegionView<'_>,
+        _range: &KeyRange,
+        _visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Command that decides on a batch to write.

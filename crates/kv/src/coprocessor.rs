@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
 use kiva_base::clock::Clock;
-use kiva_base::{Key, KeyError, LockInfo, Timestamp};
+use kiva_base::{Key, KeyError, KeyRange, LockInfo, RegionError, Timestamp};
 use kiva_coprocessor::{
     Environment, Error as PlanError, PairStream, Request, Response, ScanRequest, Snapshot,
 };
 use kiva_txn::{Get, Scan, ScanStream, TxnError};
 
-use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
+use crate::command::{
+    Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
+};
 use crate::error::Error;
 use crate::metrics::CommandKind;
 use crate::txn::{check_read_ts, lock_of};
@@ -28,7 +30,7 @@ pub struct Coprocess {
 }
 
 impl Command for Coprocess {
-    /// Never [`PlanError::Storage`], which fails the command.
+    /// Never [`PlanError::Storage`] or [`PlanError::ResultTooLarge`], which fail the command.
     type Reply = Result<Response, PlanError>;
     const MODE: KeyMode = KeyMode::Txn;
 
@@ -96,12 +98,21 @@ impl ReadCommand for Coprocess {
                 Ok(error) => Err((*error).into()),
                 Err(other) => Ok(Err(PlanError::Storage(other))),
             },
-            // As an error of the region, the client would send it again and again.
-            Ok(response) if response.data.len() > view.response_size_max => {
-                Ok(Err(PlanError::ResultTooLarge { limit: view.response_size_max }))
+            Err(PlanError::ResultTooLarge) => {
+                Err(RegionError::ResponseTooLarge { limit: view.response_size_max as u64 })?
             }
             reply => Ok(reply),
         }
+    }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        let scan = Scan { version: self.version, ..Scan::default() };
+        scan.visit_pairs(view, range, visit)
     }
 }
 
@@ -161,7 +172,6 @@ impl PairStream for VersionedStream<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kiva_base::KeyRange;
     use kiva_base::api_version::ApiVersion;
     use kiva_engine::Engine;
     use kiva_engine::memory::MemoryEngine;

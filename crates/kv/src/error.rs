@@ -30,6 +30,13 @@ pub enum Error {
     Failed(#[from] Failure),
 }
 
+impl Error {
+    /// Returns true if a command has ended because of the size of its response.
+    pub(crate) fn is_large_response(&self) -> bool {
+        matches!(self, Self::Region(RegionError::ResponseTooLarge { .. }))
+    }
+}
+
 /// Storage failure during a command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -121,6 +128,12 @@ pub enum Refusal {
         size: usize,
         /// Largest value that the client can read, in bytes.
         limit: usize,
+    },
+    /// The response is too large, and would be so for smaller regions as well.
+    #[error("the response exceeds the limit of {limit} bytes: request fewer keys or columns")]
+    ResponseTooLarge {
+        /// Largest response in bytes.
+        limit: u64,
     },
     /// The cluster does not accept requests of this API version.
     #[error(

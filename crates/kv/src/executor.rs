@@ -9,6 +9,7 @@
 
 mod delete_range;
 mod flow_control;
+mod large_response;
 mod lock;
 mod raw_snapshot;
 mod serializable;
@@ -130,7 +131,7 @@ pub struct ExecutorStats {
 }
 
 /// Write command with its decision.
-type Decided<C> = (C, Outcome<<C as Command>::Reply>);
+type Decided<C> = (C, Result<Outcome<<C as Command>::Reply>, Error>);
 
 /// Snapshot for a write command, with the latches that protect it until the batch is applied.
 struct LatchedView {
@@ -350,19 +351,21 @@ impl Executor {
         if !command.is_long() {
             timer.enter_stage(CommandStage::Execute);
             let view = self.shared.region_view(&view, rules);
-            if let Some(reply) = without_disk_reads(|| command.read(&view)).transpose()? {
-                let stats = C::stats(&reply);
-                view.check_response_size(stats)?;
-                self.shared.report_locks::<C>(&reply, stats);
-                timer.set_stats(stats);
-                return Ok(reply);
+            match without_disk_reads(|| read_within_limit(&command, &view)) {
+                Some(Ok((reply, stats))) => {
+                    self.shared.report_locks::<C>(&reply, stats);
+                    timer.set_stats(stats);
+                    return Ok(reply);
+                }
+                Some(Err(error)) if !error.is_large_response() => return Err(error),
+                _ => {}
             }
         }
         Box::pin(self.read_blocking(ctx, view, rules, command, admitted, &mut timer)).await
     }
 
-    /// Executes a read that is long or needs the disk on the pool, until it ends, its deadline
-    /// passes, or the client disconnects.
+    /// Executes a read that is long, large or needs the disk on the pool, until it ends, its
+    /// deadline passes, or the client disconnects.
     async fn read_blocking<C: ReadCommand>(
         &self,
         ctx: &CommandContext,
@@ -380,11 +383,14 @@ impl Executor {
             let started = shared.clock.now();
             let result = shared.read_cancellable(&view, &rules, &command, &token, &mut admitted);
             // The result counts until the response is sent.
-            (started, result, admitted)
+            (started, result, admitted, view, command)
         });
-        let (started, result, _admitted) = reading.await?;
+        let (started, result, _admitted, view, command) = reading.await?;
         drop(caller);
         timer.enter_stage_at(CommandStage::Execute, started);
+        if result.as_ref().is_err_and(Error::is_large_response) {
+            return Err(self.on_large_response(ctx, view, command).await);
+        }
         let (reply, stats) = result?;
         self.shared.report_locks::<C>(&reply, stats);
         timer.set_stats(stats);
@@ -421,7 +427,7 @@ impl Executor {
         let Outcome { batch, reply } = match self.try_decide(ctx, &command, &view, Timestamp::ZERO)
         {
             Some(outcome) => outcome?,
-            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?.1,
+            None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?.1?,
         };
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
@@ -460,12 +466,12 @@ impl Executor {
             command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
             let min_commit_ts = registration.min_commit_ts();
             let max_ts = min_commit_ts.prev();
-            let (batch, reply);
-            (command, Outcome { batch, reply }) =
-                match self.try_decide(ctx, &command, &view, max_ts) {
-                    Some(outcome) => (command, outcome?),
-                    None => self.decide_blocking(ctx, command, &view, max_ts).await?,
-                };
+            let outcome;
+            (command, outcome) = match self.try_decide(ctx, &command, &view, max_ts) {
+                Some(outcome) => (command, outcome),
+                None => self.decide_blocking(ctx, command, &view, max_ts).await?,
+            };
+            let Outcome { batch, reply } = outcome?;
             C::visit_locks(&reply, &mut |lock| manager.on_lock_met(lock));
             self.shared.check_batch(&view, &batch)?;
             if batch.is_empty() {
@@ -508,9 +514,10 @@ impl Executor {
         let (shared, view, rules) = (self.shared.clone(), view.clone(), ctx.rules.clone());
         let deciding = self.run_blocking(move || {
             let view = RegionView { max_ts, ..shared.region_view(&view, &rules) };
-            decide(&command, view).map(|outcome| (command, outcome))
+            let outcome = decide(&command, view);
+            (command, outcome)
         });
-        Box::pin(async { deciding.await? })
+        Box::pin(deciding.err_into())
     }
 }
 
@@ -754,13 +761,11 @@ impl Shared {
         let snapshot =
             CancellableSnapshot { snapshot: view.snapshot.clone(), token: token.clone() };
         let view = RegionView { snapshot: &snapshot, ..self.region_view(view, rules) };
-        let reply = command.read(&view);
+        let result = read_within_limit(command, &view);
         if token.is_cancelled() {
             return Err(deadline_exceeded())?;
         }
-        let reply = reply?;
-        let stats = C::stats(&reply);
-        view.check_response_size(stats)?;
+        let (reply, stats) = result?;
         admitted.add(stats.bytes.max(stats.pairs * PAIR_MEMORY));
         Ok((reply, stats))
     }
@@ -804,6 +809,17 @@ impl Shared {
         }
         Ok(batch.check().map_err(Failure::from)?)
     }
+}
+
+/// Executes a read, and fails if its response is too large.
+fn read_within_limit<C: ReadCommand>(
+    command: &C,
+    view: &RegionView<'_>,
+) -> Result<(C::Reply, ReadStats), Error> {
+    let reply = command.read(view)?;
+    let stats = C::stats(&reply);
+    view.check_response_size(stats)?;
+    Ok((reply, stats))
 }
 
 /// Runs the decision of a write command. For transactions in API version 1, raw data at their

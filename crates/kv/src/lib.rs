@@ -28,7 +28,7 @@
 //! | [`txn_status_cache`] | status of large transactions |
 //! | [`gc`] | garbage collection |
 //! | `compaction_filter` | garbage collection during compactions |
-//! | [`split`] | split keys |
+//! | [`split`] | split keys, also for responses that are too large |
 //! | [`concurrency_manager`] | state of led regions: max-ts, locks, lock waits |
 //! | [`safe_ts`] | oldest locks, which limit stale reads |
 //!

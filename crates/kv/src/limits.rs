@@ -19,6 +19,14 @@ pub const VALUE_SIZE_MAX: usize = 6 * 1024 * 1024;
 /// client accepts.
 pub const RESPONSE_SIZE_MAX: usize = 60 * 1024 * 1024;
 
+/// Fractions of the largest response into which a region is split for a larger one: the first that
+/// divides the requested pairs. The smaller ones serve plans whose rows grow when they are decoded.
+/// Pieces have at least half of such a size, which bounds the regions that reads can create.
+pub(crate) const RESPONSE_PIECE_DIVISORS: [usize; 4] = [1, 2, 4, 8];
+
+/// Most keys of such a split: enough for a region of 2 GiB on the smallest store.
+pub(crate) const RESPONSE_SPLIT_KEYS_MAX: usize = 256;
+
 /// Largest proposed batch in bytes. Bounds the memory that a slow replica can pin.
 pub const ENTRY_SIZE_MAX: usize = kiva_raftstore::limits::ENTRY_SIZE_MAX;
 
@@ -180,6 +188,7 @@ pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
 }
 
 const _: () = assert!(2 * DELETE_RANGE_BYTES_MAX < ENTRY_SIZE_MAX);
+const _: () = assert!(RESPONSE_SPLIT_KEYS_MAX <= kiva_raftstore::limits::SPLIT_REGIONS_MAX);
 const _: () = assert!(IMPORT_ENTRY_BYTES < ENTRY_SIZE_MAX);
 // A pair is stored with its key twice, and with less than 100 other bytes.
 const _: () =

@@ -98,8 +98,10 @@ labels! {
         StaleCommand = "stale_command",
         DataIsNotReady = "data_is_not_ready",
         DiskFull = "disk_full",
-        /// A key, a value, the request or its response exceeds a limit:
+        /// A key, a value or the request exceeds a limit:
         TooLarge = "too_large",
+        /// The response exceeds its limit, and the region was not split for it:
+        ResponseTooLarge = "response_too_large",
         /// The request breaks another rule, such as the API version:
         Invalid = "invalid",
         Other = "other",
@@ -122,6 +124,7 @@ impl RefusalReason {
                 | ValueTooLarge { .. }
                 | ValueNotReadable { .. },
             ) => Some(Self::TooLarge),
+            Error::Refused(Refusal::ResponseTooLarge { .. }) => Some(Self::ResponseTooLarge),
             Error::Refused(_) => Some(Self::Invalid),
             Error::Unknown | Error::Failed(_) => None,
         }
@@ -140,7 +143,8 @@ impl RefusalReason {
             StaleCommand => Self::StaleCommand,
             DataIsNotReady { .. } => Self::DataIsNotReady,
             DiskFull { .. } => Self::DiskFull,
-            EntryTooLarge { .. } | ResponseTooLarge { .. } => Self::TooLarge,
+            EntryTooLarge { .. } => Self::TooLarge,
+            ResponseTooLarge { .. } => Self::ResponseTooLarge,
             FlashbackInProgress { .. } | FlashbackNotPrepared { .. } | Other(_) => Self::Other,
         }
     }

@@ -21,7 +21,7 @@ pub struct Options {
     /// Memory for unsent results of long reads, in bytes; further reads are rejected. Point reads
     /// have half as much in addition. Default 64 MiB.
     pub read_memory_max: usize,
-    /// Largest response in bytes; larger requests fail with a hint to ask for less. Default
+    /// Largest response in bytes; for a larger one the region is split. Default
     /// [`RESPONSE_SIZE_MAX`].
     pub response_size_max: usize,
     /// True if a pessimistic lock is granted only when it is replicated, so that it survives the

@@ -125,7 +125,7 @@ impl SlowQueryLog {
 
     /// Returns true if another line may be logged in this second. An overloaded store should not
     /// spend its time on logging.
-    fn may_log(&self, now: Moment) -> bool {
+    pub(crate) fn may_log(&self, now: Moment) -> bool {
         let second = now.elapsed().as_secs();
         if self.second.swap(second, Ordering::Relaxed) != second {
             self.logged.store(0, Ordering::Relaxed);

@@ -1,5 +1,7 @@
 //! Split keys, and the split of a region on request.
 
+pub(crate) mod pieces;
+
 use bytes::Bytes;
 use kiva_base::api_version::KeyMode;
 use kiva_base::{Key, Region, codec};

@@ -3,6 +3,8 @@
 //! The transaction rules are in `kiva_txn`. This module adds the keys, timestamps and functions
 //! that the executor needs.
 
+use std::ops::ControlFlow;
+
 use kiva_base::api_version::{ApiVersion, KeyMode};
 use kiva_base::error::KeyError;
 use kiva_base::{Feature, Key, KeyRange, LockInfo, Timestamp};
@@ -19,8 +21,8 @@ use kiva_txn::{
 
 use crate::admission::AdmissionClass;
 use crate::command::{
-    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, ReadCommand, ReadStats, RegionView,
-    WriteCommand,
+    Command, CommandContext, KeyAccess, KeyVisitor, LatchKeys, PairVisitor, ReadCommand, ReadStats,
+    RegionView, WriteCommand,
 };
 use crate::error::{Error, Refusal};
 use crate::executor::Executor;
@@ -402,6 +404,18 @@ impl ReadCommand for BufferBatchGet {
     fn read(&self, view: &RegionView<'_>) -> Result<Self::Reply, Error> {
         Ok(kiva_txn::buffer_batch_get(view.snapshot, self, view.response_size_max)?)
     }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        // The buffered values are read as if the transaction had committed.
+        let rules = ReadRules { committed_locks: [self.start_ts].into(), ..ReadRules::default() };
+        let scan = Scan { version: self.start_ts, ..Scan::default() };
+        Ok(kiva_txn::visit_sizes(view.snapshot, &scan, range, &rules, visit)?)
+    }
 }
 
 impl ReadCommand for BatchGet {
@@ -423,6 +437,16 @@ impl ReadCommand for BatchGet {
             Err(error) => Ok(Err(error)),
         }
     }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        let scan = Scan { version: self.version, ..Scan::default() };
+        scan.visit_pairs(view, range, visit)
+    }
 }
 
 impl ReadCommand for Scan {
@@ -443,6 +467,15 @@ impl ReadCommand for Scan {
             return Ok(Err(error));
         }
         Ok(kiva_txn::scan(view.snapshot, self, view.range, &rules_with_limit(view))?)
+    }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        Ok(kiva_txn::visit_sizes(view.snapshot, self, range, view.rules, visit)?)
     }
 }
 
@@ -466,6 +499,19 @@ impl ReadCommand for ScanLock {
             kiva_txn::scan_lock(view.snapshot, &ScanLock { limit, ..self.clone() }, view.range)?;
         view.check_response_size(ReadStats::from_sizes(locks.iter().map(lock_size)))?;
         Ok(locks)
+    }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        let visit = |lock: LockInfo| {
+            visit(&lock.key, lock_size(&lock));
+            ControlFlow::Continue(())
+        };
+        Ok(kiva_txn::visit_locks(view.snapshot, self, range, visit)?)
     }
 }
 

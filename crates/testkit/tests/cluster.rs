@@ -119,6 +119,24 @@ fn lists_stay_complete_during_merges() {
     }
 }
 
+/// A response has room for eight pairs. Only scans split regions, and merges undo that.
+#[test]
+fn lists_that_exceed_a_response_stay_complete() {
+    let run = |seed| {
+        let trace = EventTrace::default();
+        let result = simulate(seed, WorkloadKind::Merges, FAULT_TIME, &trace, |config| {
+            config.response_size_max = 8 * kiva_txn::limits::PAIR_MEMORY;
+            config.splits = false;
+            config.options.region_bounds = kiva_raftstore::options::Options::new(0).region_bounds;
+        });
+        result.unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
+    };
+    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    if runs.len() >= 5 {
+        assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
+    }
+}
+
 /// Covers INV-bank, and that every read returns the last commit before it: transactions of the real
 /// client, in all commit modes.
 #[test]

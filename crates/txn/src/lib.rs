@@ -185,9 +185,9 @@ pub use record::ValueFamily;
 pub use requirements::{Requirements, StoredTs};
 pub use resolve::{FindLocks, FoundLocks, LockToResolve, Resolve, find_locks, resolve};
 pub use rollback::rollback;
-pub use scan::{ScanStream, scan};
+pub use scan::{ScanStream, scan, visit_sizes};
 pub use scan_changes::{ChangeHints, scan_changes};
-pub use scan_lock::scan_lock;
+pub use scan_lock::{scan_lock, visit_locks};
 
 /// Returns `ts`, except for `MAX`, which never raises max-ts.
 pub fn raises_max_ts(ts: Timestamp) -> Option<Timestamp> {

@@ -10,11 +10,12 @@ use kiva_base::error::KeyError;
 use kiva_base::{EncodedKey, Key, KeyRange, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
 
+use crate::limits::lock_size;
 use crate::outcome::{KeyResult, TxnError};
 use crate::read_rules::{LockCheck, ReadRules, ResponseSize};
 use crate::reader::{decode_lock_entry, end_of_records};
 use crate::requirements::Requirements;
-use scanner::Scanner;
+use scanner::{ScanMode, Scanner};
 pub use stream::ScanStream;
 
 impl Requirements for Scan {
@@ -60,6 +61,28 @@ pub fn scan(
         remaining = unscanned;
     }
     Ok(Ok(found.pairs))
+}
+
+/// Visits the key of each pair in an encoded range with the bytes that it adds to the response, in
+/// ascending order. Of the request only `version` and `key_only` count.
+pub fn visit_sizes(
+    view: &dyn EngineSnapshot,
+    request: &Scan,
+    range: &KeyRange,
+    rules: &ReadRules,
+    mut visit: impl FnMut(&Key, usize),
+) -> Result<(), TxnError> {
+    let mode = ScanMode { order: Order::Forward, ..request.into() };
+    let mut scanner = Scanner::open(view, mode, rules, range, true)?;
+    while let Some(pair) = scanner.next()? {
+        match pair {
+            Ok(Pair::Value { key, value, .. }) => visit(&key, key.as_bytes().len() + value.len()),
+            Ok(Pair::Locked(lock)) => visit(&lock.key, lock_size(&lock)),
+            // The scan itself reports it.
+            Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Returns the part of a request's range inside the region, encoded; `None` if the range ends

@@ -1,5 +1,7 @@
 //! Scan lock: lists the locks of a range, for clients that resolve them.
 
+use std::ops::ControlFlow;
+
 use kiva_api::store::ScanLock;
 use kiva_base::{KeyRange, LockInfo, Timestamp};
 use kiva_engine::{Cf, EngineSnapshot, Order};
@@ -24,22 +26,42 @@ pub fn scan_lock(
     region: &KeyRange,
 ) -> Result<Vec<LockInfo>, TxnError> {
     let mut locks = Vec::new();
+    if request.limit > 0 {
+        visit_locks(view, request, region, |lock| {
+            locks.push(lock);
+            if locks.len() < request.limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+    }
+    Ok(locks)
+}
+
+/// Visits the locks that [`scan_lock`] returns, regardless of the limit of the request.
+pub fn visit_locks(
+    view: &dyn EngineSnapshot,
+    request: &ScanLock,
+    region: &KeyRange,
+    mut visit: impl FnMut(LockInfo) -> ControlFlow<()>,
+) -> Result<(), TxnError> {
     let Some(range) = part_of_region(&request.start, &request.end, region) else {
-        return Ok(locks);
+        return Ok(());
     };
     let mut iter = view.iter(Cf::Lock, &range, Order::Forward);
-    while locks.len() < request.limit
-        && let Some((key, record)) = iter.next()?
-    {
+    while let Some((key, record)) = iter.next()? {
         let Some((key, lock)) = decode_lock_entry(&key, &record)? else { continue };
         let is_old = |lock: &Lock| lock.start_ts <= request.max_version;
         let found = match lock.shared_with {
             None => Some(lock).filter(is_old),
             Some(_) => Lock::shared_by(lock.into_all().into_iter().filter(is_old).collect()),
         };
-        if let Some(lock) = found {
-            locks.push(lock.info(&key));
+        if let Some(lock) = found
+            && visit(lock.info(&key)).is_break()
+        {
+            break;
         }
     }
-    Ok(locks)
+    Ok(())
 }

@@ -47,7 +47,9 @@ pub(super) fn analyze(
                 }
             }
         }
-        check_memory(collectors.iter().map(ColumnCollector::memory).sum())?;
+        if collectors.iter().map(ColumnCollector::memory).sum::<usize>() > MEMORY_MAX {
+            return Err(Error::ResultTooLarge);
+        }
     }
     Ok(AnalyzeColumnsResp {
         collectors: collectors.into_iter().map(ColumnCollector::into_message).collect(),
@@ -70,16 +72,10 @@ fn collectors(request: &AnalyzeColumnsReq, skipped: usize) -> Result<Vec<ColumnC
         frequencies: CountMinSketch::new(request.cmsketch_depth, request.cmsketch_width)?,
         sampler: Sampler::new(request),
     };
-    check_memory(count * empty.memory())?;
-    Ok(vec![empty; count])
-}
-
-fn check_memory(size: usize) -> Result<()> {
-    if size > MEMORY_MAX {
-        Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX })
-    } else {
-        Ok(())
+    if count * empty.memory() > MEMORY_MAX {
+        return Err(Error::TooLarge { what: "sample", limit: MEMORY_MAX });
     }
+    Ok(vec![empty; count])
 }
 
 /// Statistics of one column. All but `nulls` leave out `NULL`.

@@ -7,7 +7,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, select};
 use kiva_base::Timestamp;
 use kiva_base::error::KeyError;
-use kiva_txn::{Outcome, PessimisticLock};
+use kiva_txn::{BatchGet, Outcome, PessimisticLock};
 
 use super::{Executor, LatchedView};
 use crate::admission::AdmissionClass;
@@ -42,12 +42,18 @@ impl Executor {
             let admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
             let latched = self.shared.latch_and_view(ctx, &command, &mut timer).await?;
             let LatchedView { replica, view, latches } = latched;
-            let (batch, reply);
-            (command, Outcome { batch, reply }) =
-                match self.try_decide(ctx, &command, &view, Timestamp::ZERO) {
-                    Some(outcome) => (command, outcome?),
-                    None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?,
-                };
+            let outcome;
+            (command, outcome) = match self.try_decide(ctx, &command, &view, Timestamp::ZERO) {
+                Some(outcome) => (command, outcome),
+                None => self.decide_blocking(ctx, command, &view, Timestamp::ZERO).await?,
+            };
+            if outcome.as_ref().is_err_and(Error::is_large_response) {
+                drop(latches);
+                let keys = command.keys.into_iter().map(|(key, _)| key).collect();
+                let values = BatchGet { keys, version: Timestamp::MAX };
+                return Err(Box::pin(self.on_large_response(ctx, view, values)).await);
+            }
+            let Outcome { batch, reply } = outcome?;
             PessimisticLock::visit_locks(&reply, &mut |lock| {
                 self.shared.concurrency.on_lock_met(lock)
             });

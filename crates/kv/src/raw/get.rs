@@ -1,12 +1,18 @@
 //! Point reads of raw values.
 
+use std::convert::identity;
+
 use bytes::Bytes;
 use kiva_api::store::{RawBatchGet, RawGet, RawGetTtl, RawPair};
+use kiva_base::KeyRange;
 use kiva_base::api_version::{ApiVersion, KeyMode};
 
 use super::family::family;
 use super::pair_stats;
-use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
+use super::scan::visit_sizes;
+use crate::command::{
+    Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
+};
 use crate::error::{Error, Refusal};
 use crate::limits::SHORT_BATCH_MAX;
 use crate::metrics::CommandKind;
@@ -76,6 +82,15 @@ impl ReadCommand for RawBatchGet {
             }
         }
         Ok(pairs)
+    }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        visit_sizes(view, &self.cf, range, identity, visit)
     }
 }
 

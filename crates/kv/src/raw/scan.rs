@@ -13,7 +13,9 @@ use kiva_engine::{Cf, Order};
 use super::family::family;
 use super::pair_stats;
 use super::value::RawValue;
-use crate::command::{Command, KeyAccess, KeyVisitor, ReadCommand, ReadStats, RegionView};
+use crate::command::{
+    Command, KeyAccess, KeyVisitor, PairVisitor, ReadCommand, ReadStats, RegionView,
+};
 use crate::error::{Error, Refusal};
 use crate::limits::RAW_SNAPSHOT_PAGE_SIZE;
 use crate::metrics::CommandKind;
@@ -49,6 +51,15 @@ impl ReadCommand for RawScan {
         let mut pairs = Vec::new();
         append_pairs(self, view, &mut pairs, &mut ReadStats::default())?;
         Ok(pairs)
+    }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        visit_sizes(view, &self.cf, range, |value| if self.key_only { 0 } else { value }, visit)
     }
 }
 
@@ -135,6 +146,15 @@ impl ReadCommand for RawBatchScan {
         }
         Ok(pairs)
     }
+
+    fn visit_pairs(
+        &self,
+        view: &RegionView<'_>,
+        range: &KeyRange,
+        visit: PairVisitor<'_>,
+    ) -> Result<(), Error> {
+        visit_sizes(view, &self.cf, range, |value| if self.key_only { 0 } else { value }, visit)
+    }
 }
 
 /// Returns the first unexpired pairs of a range within the region, up to the size of a page.
@@ -163,6 +183,22 @@ pub(crate) fn scan_page(
         }
     }
     Ok(pairs)
+}
+
+/// Visits the unexpired pairs of a stored range. `sent` maps the size of a value to the bytes of it
+/// that a response has.
+pub(super) fn visit_sizes(
+    view: &RegionView<'_>,
+    cf: &str,
+    range: &KeyRange,
+    sent: impl Fn(usize) -> usize,
+    visit: PairVisitor<'_>,
+) -> Result<(), Error> {
+    scan_live(view, family(view.api, cf)?, range, Order::Forward, usize::MAX, |key, record| {
+        let key = view.api.raw_user_key(&key)?;
+        visit(&key, key.as_bytes().len() + sent(record.value.len()));
+        Ok(())
+    })
 }
 
 /// Visits up to `limit` unexpired values of `range`, with their stored keys.

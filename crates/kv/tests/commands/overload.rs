@@ -125,13 +125,20 @@ fn executor_with_small_responses(store: &Store) -> Executor {
     Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options)
 }
 
+/// Returns a store whose client asks for less after a response was too large.
+fn store_without_splits() -> Store {
+    let mut store = Store::new();
+    store.ctx.asks_for_less = true;
+    store
+}
+
 fn is_too_large<T>(result: Result<T, Error>) -> bool {
     matches!(result, Err(Error::Region(RegionError::ResponseTooLarge { limit: 10_500 })))
 }
 
 #[test]
 fn a_response_is_complete_or_refused() {
-    let store = Store::new();
+    let store = store_without_splits();
     let (keys, value) = pairs();
     keys.iter().for_each(|key| store.put(key, &value));
     let executor = executor_with_small_responses(&store);
@@ -148,7 +155,7 @@ fn a_response_is_complete_or_refused() {
 
 #[test]
 fn a_transactional_response_is_complete_or_refused() {
-    let store = Store::new();
+    let store = store_without_splits();
     let (keys, value) = pairs();
     let put = |key: &String| (key.clone(), MutationOp::Put(value.clone().into()));
     let puts: Vec<_> = keys.iter().map(put).collect();
@@ -216,7 +223,7 @@ fn a_plan_may_read_more_rows_than_a_response_may_have() {
 /// The limit of 10,500 bytes has room for 82 pairs, however small they are.
 #[test]
 fn pairs_count_as_well_as_bytes() {
-    let store = Store::new();
+    let store = store_without_splits();
     store.put("k", "v");
     let executor = executor_with_small_responses(&store);
     let scan = |count| {
@@ -235,7 +242,7 @@ fn pairs_count_as_well_as_bytes() {
 
 #[test]
 fn locks_count_in_a_response() {
-    let store = Store::new();
+    let store = store_without_splits();
     let (keys, _) = pairs();
     let keys: Vec<_> = keys.iter().map(|key| key.repeat(100)).collect();
     let deletes: Vec<_> = keys.iter().map(|key| (key.as_str(), MutationOp::Delete)).collect();

@@ -7,6 +7,7 @@ mod context;
 mod fields;
 mod http;
 mod large;
+mod large_response;
 mod members;
 mod memory;
 mod requests;

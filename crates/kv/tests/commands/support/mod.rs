@@ -7,7 +7,7 @@ pub(crate) use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchPut, RawGet, RawScan};
 use kiva_base::error::Assertion;
 use kiva_base::{
-    Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerRole, Region, RegionId, StoreId,
+    Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
     Timestamp, fixtures,
 };
 use kiva_engine::memory::MemoryEngine;
@@ -17,12 +17,14 @@ use kiva_kv::{ApiVersion, CommandContext, Error, Executor, ReadCommand, WriteCom
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{self};
+use kiva_raftstore::meta::{self, RegionRecord};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
-use kiva_raftstore::placement::NoScheduler;
+use kiva_raftstore::placement::{Placement, PlacementCommand, RegionReport, SplitIdRequest};
+use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
+use kiva_raftstore::split::NewRegionIds;
 use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
 use kiva_txn::{Mutation, MutationOp, PessimisticLock, Prewrite};
 
@@ -167,7 +169,8 @@ impl Store {
         )
         .expect("the initial region");
         let router = assembly.router.clone();
-        let executor = Executor::new(api, router, clock.clone(), Arc::new(InlinePool), options);
+        let executor =
+            Executor::new(api, router.clone(), clock.clone(), Arc::new(InlinePool), options);
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         assembly.set_observer(&observer);
         let loops = assembly.loops.into_iter().map(|core| LoopParts {
@@ -175,13 +178,12 @@ impl Store {
             apply: core.apply,
             mailbox: core.mailbox,
             transport: Box::new(SingleStore),
-            placement: Box::new(NoScheduler),
+            placement: Box::new(IdAllocator { router: router.clone(), last: 100 }),
         });
         let log = assembly.log;
         let threads =
             StoreThreads::start(loops.collect(), shared_engine, log.clone(), clock.clone(), alive)
                 .expect("threads");
-        let router = assembly.router;
         // A single replica leads as soon as its vote is durable. After a restart it must first wait
         // until a lease from before has expired, and beside a learner for its election timeout.
         while !router.regions()[0].is_serving {
@@ -248,6 +250,32 @@ impl Transport for SingleStore {
     fn flush(&mut self) {}
 
     fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
+}
+
+/// Scheduler that only allocates the ids of new regions, each with one peer.
+struct IdAllocator {
+    router: Router,
+    last: u64,
+}
+
+impl Placement for IdAllocator {
+    fn report_region(&mut self, _: RegionReport) {}
+
+    fn check_stale_peer(&mut self, _: Arc<RegionRecord>, _: Peer) {}
+
+    fn request_split_ids(&mut self, request: SplitIdRequest) {
+        let mut ids = Vec::new();
+        for _ in 0..request.count {
+            self.last += 2;
+            let region = RegionId::new(self.last).expect("not zero");
+            let peer = PeerId::new(self.last - 1).expect("not zero");
+            ids.push(NewRegionIds { region, peers: vec![peer] });
+        }
+        let Region { id: region, epoch, .. } = request.record.region;
+        self.router.on_placement_command(PlacementCommand::SplitIds { region, epoch, ids });
+    }
+
+    fn request_timestamp(&mut self, _: Moment) {}
 }
 
 /// Creates a prewrite of these keys, the first of which is the primary.

@@ -80,6 +80,7 @@ fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
         // TiDB names a resource group in every request, and the clients for keys and values none.
         is_sql: (context.resource_control_context.as_ref())
             .is_some_and(|control| !control.resource_group_name.is_empty()),
+        asks_for_less: context.asks_for_less,
     }
 }
 
@@ -102,6 +103,7 @@ mod tests {
             api_version: kvrpcpb::ApiVersion::V2.into(),
             replica_read: true,
             stale_read: true,
+            asks_for_less: true,
             resource_control_context: Some(Box::new(kvrpcpb::ResourceControlContext {
                 resource_group_name: "default".into(),
                 ..Default::default()
@@ -121,6 +123,7 @@ mod tests {
             rules: ReadRules::default(),
             flashback: Timestamp::ZERO,
             is_sql: true,
+            asks_for_less: true,
         };
         assert_eq!(format!("{:?}", target(&sent, &clock)), format!("{expected:?}"));
         let empty = target(&Context::default(), &clock);

@@ -13,7 +13,7 @@ use kiva_api::store::{
 use kiva_api::wire::{LockReplyForm, ReplyMessage, encode_locked_keys};
 use kiva_base::Timestamp;
 use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{DeleteVersions, Dispatch, Error};
+use kiva_kv::{CommandContext, DeleteVersions, Dispatch, Error};
 use kiva_proto::kvrpcpb::*;
 
 use super::{MethodFuture, Methods};
@@ -136,7 +136,8 @@ impl Methods {
         self: Arc<Self>,
         request: ScanLockRequest,
     ) -> Result<ScanLockResponse, Error> {
-        let target = self.target(&request.context);
+        // No client shortens its pages of locks.
+        let target = CommandContext { asks_for_less: false, ..self.target(&request.context) };
         let command = ScanLock::decode(request);
         Ok(ScanLockResponse::from_reply(Ok(command.dispatch(&self.executor, &target).await?)))
     }

@@ -62,6 +62,8 @@ pub struct SimConfig {
     pub version_lifetime: Option<Duration>,
     /// Memory of a store for the keys of recent commits, in bytes.
     pub recent_commits_size_max: usize,
+    /// Largest response in bytes.
+    pub response_size_max: usize,
     /// Probability that a placement change that splits no region merges it with a neighbour.
     pub merge_probability: Probability,
     /// Placement changes include membership changes, not only leader transfers.
@@ -129,6 +131,7 @@ impl SimConfig {
             splits: false,
             version_lifetime: None,
             recent_commits_size_max: 1 << 20,
+            response_size_max: kiva_kv::limits::RESPONSE_SIZE_MAX,
             merge_probability: Probability::NEVER,
             changes_members: false,
             request_delays: Probability::percent([0, 0, 1, 10][rng.index(4)]),

@@ -160,6 +160,7 @@ pub(super) struct ProcessOptions {
     pub(super) etcd: Option<kiva_etcd::Options>,
     pub(super) is_overloaded: bool,
     pub(super) recent_commits_size_max: usize,
+    pub(super) response_size_max: usize,
     pub(super) applies_separately: bool,
     pub(super) request_delays: Probability,
     pub(super) rng: SimRng,
@@ -189,6 +190,7 @@ impl StoreProcess {
             .then(|| clock.now() + PRESSURE_PERIOD.start..clock.now() + PRESSURE_PERIOD.end);
         let options = kiva_kv::Options {
             recent_commits_size_max,
+            response_size_max: process_options.response_size_max,
             write_rate_min: WRITE_RATE_MIN,
             ..kiva_kv::Options::new(seed)
         };

@@ -144,6 +144,7 @@ impl SimCluster {
             etcd: config.etcd.clone(),
             is_overloaded: config.is_overloaded,
             recent_commits_size_max: config.recent_commits_size_max,
+            response_size_max: config.response_size_max,
             applies_separately: config.applies_separately,
             request_delays: config.request_delays,
             rng: SimRng::from_seed(machine.rng().next_u64()),
