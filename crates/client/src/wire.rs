@@ -34,6 +34,7 @@ pub(crate) fn encode_context(context: &Context, timeout: Duration) -> kv::Contex
             ApiVersion::V1 | ApiVersion::V1Ttl => kv::ApiVersion::V1,
             ApiVersion::V2 => kv::ApiVersion::V2,
         } as i32,
+        asks_for_less: true,
         ..Default::default()
     }
 }
