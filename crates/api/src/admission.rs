@@ -5,6 +5,9 @@
 //! command was not executed, so the client may retry it. The limits are far above the capacity of a
 //! store within a client timeout.
 //!
+//! The limits on memory are reached by a few large commands. So an admitted command can
+//! [wait for memory](AdmissionPermit::wait_for_memory) instead, in order of arrival.
+//!
 //! | class | accumulates when |
 //! |---|---|
 //! | point reads | a region has lost its quorum, so no leader is confirmed, or values are large |
@@ -15,17 +18,22 @@
 //!
 //! Invariants:
 //!
-//! - Admission never blocks, so no command waits for one that was not admitted.
+//! - A command that waits for memory holds no latches, so no other class waits for it.
 //! - A lock wait does not count as a write, because the lock holder needs to write.
 //!
 //! A caller that disconnects releases its permit. Its proposals are still counted by the proposal
 //! quota of `raftstore`. That quota exceeds the limit on writes here, so transaction control
 //! commands always fit.
 
+mod queue;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use kiva_base::RegionError;
+
+use queue::MemoryQueue;
+pub use queue::MemoryWait;
 
 /// Most point reads in flight. They take microseconds, unless a region has no confirmed leader;
 /// then they wait and take a few kilobytes each.
@@ -79,6 +87,7 @@ struct ClassUsage {
     commands_max: usize,
     bytes: AtomicUsize,
     bytes_max: usize,
+    queue: MemoryQueue,
 }
 
 /// Permit of an admitted command, released on drop.
@@ -101,6 +110,7 @@ impl Admission {
             commands_max,
             bytes: AtomicUsize::new(0),
             bytes_max,
+            queue: MemoryQueue::default(),
         };
         let classes = [
             usage("point reads", POINT_READS_MAX, read_memory_max / 2),
@@ -119,14 +129,25 @@ impl Admission {
         class: AdmissionClass,
         bytes: usize,
     ) -> Result<AdmissionPermit, RegionError> {
-        let mut permit = self.permit(class, true);
+        let mut permit = self.admit_without_memory(class)?;
+        if permit.is_class_full() {
+            return Err(permit.reject());
+        }
+        permit.add(bytes);
+        Ok(permit)
+    }
+
+    /// Admits a command whatever the memory of its class.
+    pub fn admit_without_memory(
+        &self,
+        class: AdmissionClass,
+    ) -> Result<AdmissionPermit, RegionError> {
+        let permit = self.permit(class, true);
         let before = permit.usage().commands.fetch_add(1, Ordering::Relaxed);
         let usage = permit.usage();
         if before >= usage.commands_max {
             return Err(self.reject(format!("{before} {} are in flight", usage.name)));
         }
-        permit.check_bytes()?;
-        permit.add(bytes);
         Ok(permit)
     }
 
@@ -187,7 +208,7 @@ impl Shared {
 
 impl ClassUsage {
     fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= self.bytes_max
+        self.bytes.load(Ordering::SeqCst) >= self.bytes_max
     }
 }
 
@@ -200,13 +221,21 @@ impl AdmissionPermit {
         }
     }
 
-    /// Rejects the command if its class has reached the memory limit.
-    pub fn check_bytes(&self) -> Result<(), RegionError> {
-        if !self.usage().is_full() {
-            return Ok(());
-        }
+    /// Returns true if the class has reached its memory limit.
+    pub fn is_class_full(&self) -> bool {
+        self.usage().is_full()
+    }
+
+    /// Queues the command until its class has memory, and then adds `bytes`. Rejects it if those
+    /// that wait have as many bytes as the class may take.
+    pub fn wait_for_memory(&mut self, bytes: usize) -> Result<MemoryWait<'_>, RegionError> {
+        MemoryWait::join(self, bytes)
+    }
+
+    /// Counts a rejection for lack of memory, and returns its error.
+    pub fn reject(&self) -> RegionError {
         let bytes = self.usage().bytes.load(Ordering::Relaxed);
-        Err(self.shared.reject(format!("{} take {bytes} bytes", self.usage().name)))
+        self.shared.reject(format!("{} take {bytes} bytes", self.usage().name))
     }
 
     fn usage(&self) -> &ClassUsage {
@@ -220,13 +249,20 @@ impl Drop for AdmissionPermit {
             self.usage().commands.fetch_sub(1, Ordering::Relaxed);
         }
         if self.bytes > 0 {
-            self.usage().bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+            // Sequentially consistent: a command that begins to wait sees the memory, or is woken.
+            self.usage().bytes.fetch_sub(self.bytes, Ordering::SeqCst);
+            if self.usage().queue.is_used() {
+                self.usage().serve_waiting();
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Waker};
+
     use super::*;
 
     #[test]
@@ -279,10 +315,29 @@ mod tests {
         let mut reads =
             [(); 2].map(|()| admission.admit(AdmissionClass::LongRead, 0).expect("room"));
         reads[0].add(100);
-        assert!(reads[1].check_bytes().is_err());
+        assert!(reads[1].is_class_full());
         assert!(admission.admit(AdmissionClass::LongRead, 0).is_err());
         let [first, second] = reads;
         drop(first);
-        assert!(second.check_bytes().is_ok());
+        assert!(!second.is_class_full());
+    }
+
+    #[test]
+    fn a_wait_that_is_never_polled_holds_up_no_other_and_leaks_nothing() {
+        const CLASS: AdmissionClass = AdmissionClass::Write;
+        let admission = Admission::new(100, 100);
+        let running = admission.track(CLASS, 100);
+        let mut permits = [(); 3].map(|()| admission.admit_without_memory(CLASS).expect("room"));
+        let [paused, cancelled, mut last] =
+            permits.each_mut().map(|permit| permit.wait_for_memory(30).expect("room to wait"));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(Pin::new(&mut last).poll(&mut context).is_pending());
+        drop(cancelled);
+        drop(running);
+        assert!(Pin::new(&mut last).poll(&mut context).is_ready());
+        drop((paused, last));
+        assert_eq!(admission.bytes(CLASS), 60);
+        drop(permits);
+        assert_eq!(admission.bytes(CLASS), 0);
     }
 }

@@ -7,10 +7,12 @@
 //! replication is behind [`Router`]. Admission control comes first, and a timer records the stages
 //! for the metrics and the slow query log.
 
+mod admission;
 mod delete_range;
 mod flow_control;
 mod large_response;
 mod lock;
+mod pool_read;
 mod raw_snapshot;
 mod serializable;
 
@@ -39,10 +41,9 @@ use kiva_txn::flaw::{self, TxnFlaw};
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{Isolation, Outcome, ReadRules};
 
-use crate::admission::{Admission, AdmissionPermit};
+use crate::admission::Admission;
 use crate::api_check::ApiCheck;
 use crate::async_commit::InFlightFilter;
-use crate::cancellation::{CancellableSnapshot, CancellationToken};
 use crate::command::{
     Command, CommandContext, KeyAccess, ReadCommand, ReadStats, RegionView, WriteCommand,
 };
@@ -315,7 +316,7 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> Result<C::Reply, Error> {
-        let admitted = self.shared.admission.admit(command.class(), 0)?;
+        let admitted = self.shared.admit(ctx, command.class(), 0).await?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::View);
         let stale_read_ts = if ctx.stale_read { command.stale_read_ts() } else { None };
         let rules = if stale_read_ts.is_some() { &STALE_READ_RULES } else { &ctx.rules };
@@ -364,39 +365,6 @@ impl Executor {
         Box::pin(self.read_blocking(ctx, view, rules, command, admitted, &mut timer)).await
     }
 
-    /// Executes a read that is long, large or needs the disk on the pool, until it ends, its
-    /// deadline passes, or the client disconnects.
-    async fn read_blocking<C: ReadCommand>(
-        &self,
-        ctx: &CommandContext,
-        view: ReadView,
-        rules: &ReadRules,
-        command: C,
-        mut admitted: AdmissionPermit,
-        timer: &mut CommandTimer<'_>,
-    ) -> Result<C::Reply, Error> {
-        timer.enter_stage(CommandStage::Thread);
-        let caller = Arc::new(());
-        let token = CancellationToken::new(self.shared.clock.clone(), ctx.deadline, &caller);
-        let (shared, rules) = (self.shared.clone(), rules.clone());
-        let reading = self.run_blocking(move || {
-            let started = shared.clock.now();
-            let result = shared.read_cancellable(&view, &rules, &command, &token, &mut admitted);
-            // The result counts until the response is sent.
-            (started, result, admitted, view, command)
-        });
-        let (started, result, _admitted, view, command) = reading.await?;
-        drop(caller);
-        timer.enter_stage_at(CommandStage::Execute, started);
-        if result.as_ref().is_err_and(Error::is_large_response) {
-            return Err(self.on_large_response(ctx, view, command).await);
-        }
-        let (reply, stats) = result?;
-        self.shared.report_locks::<C>(&reply, stats);
-        timer.set_stats(stats);
-        Ok(reply)
-    }
-
     /// Executes a write command. Returns when the write is durable and applied. Dropping the future
     /// does not cancel a proposed write.
     pub fn write<C: WriteCommand>(
@@ -413,7 +381,7 @@ impl Executor {
         ctx: &CommandContext,
         command: C,
     ) -> Result<C::Reply, Error> {
-        let _admitted = self.shared.admission.admit(command.class(), command.size())?;
+        let _admitted = self.shared.admit(ctx, command.class(), command.size()).await?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         if let Some(delay) = self.shared.throttle(ctx, command.size())? {
             delay.await;
@@ -743,31 +711,6 @@ impl Shared {
             response_size_max: self.response_size_max,
             rules,
         }
-    }
-
-    /// Executes a long read, unless it was cancelled or its class has reached the memory limit.
-    fn read_cancellable<C: ReadCommand>(
-        &self,
-        view: &ReadView,
-        rules: &ReadRules,
-        command: &C,
-        token: &CancellationToken,
-        admitted: &mut AdmissionPermit,
-    ) -> Result<(C::Reply, ReadStats), Error> {
-        if token.check() {
-            return Err(deadline_exceeded())?;
-        }
-        admitted.check_bytes()?;
-        let snapshot =
-            CancellableSnapshot { snapshot: view.snapshot.clone(), token: token.clone() };
-        let view = RegionView { snapshot: &snapshot, ..self.region_view(view, rules) };
-        let result = read_within_limit(command, &view);
-        if token.is_cancelled() {
-            return Err(deadline_exceeded())?;
-        }
-        let (reply, stats) = result?;
-        admitted.add(stats.bytes.max(stats.pairs * PAIR_MEMORY));
-        Ok((reply, stats))
     }
 
     /// Prepares a batch for its proposal, and returns the guard that is held until it is applied.

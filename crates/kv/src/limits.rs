@@ -55,6 +55,10 @@ pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// the client backs off: it must not time out with an unknown outcome.
 pub const FLOW_CONTROL_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Longest time in which no waiting command of a class gets memory, before they are refused. Large
+/// writes and responses release theirs in milliseconds, unless a disk or a client has stopped.
+pub const MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
+
 /// Largest distance in milliseconds between a timestamp and the newest known one of the scheduler.
 /// A store with active regions receives one every second or two, and a store with hibernated
 /// regions requests one when they wake up.

@@ -13,13 +13,13 @@ pub struct Options {
     pub seed: u64,
     /// Threshold of the slow query log. Default: none.
     pub slow_query_threshold: Option<Duration>,
-    /// Memory for writes in flight, in bytes; further writes are rejected. At most the proposal
+    /// Memory for writes in flight, in bytes; as much again may wait. At most the proposal
     /// quota of `raftstore`. Default 64 MiB.
     pub write_memory_max: usize,
     /// Lowest limit of flow control in bytes per second. Default 1 MiB.
     pub write_rate_min: u64,
-    /// Memory for unsent results of long reads, in bytes; further reads are rejected. Point reads
-    /// have half as much in addition. Default 64 MiB.
+    /// Memory for unsent results of long reads, in bytes; further reads wait. Point reads have
+    /// half as much in addition. Default 64 MiB.
     pub read_memory_max: usize,
     /// Largest response in bytes; for a larger one the region is split. Default
     /// [`RESPONSE_SIZE_MAX`].

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kiva_client::IsolationLevel;
-use kiva_testkit::sim::cluster::{WorkloadKind, simulate, simulate_clients};
+use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_clients};
 use kiva_testkit::sim::{EventTrace, RunSummary};
 use kiva_testkit::workload::Lists;
 
@@ -153,6 +153,20 @@ fn the_total_of_a_bank_is_constant() {
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
     }
+}
+
+/// One or two writes take all the memory of a store, so most of them wait.
+#[test]
+fn transactions_commit_while_commands_wait_for_memory() {
+    let run = |seed| {
+        let trace = EventTrace::default();
+        let adjust = |config: &mut SimConfig| config.command_memory_max = 30;
+        simulate(seed, WorkloadKind::Bank, FAULT_TIME, &trace, adjust)
+            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
+    };
+    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    let committed = sum_of_verdicts(&runs, "committed");
+    assert!(runs.len() < 5 || committed > 10 * runs.len() as u64, "{committed} committed");
 }
 
 /// Covers 4B-bank: a thousand accounts in twenty regions, under all faults.

@@ -47,7 +47,7 @@ impl Executor {
         mut command: C,
         has_applied: &mut bool,
     ) -> Result<(), Error> {
-        let _admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
+        let _admitted = self.shared.admit(ctx, AdmissionClass::Write, 0).await?;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         let mut progress = None;
         let replica = self.shared.check_access(ctx, Access::Write, false, &command)?;

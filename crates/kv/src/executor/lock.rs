@@ -39,7 +39,7 @@ impl Executor {
         let mut handle = None;
         let mut timer = self.shared.slow_log.time(ctx, &command, CommandStage::Latches);
         loop {
-            let admitted = self.shared.admission.admit(AdmissionClass::Write, 0)?;
+            let admitted = self.shared.admit(ctx, AdmissionClass::Write, 0).await?;
             let latched = self.shared.latch_and_view(ctx, &command, &mut timer).await?;
             let LatchedView { replica, view, latches } = latched;
             let outcome;

@@ -1,5 +1,6 @@
 //! Overload: admission control, response limits, and cancellation of long reads.
 
+use std::collections::VecDeque;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -8,7 +9,8 @@ use std::time::Duration;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
-use kiva_kv::limits::LONG_READS_MAX;
+use kiva_kv::admission::AdmissionClass;
+use kiva_kv::limits::{LONG_READS_MAX, MEMORY_STALL_MAX};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::{
@@ -93,24 +95,65 @@ fn long_reads_above_the_limit_are_rejected_and_others_are_not() {
     assert_eq!(executor.stats().in_flight, 0);
 }
 
-/// A response is complete, or the request fails.
 #[test]
-fn unsent_results_block_further_long_reads() {
+fn long_reads_wait_in_order_for_the_memory_of_unsent_results() {
     let store = Store::new();
     store.put("k", "value");
     let (executor, pool) =
         executor_with_manual_pool(&store, Options { read_memory_max: 6, ..Options::new(7) });
-    let read = || executor.read(&store.ctx, scan("", "", 10));
-    let (mut first, mut second) = (pin!(read()), pin!(read()));
-    assert!(poll(first.as_mut()).is_none() && poll(second.as_mut()).is_none());
-    pool.release();
-    assert_eq!(busy_reason(block_on(second)), "long reads take 128 bytes");
-    assert_eq!(busy_reason(block_on(read())), "long reads take 128 bytes");
-    assert_eq!(block_on(first).expect("the first read is complete").len(), 1);
-    let mut third = pin!(read());
-    assert!(poll(third.as_mut()).is_none());
-    pool.release();
-    assert_eq!(block_on(third).expect("memory is available again").len(), 1);
+    let read = || Box::pin(executor.read(&store.ctx, scan("", "", 10)));
+    let mut reads = VecDeque::from([read(), read(), read()]);
+    while !reads.is_empty() {
+        assert!(reads.iter_mut().all(|read| poll(read.as_mut()).is_none()));
+        pool.release();
+        // One result takes all the memory, until its read is polled.
+        let mut first = reads.pop_front().expect("one is left");
+        assert!(reads.iter_mut().all(|read| poll(read.as_mut()).is_none()));
+        assert_eq!(poll(first.as_mut()).expect("it was executed").expect("a read").len(), 1);
+    }
+    assert_eq!(executor.stats().rejected, 0);
+}
+
+#[test]
+fn a_wait_for_memory_ends_with_a_stall_or_its_deadline() {
+    let store = Store::new();
+    let (executor, _) = executor_with_manual_pool(&store, Options::new(7));
+    let _unread = executor.admission().track(AdmissionClass::LongRead, 1 << 30);
+    let ctx = ctx_with_deadline(&store);
+    let mut hurried = pin!(executor.read(&ctx, scan("", "", 10)));
+    let mut patient = pin!(executor.read(&store.ctx, scan("", "", 10)));
+    assert!(poll(hurried.as_mut()).is_none() && poll(patient.as_mut()).is_none());
+    store.clock.advance(MEMORY_STALL_MAX * 3 / 4);
+    assert_eq!(busy_reason(block_on(hurried)), DEADLINE_EXCEEDED);
+    assert!(poll(patient.as_mut()).is_none());
+    store.clock.advance(MEMORY_STALL_MAX / 4);
+    assert_eq!(busy_reason(block_on(patient)), "long reads take 1073741824 bytes");
+}
+
+/// The writes of one burst have as many bytes as may wait.
+#[test]
+fn writes_wait_in_order_for_as_long_as_others_get_memory() {
+    let store = Store::new();
+    let (executor, _) =
+        executor_with_manual_pool(&store, Options { write_memory_max: 6, ..Options::new(7) });
+    // Leaves room for one write at a time, while no other one runs.
+    let _large = executor.admission().track(AdmissionClass::Write, 5);
+    let running = || executor.admission().track(AdmissionClass::Write, 1);
+    let write = |value| Box::pin(executor.write(&store.ctx, put(value)));
+    let mut held = running();
+    let mut writes = VecDeque::from([write("a"), write("b"), write("c")]);
+    assert!(writes.iter_mut().all(|write| poll(write.as_mut()).is_none()));
+    assert_eq!(busy_reason(block_on(write("d"))), "6 bytes of writes wait for memory");
+    for value in ["a", "b", "c"] {
+        drop(held);
+        let first = writes.pop_front().expect("there are three");
+        assert!(writes.iter_mut().all(|write| poll(write.as_mut()).is_none()));
+        held = running();
+        block_on(first).expect("it is its turn");
+        assert_eq!(store.get("k").as_deref(), Some(value));
+        store.clock.advance(MEMORY_STALL_MAX);
+        assert!(writes.iter_mut().all(|write| poll(write.as_mut()).is_none()));
+    }
 }
 
 /// Returns forty keys and a value of one kilobyte.
@@ -299,15 +342,14 @@ fn commits_are_admitted_while_writes_are_at_their_limit() {
     let large = Prewrite { mode: CommitMode::OnePhase, ..large };
     let mut large_write = Box::pin(executor.write(&store.ctx, large));
     assert!(poll(large_write.as_mut()).is_none());
-    assert_eq!(
-        busy_reason(block_on(executor.write(&store.ctx, put("more")))),
-        "writes take 6 bytes"
-    );
+    let mut more = pin!(executor.write(&store.ctx, put("more")));
+    assert!(poll(more.as_mut()).is_none());
     let commit =
         Commit { keys: vec!["t".into()], start_ts: Timestamp(10), commit_ts: Timestamp(11) };
     block_on(executor.write(&store.ctx, commit)).expect("a commit").expect("it is locked");
+    assert!(poll(more.as_mut()).is_none());
     drop(large_write);
-    block_on(executor.write(&store.ctx, put("more"))).expect("memory is available again");
+    block_on(more).expect("memory is available again");
 }
 
 #[test]

@@ -64,6 +64,8 @@ pub struct SimConfig {
     pub recent_commits_size_max: usize,
     /// Largest response in bytes.
     pub response_size_max: usize,
+    /// Memory of a store for writes in flight, and for results of long reads, in bytes.
+    pub command_memory_max: usize,
     /// Probability that a placement change that splits no region merges it with a neighbour.
     pub merge_probability: Probability,
     /// Placement changes include membership changes, not only leader transfers.
@@ -132,6 +134,7 @@ impl SimConfig {
             version_lifetime: None,
             recent_commits_size_max: 1 << 20,
             response_size_max: kiva_kv::limits::RESPONSE_SIZE_MAX,
+            command_memory_max: 64 << 20,
             merge_probability: Probability::NEVER,
             changes_members: false,
             request_delays: Probability::percent([0, 0, 1, 10][rng.index(4)]),

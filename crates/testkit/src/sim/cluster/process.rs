@@ -161,6 +161,7 @@ pub(super) struct ProcessOptions {
     pub(super) is_overloaded: bool,
     pub(super) recent_commits_size_max: usize,
     pub(super) response_size_max: usize,
+    pub(super) command_memory_max: usize,
     pub(super) applies_separately: bool,
     pub(super) request_delays: Probability,
     pub(super) rng: SimRng,
@@ -191,6 +192,8 @@ impl StoreProcess {
         let options = kiva_kv::Options {
             recent_commits_size_max,
             response_size_max: process_options.response_size_max,
+            write_memory_max: process_options.command_memory_max,
+            read_memory_max: process_options.command_memory_max,
             write_rate_min: WRITE_RATE_MIN,
             ..kiva_kv::Options::new(seed)
         };

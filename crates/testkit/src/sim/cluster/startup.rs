@@ -145,6 +145,7 @@ impl SimCluster {
             is_overloaded: config.is_overloaded,
             recent_commits_size_max: config.recent_commits_size_max,
             response_size_max: config.response_size_max,
+            command_memory_max: config.command_memory_max,
             applies_separately: config.applies_separately,
             request_delays: config.request_delays,
             rng: SimRng::from_seed(machine.rng().next_u64()),
