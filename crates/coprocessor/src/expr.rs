@@ -9,6 +9,7 @@
 
 mod arithmetic;
 mod cast;
+mod chain;
 mod compare;
 mod control;
 mod date;
@@ -129,14 +130,21 @@ impl Expr {
         if message.tp != ExprType::ScalarFunc as i32 {
             return Self::leaf(message, input);
         }
-        if depth == EXPRESSION_DEPTH_MAX {
-            return Err(Error::Unsupported(format!("functions nested {depth} deep")));
+        let terms = chain::terms(message)?;
+        let depth = depth + terms.as_ref().map_or(1, |terms| chain::depth(terms.len()));
+        if depth > EXPRESSION_DEPTH_MAX {
+            return Err(Error::Unsupported(format!(
+                "functions nested {EXPRESSION_DEPTH_MAX} deep"
+            )));
         }
         let (mut arguments, mut of_argument) = (Vec::new(), None);
-        for child in &message.children {
+        for child in terms.as_ref().unwrap_or(&message.children) {
             let child: tipb::Expr = Message::decode(child.clone())?;
             of_argument = ScalarFuncSig::from_number(child.sig);
-            arguments.push(Self::compile_at(&child, input, depth + 1)?);
+            arguments.push(Self::compile_at(&child, input, depth)?);
+        }
+        if terms.is_some() {
+            return chain::connect(message, arguments);
         }
         let signature = ScalarFuncSig::from_number(message.sig);
         let function = Self::function(message, signature, arguments)?;

@@ -18,7 +18,8 @@ pub const DECODED_PLAN_SIZE_MAX: usize = 8 * PLAN_SIZE_MAX;
 pub const COLUMNS_MAX: usize = 4096 + 8;
 /// Most executors of a plan. TiDB sends a handful.
 pub const EXECUTORS_MAX: usize = 32;
-/// Deepest nesting of an expression. A chain of `OR` is as deep as it is long.
+/// Deepest nesting of an expression. Each level takes kilobytes of stack. A chain of `AND` or `OR`
+/// counts with the logarithm of its length.
 pub const EXPRESSION_DEPTH_MAX: usize = 500;
 /// Most arrays and objects around a value of a JSON document, as in TiDB.
 pub const JSON_DEPTH_MAX: usize = 100;

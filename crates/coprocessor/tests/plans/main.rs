@@ -3,6 +3,7 @@
 
 mod executors;
 mod index_lookup;
+mod largest;
 mod mutations;
 mod quirks;
 mod recording;
