@@ -334,3 +334,18 @@ fn a_lock_wait_timeout_reports_when_the_holder_changed() {
         other => panic!("{other:?}"),
     }
 }
+
+/// Each transaction that inserts a child row shares the lock of its parent.
+#[test]
+fn a_thousand_transactions_share_a_lock_and_further_ones_wait() {
+    let store = Store::new();
+    let share = |txn| {
+        let shared = PessimisticLock { is_shared: true, ..lock_request("parent", txn) };
+        let shared = PessimisticLock { primary: "child".into(), returns_values: false, ..shared };
+        block_on(store.executor.lock(&store.ctx, shared, Duration::ZERO)).expect("the store works")
+    };
+    for txn in 1..=1_000 {
+        share(txn).expect("there is room");
+    }
+    assert!(matches!(share(1_001), Err(KeyError::Locked(_))));
+}
