@@ -6,7 +6,7 @@
 //! | a stream | may have unread |
 //! |---|---|
 //! | is new | the initial window; on a distant link the full one, which saves a round trip |
-//! | has a reader that [expects](crate::IncomingBody::expect) more | that much, up to the full one |
+//! | is read, and [expects](crate::IncomingBody::expect) more | that much, up to the full one |
 //! | has been read for a whole window | the full one, doubled while the round trip limits it |
 //! | is on a congested connection | [`CONGESTED_WINDOW`], plus what it has grown or expects |
 //!

@@ -222,8 +222,8 @@ impl CallMemory {
         })
     }
 
-    /// Returns the longest wait for memory of a store's command. Its client repeats it if the server
-    /// is busy, but after its own timeout it cannot know that the command was not executed.
+    /// Returns the longest wait for memory of a store's command. Its client repeats it if the
+    /// server is busy, but after its own timeout it cannot know that the command was not executed.
     fn wait_max(&self) -> Option<Duration> {
         self.method().filter(|it| !it.is_client_streaming)?.region_error_field?;
         Some(self.timeout.map_or(STORE_WAIT_MAX, |timeout| timeout / 4 * 3))

@@ -26,8 +26,8 @@ pub const NODE_FIELDS_FACTOR: usize = 4;
 /// ones take less memory than the state of their request.
 pub const COUNTED_CHUNK_SIZE_MIN: usize = 1024;
 
-/// Multiple of a port's memory for requests that waiting ones may have sent, unless it is a store's:
-/// the first window of some thousand clients.
+/// Multiple of a port's memory for requests that waiting ones may have sent, unless it is a
+/// store's: the first window of some thousand clients.
 pub const QUEUED_FACTOR: usize = 4;
 
 /// Least memory for that in bytes. Half of it holds a burst of 2,000 requests on one connection.
@@ -126,8 +126,8 @@ pub const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 /// memory per connection that no budget counts.
 pub const HTTP_FRAME_SIZE: u32 = 32 * 1024;
 
-/// Default limit on the concurrent requests of a connection. Load generators and Kubernetes put some
-/// thousands on one.
+/// Default limit on the concurrent requests of a connection. Load generators and Kubernetes put
+/// some thousands on one.
 pub const STREAMS_MAX: u32 = 16 * 1024;
 
 /// Largest size of a request's headers in bytes. gRPC clients send some hundred.

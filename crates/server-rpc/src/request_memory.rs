@@ -5,9 +5,9 @@
 //! until it is answered: by the size in its gRPC header, and once it is complete, with its decoded
 //! fields too. An HTTP body counts by its announced length.
 //!
-//! A request for which there is no memory waits in line before its handler has it. Its stream is not
-//! read meanwhile, so flow control stops the client after the first window, and other streams of
-//! the connection go on. The wait ends at the deadline of the call, or on a store shortly before
+//! A request for which there is no memory waits in line before its handler has it. Its stream is
+//! not read meanwhile, so flow control stops the client after the first window, and other streams
+//! of the connection go on. The wait ends at the deadline of the call, or on a store shortly before
 //! it. A request that has memory and whose client falls silent is ended, so the line moves.
 
 mod runtime;

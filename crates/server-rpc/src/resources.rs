@@ -118,8 +118,8 @@ pub fn raise_open_files_limit() {
     }
 }
 
-/// Returns the most connections of clients that the limit of open files allows. With the reserve for
-/// nodes they take less than half of the file descriptors.
+/// Returns the most connections of clients that the limit of open files allows. With the reserve
+/// for nodes they take less than half of the file descriptors.
 pub(crate) fn client_connections_max() -> usize {
     usize::try_from(open_files_max() / 8 * 3).unwrap_or(usize::MAX)
 }

@@ -21,8 +21,8 @@
 //! - Malformed input ends its connection, a panic in a handler ends its request; no other
 //!   connection or request is affected. Any other panic fails the server, see [`Supervisor`].
 //! - After [`ShutdownTrigger::request`] no connection is accepted, and requests in progress have
-//!   some time to complete: more while their bytes move, and [`SHUTDOWN_TIME_MAX`] at most. Handlers
-//!   of endless streams watch [`Shutdown`] themselves.
+//!   some time to complete: more while their bytes move, and [`SHUTDOWN_TIME_MAX`] at most.
+//!   Handlers of endless streams watch [`Shutdown`] themselves.
 #![expect(
     clippy::disallowed_methods,
     reason = "this is where the threads and tasks of a server start"

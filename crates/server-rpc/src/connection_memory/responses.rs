@@ -140,8 +140,8 @@ impl ConnectionMemory {
         self.held_memory(size, MemorySource::Response { class, _permit })
     }
 
-    /// Counts `size` bytes for the connection, and `port_size` for its port. The work is done by now,
-    /// so a response is refused only if the process would run out of memory otherwise.
+    /// Counts `size` bytes for the connection, and `port_size` for its port. The work is done by
+    /// now, so a response is refused only if the process would run out of memory otherwise.
     fn reserve_counting(
         self: &Arc<Self>,
         class: AdmissionClass,

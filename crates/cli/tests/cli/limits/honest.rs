@@ -71,7 +71,8 @@ cases! {
     "262,144 fields, JSON", "transaction with 128 gets", Plain, SERVED,
         |client| {
             let gets = [r#"{"request_range":{"key":"aw=="}}"#; 128].join(",");
-            client.call(Scheduler, post("/v3/kv/txn", format!(r#"{{"success":[{gets}]}}"#).into())).await
+            let txn = format!(r#"{{"success":[{gets}]}}"#);
+            client.call(Scheduler, post("/v3/kv/txn", txn.into())).await
         };
     "share of buffers", "frame of 128 puts of 1 MB", Plain, SERVED,
         |client| batch_of_puts(client, 128, 1_000_000).await;
@@ -99,7 +100,8 @@ cases! {
         };
     "share of requests, JSON", "100 concurrent puts of 1 MB", Plain, SERVED,
         |client| {
-            let put = Bytes::from(format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(333_333)));
+            let value = "AAAA".repeat(333_333);
+            let put = Bytes::from(format!(r#"{{"key":"aw==","value":"{value}"}}"#));
             burst(client, Scheduler, (1, 100), || post("/v3/kv/put", put.clone().into())).await
         };
     "requests of nodes", "100 concurrent ones of 3 MB to the members' port", Plain, SERVED,
@@ -126,14 +128,16 @@ cases! {
         |client| {
             client.prepare("k", 3_000_000).await;
             let channel = client.connect(Store).await;
-            let scans = (0..300).map(async |_| refusal(start(&channel, scan(client, 1)).await.await).await);
+            let send = async |_| refusal(start(&channel, scan(client, 1)).await.await).await;
+            let scans = (0..300).map(send);
             first_refusal(stream::iter(scans).buffer_unordered(8).collect().await)
         };
     "share of lists", "100 concurrent lists of 10 MB", Plain, SERVED,
         |client| {
             repeated_list(client, 1).await;
             let list = framed(&[field(1, vec![1]), field(2, vec![11])].concat());
-            burst(client, Scheduler, (1, 100), || grpc("/etcdserverpb.KV/Range", list.clone())).await
+            let request = || grpc("/etcdserverpb.KV/Range", list.clone());
+            burst(client, Scheduler, (1, 100), request).await
         };
     "10 s to read if others wait", "two scans of 15 MB that are read in 25 s", Plain, SERVED,
         |client| slow_scans(client).await;
@@ -153,7 +157,10 @@ cases! {
     "384 clients with 1,024 files", "380 clients", FewFiles, SERVED,
         |client| burst(client, Store, (380, 1), || get(client)).await;
     "no certificate: 4 KiB", "a health check of that size", Anonymous, SERVED,
-        |client| client.call(Store, grpc(HEALTH, framed(&field(UNKNOWN, vec![0; 4 * KIB - 4])))).await;
+        |client| {
+            let check = framed(&field(UNKNOWN, vec![0; 4 * KIB - 4]));
+            client.call(Store, grpc(HEALTH, check)).await
+        };
     "no certificate: 256 connections", "a health check on each", Anonymous, SERVED,
         |client| burst(client, Store, (256, 1), || grpc(HEALTH, framed(&[]))).await;
 }
@@ -282,11 +289,11 @@ async fn idle_connections(client: &mut GreedyClient) -> String {
     http2.write_all(super::cases::PREFACE).await.unwrap();
     let mut http1 = client.open(Scheduler, HttpVersion::Http1).await;
     http1.write_all(PROBE).await.unwrap();
-    let mut sink = [0; 4096];
     let closed = async {
+        let [first, second] = &mut [Vec::new(), Vec::new()];
         tokio::select! {
-            _ = async { while http1.read(&mut [0; 64]).await.is_ok_and(|size| size > 0) {} } => "HTTP/1.1",
-            _ = async { while http2.read(&mut sink).await.is_ok_and(|size| size > 0) {} } => "HTTP/2",
+            _ = http1.read_to_end(first) => "HTTP/1.1",
+            _ = http2.read_to_end(second) => "HTTP/2",
         }
     };
     match tokio::time::timeout(Duration::from_secs(15), closed).await {
