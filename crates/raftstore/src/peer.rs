@@ -205,13 +205,24 @@ struct PeerReads {
     next_batch: Vec<ReadWaiter>,
     /// Largest read timestamp among them.
     next_read_ts: Timestamp,
-    /// Reads waiting for confirmation, by request id, with the tick of the request.
-    in_flight: BTreeMap<u64, (u64, Vec<ReadWaiter>)>,
+    /// Reads waiting for confirmation, by request id.
+    in_flight: BTreeMap<u64, UnconfirmedReads>,
+    /// Leader that they wait for, with its term.
+    leader: Option<(NodeId, kiva_raft::Term)>,
     /// Id of the last request. The first one is random: a late reply to a request from before a
     /// restart must not confirm a read after it.
     last_id: u64,
     /// Confirmed reads that wait until their index is applied.
     waiting_for_apply: Vec<(Index, ReadWaiter)>,
+}
+
+/// Reads of one ReadIndex request.
+struct UnconfirmedReads {
+    /// Tick of the request.
+    requested_at: u64,
+    /// Largest read timestamp among them.
+    read_ts: Timestamp,
+    waiters: Vec<ReadWaiter>,
 }
 
 type ReadWaiter = oneshot::Sender<Result<(), RegionError>>;

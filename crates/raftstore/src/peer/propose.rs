@@ -9,7 +9,7 @@ use kiva_raft::{
 use smallvec::smallvec;
 
 use super::follower_read::{self, encode_read_context};
-use super::{PeerFsm, PeerReads, ReadWaiter};
+use super::{PeerFsm, PeerReads, ReadWaiter, UnconfirmedReads};
 use crate::command::{ChangePeers, LogCommand, PeerChange, WriteEntryBuilder};
 use crate::flaw::StoreFlaw;
 use crate::limits::{BATCHED_WRITES_MAX, TRANSFER_WAIT_TICKS_MAX};
@@ -321,16 +321,35 @@ impl PeerFsm {
         let waiters = std::mem::take(&mut self.reads.next_batch);
         self.reads.last_id += 1;
         let number = self.reads.last_id;
-        let context = encode_read_context(number, std::mem::take(&mut self.reads.next_read_ts));
-        match self.node.read_index(context) {
+        let read_ts = std::mem::take(&mut self.reads.next_read_ts);
+        match self.node.read_index(encode_read_context(number, read_ts)) {
             Ok(()) => {
-                self.reads.in_flight.insert(number, (self.clock.ticks, waiters));
+                let reads = UnconfirmedReads { requested_at: self.clock.ticks, read_ts, waiters };
+                self.reads.in_flight.insert(number, reads);
             }
             Err(ReadError::NoLeader) => refuse(waiters, &self.not_leader()),
             Err(error @ ReadError::TooManyWaiting { .. }) => {
                 refuse(waiters, &RegionError::ServerIsBusy { reason: error.to_string() });
             }
         }
+    }
+
+    /// Asks a new leader, which may be this peer, to confirm the reads that its predecessor left
+    /// unanswered. Any request that is sent after a read has begun can confirm it.
+    ///
+    /// NB: To be called after the outcomes of Raft are handled. They refuse the reads of a deposed
+    /// leader, which must not become follower reads.
+    pub(super) fn repeat_reads_for_new_leader(&mut self) {
+        let leader = self.node.leader().map(|id| (id, self.node.term()));
+        let before = std::mem::replace(&mut self.reads.leader, leader);
+        if leader == before || leader.is_none() {
+            return;
+        }
+        for reads in std::mem::take(&mut self.reads.in_flight).into_values() {
+            self.reads.next_batch.extend(reads.waiters.into_iter().filter(|it| !it.is_canceled()));
+            self.reads.next_read_ts = self.reads.next_read_ts.max(reads.read_ts);
+        }
+        self.request_read_index();
     }
 
     /// Answers the reads whose index is applied.
@@ -371,9 +390,8 @@ impl PeerReads {
         refusal: &RegionError,
     ) {
         let number = follower_read::decode_read_context(context).map(|(number, _)| number);
-        let Some((_, waiters)) = number.and_then(|number| self.in_flight.remove(&number)) else {
-            return;
-        };
+        let reads = number.and_then(|number| self.in_flight.remove(&number));
+        let Some(UnconfirmedReads { waiters, .. }) = reads else { return };
         match index {
             Some(index) => {
                 self.waiting_for_apply.extend(waiters.into_iter().map(|waiter| (index, waiter)));
@@ -386,10 +404,9 @@ impl PeerReads {
     /// replies.
     pub(super) fn time_out(&mut self, requested_before: u64, region: RegionId) {
         while let Some(first) = self.in_flight.first_entry()
-            && first.get().0 < requested_before
+            && first.get().requested_at < requested_before
         {
-            let (_, waiters) = first.remove();
-            refuse(waiters, &RegionError::NotLeader { region, leader: None });
+            refuse(first.remove().waiters, &RegionError::NotLeader { region, leader: None });
         }
         // While the disk hangs nothing is applied, and abandoned reads would pile up.
         self.waiting_for_apply.retain(|(_, waiter)| !waiter.is_canceled());
@@ -398,8 +415,8 @@ impl PeerReads {
     pub(super) fn refuse_all(&mut self, refusal: &RegionError) {
         refuse(self.next_batch.drain(..), refusal);
         refuse(self.waiting_for_apply.drain(..).map(|(_, waiter)| waiter), refusal);
-        while let Some((_, (_, waiters))) = self.in_flight.pop_first() {
-            refuse(waiters, refusal);
+        while let Some((_, reads)) = self.in_flight.pop_first() {
+            refuse(reads.waiters, refusal);
         }
     }
 }

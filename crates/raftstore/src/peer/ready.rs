@@ -58,6 +58,9 @@ impl PeerFsm {
                 self.on_committed(committed, options, out);
             }
             reads.into_iter().for_each(|outcome| self.on_read_outcome(outcome));
+            if has_events {
+                self.repeat_reads_for_new_leader();
+            }
         }
         if self.hot.ingest == IngestPhase::Waiting {
             self.release_entries(options, out);

@@ -3,6 +3,7 @@
 
 mod backlog;
 mod disk_stall;
+mod elections;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
