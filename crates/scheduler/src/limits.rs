@@ -222,6 +222,10 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// snapshot rate limit.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
+/// Timeout of a new peer that responds and waits for its snapshot. Eight full regions take 45
+/// minutes over a link of 10 Mbit/s, and a timeout would start them all over.
+pub const COPY_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
+
 /// Time after which a fast step is sent again, because the message was lost.
 pub const RESEND_FAST: Duration = Duration::from_secs(2);
 

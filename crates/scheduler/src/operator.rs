@@ -145,7 +145,7 @@ impl Operator {
         if raised > explained || !step.is_possible(report) {
             return OperatorStatus::Cancelled;
         }
-        if now.since(self.step_started) >= step.timeout() {
+        if now.since(self.step_started) >= step.timeout(report) {
             return OperatorStatus::Timeout;
         }
         OperatorStatus::Running

@@ -11,7 +11,7 @@ use kiva_base::{Epoch, Peer, PeerId, PeerRole, Region, RegionId, StoreId};
 
 use super::keeps_majority;
 use crate::cluster::ClusterView;
-use crate::limits::{CHANGE_TIMEOUT, RESEND_FAST, RESEND_SLOW, TRANSFER_TIMEOUT};
+use crate::limits::{CHANGE_TIMEOUT, COPY_TIMEOUT, RESEND_FAST, RESEND_SLOW, TRANSFER_TIMEOUT};
 use crate::regions::{RegionHeartbeat, RegionMap};
 
 /// Single step of an operator. Peers have the role that they will get.
@@ -201,8 +201,12 @@ impl OperatorStep {
     }
 
     /// Returns the time after which the step has failed.
-    pub fn timeout(&self) -> Duration {
+    pub fn timeout(&self, report: &RegionHeartbeat) -> Duration {
         match self {
+            // A region with a silent peer may need a repair, which waits for this operator.
+            Self::AddLearner(peer) if report.is_pending(peer.id) && report.down.is_empty() => {
+                COPY_TIMEOUT
+            }
             Self::AddLearner(_) | Self::Promote(_) | Self::Swap { .. } | Self::Remove(_) => {
                 CHANGE_TIMEOUT
             }
