@@ -90,6 +90,10 @@ pub const TICK_MS_MAX: u32 = 2_000;
 /// Regions per response of a list. With boundaries of usual length that is a megabyte.
 pub const REGIONS_LISTED_MAX: usize = 10_000;
 
+/// Regions of an HTTP response that are encoded at a time: about a millisecond, for which
+/// timestamps may wait.
+pub const REGIONS_ENCODED_MAX: usize = 128;
+
 /// Finished operators per response.
 pub const OUTCOMES_LISTED_MAX: usize = 1_000;
 

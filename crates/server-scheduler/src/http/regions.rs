@@ -2,21 +2,29 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Path, Query, State};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
+use futures_util::{StreamExt, stream};
 use kiva_base::{KeyRange, Peer, PeerRole, StoreId};
 use kiva_scheduler::{RegionCensus, RegionHeartbeat, RegionOrder, RequestError};
+use kiva_server_rpc::runtime::blocking;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use tokio::task::yield_now;
 
 use super::{HttpError, HttpResult, MIB, query};
-use crate::limits::REGIONS_LISTED_MAX;
+use crate::limits::{REGIONS_ENCODED_MAX, REGIONS_LISTED_MAX};
 use crate::service::scheduler::SchedulerService;
+
+type ListResult = Result<Response, HttpError>;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
@@ -42,8 +50,8 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/hotspot/stores", get(stores))
 }
 
-async fn all(State(service): State<SchedulerService>) -> HttpResult {
-    Ok(list(&service.scheduler().regions(&KeyRange::ALL, usize::MAX)?))
+async fn all(State(service): State<SchedulerService>) -> ListResult {
+    Ok(list(service.scheduler().regions(&KeyRange::ALL, usize::MAX)?))
 }
 
 async fn count(State(service): State<SchedulerService>) -> HttpResult {
@@ -54,7 +62,7 @@ async fn count(State(service): State<SchedulerService>) -> HttpResult {
 /// Route of the regions in one condition.
 fn counted_as(number: fn(&RegionCensus) -> usize) -> MethodRouter<SchedulerService> {
     get(move |State(service): State<SchedulerService>| async move {
-        list(&service.scheduler().regions_counted_as(number))
+        list(blocking(move || service.scheduler().regions_counted_as(number)).await)
     })
 }
 
@@ -63,7 +71,7 @@ async fn on_store(
     State(service): State<SchedulerService>,
     Path(id): Path<u64>,
     uri: Uri,
-) -> HttpResult {
+) -> ListResult {
     let store = service.scheduler().store(id)?.store.id;
     let is_wanted: fn(&RegionHeartbeat, Peer) -> bool = match query::UrlQuery::of(&uri)?
         .text("type")
@@ -81,7 +89,7 @@ async fn on_store(
     };
     let mut found = service.scheduler().list_regions(RegionOrder::Key, Some(store), usize::MAX);
     found.retain(|report| report.region.peer_on(store).is_some_and(|peer| is_wanted(report, peer)));
-    Ok(list(&found))
+    Ok(list(found))
 }
 
 fn leads(report: &RegionHeartbeat, peer: Peer) -> bool {
@@ -102,22 +110,22 @@ fn default_limit() -> usize {
 async fn most_read(
     State(service): State<SchedulerService>,
     Query(ListLimit { limit }): Query<ListLimit>,
-) -> Json<Value> {
+) -> Response {
     most(&service, limit, |report| report.load.keys_read)
 }
 
 async fn most_written(
     State(service): State<SchedulerService>,
     Query(ListLimit { limit }): Query<ListLimit>,
-) -> Json<Value> {
+) -> Response {
     most(&service, limit, |report| report.load.bytes_written)
 }
 
-fn most(service: &SchedulerService, limit: usize, of: fn(&RegionHeartbeat) -> u64) -> Json<Value> {
+fn most(service: &SchedulerService, limit: usize, of: fn(&RegionHeartbeat) -> u64) -> Response {
     let mut found = by_load(service);
     found.sort_by_key(|report| Reverse(of(report)));
     found.truncate(limit);
-    list(&found)
+    list(found)
 }
 
 fn by_load(service: &SchedulerService) -> Vec<Arc<RegionHeartbeat>> {
@@ -150,33 +158,31 @@ async fn by_key(State(service): State<SchedulerService>, uri: Uri) -> Result<Res
 }
 
 /// Regions from `key` to `end_key`, at most `limit`; 0 and -1 mean all.
-async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
+async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> ListResult {
     let query = query::UrlQuery::of(&uri)?;
     let limit = match query.text("limit") {
         "0" | "-1" => usize::MAX,
-        _ => {
-            query.number("limit")?.map_or(default_limit(), |it| REGIONS_LISTED_MAX.min(it as usize))
-        }
+        _ => query.number("limit")?.map_or(default_limit(), |it| it as usize),
     };
     let range = query.range("key", "end_key")?;
-    Ok(list(&service.scheduler().regions(&range, limit)?))
+    Ok(list(service.scheduler().regions(&range, limit)?))
 }
 
 /// Regions before and after another one.
-async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) -> HttpResult {
+async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) -> ListResult {
     let scheduler = service.scheduler();
-    let Some(report) = scheduler.region_by_id(id)? else { return Ok(list(&[])) };
+    let Some(report) = scheduler.region_by_id(id)? else { return Ok(list(Vec::new())) };
     let range = &report.region.range;
     let before = scheduler.region_before(range.start())?;
     let behind =
         if range.end().is_empty() { None } else { scheduler.region_by_key(range.end())? };
-    Ok(list(&Vec::from_iter(before.into_iter().chain(behind))))
+    Ok(list(Vec::from_iter(before.into_iter().chain(behind))))
 }
 
-async fn empty(State(service): State<SchedulerService>) -> HttpResult {
+async fn empty(State(service): State<SchedulerService>) -> ListResult {
     let mut all = service.scheduler().regions(&KeyRange::ALL, usize::MAX)?;
     all.retain(|report| is_empty(report));
-    Ok(list(&all))
+    Ok(list(all))
 }
 
 /// True for a region of at most one mebibyte, as PD defines empty ones.
@@ -194,7 +200,11 @@ type PerStore = BTreeMap<String, u64>;
 /// Number, size and distribution of the regions from `start_key` to `end_key`. With `engine`, only
 /// stores with this value of the label `engine` are counted; stores without the label are `tikv`.
 async fn stats(State(service): State<SchedulerService>, uri: Uri) -> HttpResult {
-    let query = query::UrlQuery::of(&uri)?;
+    blocking(move || sum_up(&service, &uri)).await
+}
+
+fn sum_up(service: &SchedulerService, uri: &Uri) -> HttpResult {
+    let query = query::UrlQuery::of(uri)?;
     let scheduler = service.scheduler();
     let found = scheduler.regions(&query.range("start_key", "end_key")?, usize::MAX)?;
     let wanted = query.text("engine");
@@ -339,9 +349,24 @@ async fn stores(State(service): State<SchedulerService>) -> Json<Value> {
     }))
 }
 
-fn list(found: &[Arc<RegionHeartbeat>]) -> Json<Value> {
-    let regions: Vec<_> = found.iter().map(|report| region(report)).collect();
-    Json(json!({ "count": regions.len(), "regions": regions }))
+/// Response with regions. A long one is encoded in pieces, as fast as the client reads them: all at
+/// once would take kilobytes per region, and keep this thread from handing out timestamps.
+fn list(found: Vec<Arc<RegionHeartbeat>>) -> Response {
+    let count = found.len();
+    if count <= REGIONS_ENCODED_MAX {
+        let regions = Vec::from_iter(found.iter().map(|report| region(report)));
+        return Json(json!({ "count": count, "regions": regions })).into_response();
+    }
+    let pieces = stream::iter(found).chunks(REGIONS_ENCODED_MAX).enumerate();
+    let pieces = pieces.then(|(number, reports)| async move {
+        yield_now().await;
+        let regions = Vec::from_iter(reports.iter().map(|report| region(report).to_string()));
+        format!("{}{}", if number == 0 { "" } else { "," }, regions.join(","))
+    });
+    let head = stream::iter([format!(r#"{{"count":{count},"regions":["#)]);
+    let body = head.chain(pieces).chain(stream::iter(["]}".to_owned()]));
+    let body = Body::from_stream(body.map(Ok::<_, Infallible>));
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 fn region(report: &RegionHeartbeat) -> Value {

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "what fails in a test fails the test")]
 
 pub(crate) mod clients;
+mod listings;
 mod placement;
 mod status;
 
