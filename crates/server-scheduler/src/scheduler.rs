@@ -15,6 +15,7 @@ mod grpc;
 mod member_port;
 mod metrics;
 mod migration;
+mod pd_probes;
 mod start;
 mod status_page;
 mod users;

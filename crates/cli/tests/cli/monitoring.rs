@@ -166,6 +166,8 @@ fn servers_answer_for_themselves_while_others_are_missing() {
     };
     let first = member("a", &a, &peer_a);
     is_alive_but_not_ready(&a, "[-]started failed: the member waits for the others");
+    assert_eq!(get(&a, "/pd/ping").0, 503);
+    assert_eq!(get(&a, "/pd/api/v2/ready?verbose"), (500, r#"{"region_loaded":false}"#.into()));
     let _store = spawn(&format!(
         "store --data-dir {directory}/store --schedulers {a} --addr 127.0.0.1:0 --status-addr \
          {status} --advertise-status-addr store.example:80"
@@ -177,6 +179,9 @@ fn servers_answer_for_themselves_while_others_are_missing() {
     let second = member("b", &b, &peer_b);
     for address in [&a, &b, &status] {
         eventually(|| try_http(address, "GET /readyz", "").filter(|answer| answer.0 == 200));
+    }
+    for path in ["/pd/ping", "/pd/api/v2/ready"] {
+        assert_eq!([get(&a, path), get(&b, path)], [(200, String::new()), (200, String::new())]);
     }
     assert!(get(&status, "/readyz?verbose").1.contains("[+]log_replayed ok\n"));
     assert_eq!(get(&status, "/readyz/scheduler"), (200, "ok\n".to_owned()));

@@ -126,12 +126,14 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ("echopb.Echo", Client, "Get"),
 ];
 
-/// Paths, each with those below it, and the class of `GET` and `HEAD` there. Other HTTP methods are
-/// of class [`Operate`].
+/// Paths, each with those below it, and the class of `GET` and `HEAD` there. The first match
+/// counts. Other HTTP methods are of class [`Operate`].
 const ROUTES: &[(&str, CallClass)] = &[
     ("/health", Open),
     ("/livez", Open),
     ("/metrics", Open),
+    ("/pd/api/v2/ready", Open),
+    ("/pd/ping", Open),
     ("/ready", Open),
     ("/readyz", Open),
     ("/", Client),
@@ -244,6 +246,9 @@ mod tests {
             (Method::GET, "/metrics", Some(Open)),
             (Method::HEAD, "/readyz/leader", Some(Open)),
             (Method::POST, "/metrics", Some(Operate)),
+            (Method::GET, "/pd/ping", Some(Open)),
+            (Method::GET, "/pd/api/v2/ready", Some(Open)),
+            (Method::GET, "/pd/api/v2/keyspaces", Some(Client)),
             (Method::GET, "/", Some(Client)),
             (Method::GET, "/pd/api/v1/stores", Some(Client)),
             (Method::DELETE, "/pd/api/v1/store/1", Some(Operate)),

@@ -284,7 +284,11 @@ impl<'a> MemberStart<'a> {
             name: self.config.name.clone(),
             machine: self.monitor.machine.clone(),
         };
-        let page = if self.config.etcd.is_standalone() { HttpRouter::new() } else { page.routes() };
+        let page = if self.config.etcd.is_standalone() {
+            HttpRouter::new()
+        } else {
+            page.routes().merge(super::pd_probes::routes(&self.monitor))
+        };
         let users = self.users.as_ref().map(|users| users.table.clone());
         let connections = self.config.connections;
         let make = move || {
