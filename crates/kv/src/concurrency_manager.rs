@@ -25,6 +25,7 @@ use crate::async_commit::InFlightWrites;
 use crate::changes::late_imports::LateImports;
 use crate::changes::recent_commits::RecentCommits;
 use crate::future_ts::FutureTsCheck;
+use crate::gc_hints::GcHints;
 use crate::limits::{MEMORY_LOCKS_MAX, ORPHANS_MAX};
 use crate::lock_wait::LockWaitQueues;
 use crate::max_ts::MaxTs;
@@ -43,6 +44,7 @@ pub struct ConcurrencyManager {
 struct Shared {
     max_ts: MaxTs,
     future_ts: FutureTsCheck,
+    gc_hints: GcHints,
     lock_waits: LockWaitQueues,
     in_flight: InFlightWrites,
     /// Number of in-memory locks in all regions. Mostly zero, which saves taking the mutex.
@@ -86,6 +88,11 @@ impl ConcurrencyManager {
     /// Returns max-ts.
     pub fn max_ts(&self) -> &MaxTs {
         &self.shared.max_ts
+    }
+
+    /// Returns the hints for garbage collection.
+    pub fn gc_hints(&self) -> &GcHints {
+        &self.shared.gc_hints
     }
 
     /// Returns the check of timestamps from the future.

@@ -323,6 +323,12 @@ impl Executor {
         let replica_read = ctx.replica_read || stale_read_ts.is_some();
         let replica = self.shared.check_access(ctx, Access::Read, replica_read, &command)?;
         flashback::check_access(ctx, &replica, command.stale_read_ts())?;
+        // A snapshot that is collected already must not keep newer versions.
+        if let Some(ts) = command.stale_read_ts()
+            && ts >= self.router().gc_watermark().get()
+        {
+            self.shared.concurrency.gc_hints().on_read(ts);
+        }
         let memory_locks =
             |range| self.shared.concurrency.memory_locks_in(replica.region().id, &range);
         let locks = command.listed_lock_range().map(memory_locks).unwrap_or_default();

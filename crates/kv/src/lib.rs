@@ -59,6 +59,7 @@ pub mod executor;
 mod flashback;
 pub mod future_ts;
 pub mod gc;
+pub mod gc_hints;
 pub mod import;
 pub mod latch;
 pub mod limits;
