@@ -5,11 +5,12 @@
 //!   now − gc-life-ms ──▶ limit by GC barriers ──▶ resolve older locks ──▶ safe point
 //! ```
 //!
-//! A running transaction holds the safe point back by its locks, whose TTL it renews. Stores fetch
-//! the new safe point and delete old versions independently ([`kiva_kv::gc`]).
+//! A running transaction holds the safe point back by its locks, whose TTL it renews, and a
+//! snapshot by its reads ([`kiva_scheduler::gc::snapshots`]). Stores fetch the new safe point and
+//! delete old versions independently ([`kiva_kv::gc`]).
 //!
-//! A client that runs its own garbage collection, such as TiDB, registers itself ([`GcCollector`]);
-//! only it knows how long old versions are needed, so there are no rounds then.
+//! A client that runs its own garbage collection, such as TiDB, registers itself; only it knows how
+//! long old versions are needed, so there are no rounds then.
 //!
 //! The safe point stays once all writes lie below it: a scan for locks wakes every hibernating
 //! region, and there is nothing left to delete.
@@ -20,7 +21,7 @@ use async_trait::async_trait;
 use kiva_base::{Clock, Timestamp};
 use kiva_client::{ApiVersion, Client, TxnReadError};
 use kiva_scheduler::Scheduler;
-use kiva_scheduler::config::GcCollector;
+use kiva_scheduler::gc::progress::GcObstacle;
 use kiva_txn::flaw::{self, TxnFlaw};
 
 use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
@@ -54,8 +55,7 @@ pub async fn run_rounds(
     loop {
         // The settings may change at any time.
         let config = scheduler.config();
-        let is_due = config.gc_collector == GcCollector::Scheduler
-            && !config.gc_life.is_zero()
+        let is_due = config.collects_garbage()
             && passed >= (config.gc_life / 4).min(GC_INTERVAL.end)
             && scheduler.is_time_settled()
             && scheduler.settings().api_version != ApiVersion::V1Ttl;
@@ -66,8 +66,11 @@ pub async fn run_rounds(
             client.take_if(|_| done.is_err());
             // After a leader change a failed round is no problem.
             let is_first = streak.is_first(done.is_err() && scheduler.is_open());
+            scheduler.on_gc_round(done.as_ref().map_or(Some(GcObstacle::Failure), Clone::clone));
             match done {
-                Ok(safe_point) => tracing::debug!(%safe_point, "advanced the GC safe point"),
+                Ok(obstacle) => {
+                    tracing::debug!(?obstacle, "finished a round of garbage collection")
+                }
                 Err(error) if is_first => {
                     tracing::warn!(%error, "garbage collection failed: keeping old versions");
                 }
@@ -79,32 +82,51 @@ pub async fn run_rounds(
     }
 }
 
-/// Advances the safe point as far as possible and returns it.
+/// Advances the safe point as far as possible. Returns what has held it back, if anything.
 async fn advance_safe_point(
     scheduler: &Scheduler,
     port: &dyn GcPort,
     client: &mut Option<Client>,
     idle: &mut GcIdleCheck,
     gc_life: Duration,
-) -> Result<Timestamp, GcError> {
+) -> Result<Option<GcObstacle>, GcError> {
     let now = port.timestamp().await?.physical_ms();
-    let life_ms = u64::try_from(gc_life.as_millis()).unwrap_or(u64::MAX);
-    let oldest_ms = now.saturating_sub(life_ms);
+    // The life time counts from the last reports, so no read within it comes too late to be heard.
+    let unreported = scheduler.hold_snapshots().await?;
+    let life_ms = u64::try_from((gc_life + unreported).as_millis()).unwrap_or(u64::MAX);
+    let wanted = Timestamp::new(now.saturating_sub(life_ms), 0);
     let safe_point = scheduler.safe_point().await?;
-    let target = Timestamp::new(oldest_ms, 0).min(scheduler.gc_limit());
-    if target <= safe_point
-        || oldest_ms <= scheduler.created_ms()
+    if wanted <= safe_point
+        || wanted.physical_ms() <= scheduler.created_ms()
         || idle.is_over(safe_point, scheduler.last_write_ms(), now)
     {
-        return Ok(safe_point);
+        return Ok(None);
     }
-    let target = target.min(port.safe_point_max().await?);
-    if target <= safe_point {
-        return Ok(safe_point);
+    let barrier = scheduler.oldest_gc_barrier().filter(|barrier| barrier.safe_point < wanted);
+    let allowed = barrier.as_ref().map_or(wanted, |barrier| barrier.safe_point);
+    let mut target = allowed;
+    if target > safe_point {
+        target = target.min(port.safe_point_max().await?);
     }
-    if flaw::has(TxnFlaw::SafePointIgnoresLocks) {
-        return Ok(scheduler.collect_up_to(target).await?);
+    if target > safe_point {
+        if !flaw::has(TxnFlaw::SafePointIgnoresLocks) {
+            target = resolve_locks(scheduler, port, client, target).await?;
+        }
+        scheduler.collect_up_to(target).await?;
     }
+    if target < allowed {
+        return Ok(Some(GcObstacle::Transaction));
+    }
+    Ok(barrier.as_ref().map(GcObstacle::from))
+}
+
+/// Resolves the locks below `target`. Returns it, or less if a transaction is still running.
+async fn resolve_locks(
+    scheduler: &Scheduler,
+    port: &dyn GcPort,
+    client: &mut Option<Client>,
+    target: Timestamp,
+) -> Result<Timestamp, GcError> {
     let api_version = scheduler.settings().api_version;
     let client = match client {
         Some(client) => client,
@@ -119,7 +141,7 @@ async fn advance_safe_point(
         }
         resolved => resolved?,
     };
-    Ok(scheduler.collect_up_to(resolved).await?)
+    Ok(resolved)
 }
 
 /// Detects the first of several consecutive failures, which is logged as a warning.

@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::limits::{ARRIVING_MAX, GC_LIFE_TIME, HOT_KEYS_PER_S, MERGE_AFTER, MERGES_MAX};
+use crate::limits::{
+    ARRIVING_MAX, GC_LIFE_TIME, GC_SNAPSHOT_LIFE_TIME, HOT_KEYS_PER_S, MERGE_AFTER, MERGES_MAX,
+};
 
 pub use overrides::ConfigOverrides;
 pub use setting::{InvalidSetting, Setting};
@@ -35,6 +37,8 @@ pub struct ScheduleConfig {
     pub hot_keys_per_s: u64,
     /// Time for which old versions are kept. Zero keeps them forever.
     pub gc_life: Duration,
+    /// Age up to which a snapshot in use holds the safe point.
+    pub gc_snapshot_life: Duration,
     /// Owner of garbage collection.
     pub gc_collector: GcCollector,
     /// Paused tasks.
@@ -54,6 +58,7 @@ impl Default for ScheduleConfig {
             merges_max: MERGES_MAX,
             hot_keys_per_s: HOT_KEYS_PER_S,
             gc_life: GC_LIFE_TIME,
+            gc_snapshot_life: GC_SNAPSHOT_LIFE_TIME,
             gc_collector: GcCollector::default(),
             paused: BTreeSet::new(),
         }
@@ -64,6 +69,17 @@ impl ScheduleConfig {
     /// Returns true unless the task is paused.
     pub fn is_enabled(&self, task: Task) -> bool {
         !self.paused.contains(&task)
+    }
+
+    /// Returns true if the scheduler advances the safe point.
+    pub fn collects_garbage(&self) -> bool {
+        self.gc_collector == GcCollector::Scheduler && !self.gc_life.is_zero()
+    }
+
+    /// Returns true if snapshots in use hold the safe point. A client that collects has its own
+    /// rules for them.
+    pub fn holds_snapshots(&self) -> bool {
+        self.collects_garbage() && self.gc_snapshot_life > self.gc_life
     }
 }
 

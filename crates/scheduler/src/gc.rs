@@ -11,6 +11,9 @@
 //! barrier of that client, under the name `gc_worker`, never expires: it stores the transaction
 //! safe point.
 
+pub mod progress;
+pub mod snapshots;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -129,6 +132,11 @@ impl SafePoints {
     /// Removes a barrier.
     pub fn remove_barrier(&mut self, service: &[u8]) {
         self.barriers.remove(service);
+    }
+
+    /// Returns all barriers, including expired ones.
+    pub fn barriers(&self) -> impl Iterator<Item = &GcBarrier> {
+        self.barriers.values()
     }
 
     /// Returns the barriers that are valid at `now`, in Unix seconds.

@@ -188,9 +188,23 @@ pub const MERGE_REGIONS_MIN: usize = 64;
 /// split regions in advance have this long to fill them.
 pub const MERGE_AFTER: Duration = Duration::from_secs(3600);
 
-/// Default time for which old versions are kept. Longer reads need a GC barrier, and the updates of
-/// ten minutes fit on any disk.
+/// Default time for which old versions are kept. The updates of ten minutes fit on any disk.
 pub const GC_LIFE_TIME: Duration = Duration::from_secs(600);
+
+/// Default age up to which a snapshot in use holds the safe point: what JuiceFS expects of a
+/// cluster. Longer reads need a GC barrier.
+pub const GC_SNAPSHOT_LIFE_TIME: Duration = Duration::from_secs(3 * 3_600);
+
+/// Steps per GC life time in which the barriers of snapshots change, and so about their largest
+/// number. A snapshot that is younger than one step gets none, so ordinary reads cause no writes.
+pub const GC_SNAPSHOT_STEPS: u32 = 10;
+
+/// GC life times without progress after which collection has stalled. By default that is four
+/// hours: longer than a snapshot holds it, and than the interval of clients that collect.
+pub const GC_STALL_LIFE_TIMES: u32 = 24;
+
+/// Shortest time without progress after which collection has stalled: many rounds and elections.
+pub const GC_STALL_MIN: Duration = Duration::from_secs(60);
 
 /// Minimum weight of a region in data balancing, in bytes: every peer costs memory and messages,
 /// however little data it has.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::RegionId;
+use kiva_base::{RegionId, Timestamp};
 
 /// State of a node as only the node itself can see it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,6 +15,10 @@ pub struct NodeReport {
     pub hung_disk: Option<HungDisk>,
     /// Regions whose peer on this store has known no leader since the previous report.
     pub leaderless: Vec<RegionId>,
+    /// Oldest snapshot that was read on this store since the previous report.
+    pub oldest_read: Option<Timestamp>,
+    /// Highest safe point that a client has sent to this store since then, with `KvGC`.
+    pub requested_safe_point: Option<Timestamp>,
 }
 
 /// Disk on which a write of the Raft log has been waiting for seconds.

@@ -4,14 +4,15 @@
 //! The other methods are in submodules: `registration` for starting stores, `placement` for
 //! heartbeats, operators and store logs, `config` for settings and rules, `rule_groups` for the
 //! rules and labels of clients, `members` for the scheduler's own members, `gc` for safe points,
-//! `quotas` for resource groups, `time` for the reports of nodes and their clocks, `upgrade` for
-//! the cluster version and drains.
+//! `gc_tracker` for snapshots in use and stalled collection, `quotas` for resource groups, `time`
+//! for the reports of nodes and their clocks, `upgrade` for the cluster version and drains.
 
 mod auth;
 mod backup;
 mod config;
 mod fence;
 mod gc;
+mod gc_tracker;
 mod members;
 pub(crate) mod metrics;
 mod placement;
@@ -95,6 +96,7 @@ struct Shared {
     /// Held for a few dozen instructions per request for timestamps.
     timekeeper: Mutex<Timekeeper>,
     node_reports: Mutex<NodeReports>,
+    gc_tracker: Mutex<gc_tracker::GcTracker>,
     ids: Mutex<IdAllocator>,
     /// Held for one heartbeat or one patrol.
     coordinator: Mutex<Coordinator>,
@@ -181,6 +183,7 @@ impl Scheduler {
                 quotas: Mutex::default(),
                 timekeeper: Mutex::new(timekeeper),
                 node_reports: Mutex::default(),
+                gc_tracker: Mutex::default(),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
                 state: RwLock::new(state),
                 coordinator: Mutex::new(Coordinator::default()),
@@ -458,6 +461,7 @@ impl Scheduler {
                 Err(Error::LeadershipLost(lost)) => return Err(lost),
             }
         }
+        self.maintain_gc(&mut writer).await?;
         let next_end = {
             let ids = self.shared.ids();
             (ids.remaining() < IDS_LOW).then(|| ids.next_end(1))

@@ -1,17 +1,18 @@
-//! Reports of a store's versions and its machine. The answers have the cluster version, the cluster
-//! time, and the state of a drain.
+//! Reports of a store's versions, its machine and its hints for garbage collection. The answers
+//! have the cluster version, the cluster time, and the state of a drain.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use futures_channel::oneshot;
 use kiva_api::placement::VersionReport;
-use kiva_base::ClusterVersion;
+use kiva_base::{ClusterVersion, RegionId, Timestamp};
 use kiva_scheduler::limits::VERSION_REPORT_INTERVAL;
 use kiva_scheduler::node_report::NodeReport;
 
 use super::StoreAgent;
 use crate::cluster_version;
+use crate::error::SchedulerCallResult;
 use crate::port::NodeVerdict;
 
 impl StoreAgent {
@@ -25,8 +26,7 @@ impl StoreAgent {
             let leaderless = regions.intersection(&were_leaderless).copied().collect();
             were_leaderless = regions;
             let sent = self.clock().now();
-            let machine = NodeReport { leaderless, ..self.machine.report() };
-            let answer = self.scheduler.report_node(self.store.id, versions, machine).await;
+            let answer = self.send_node_report(versions, leaderless).await;
             // An older leader lacks the call, and knows of no drain.
             let NodeVerdict { time_ms, cluster_version, is_draining } = answer
                 .inspect_err(|error| tracing::debug!(%error, "versions not reported"))
@@ -42,6 +42,25 @@ impl StoreAgent {
             }
             self.clock().sleep(VERSION_REPORT_INTERVAL).await;
         }
+    }
+
+    async fn send_node_report(
+        &self,
+        versions: VersionReport,
+        leaderless: Vec<RegionId>,
+    ) -> SchedulerCallResult<NodeVerdict> {
+        let hints = self.executor.concurrency_manager().gc_hints();
+        let oldest_read = hints.take_oldest_read();
+        let requested_safe_point = hints.take_requested_safe_point();
+        let report =
+            NodeReport { leaderless, oldest_read, requested_safe_point, ..self.machine.report() };
+        let answer = self.scheduler.report_node(self.store.id, versions, report).await;
+        // The next report repeats the hints of a lost one.
+        if answer.is_err() {
+            hints.on_read(oldest_read.unwrap_or(Timestamp::MAX));
+            hints.request_safe_point(requested_safe_point.unwrap_or(Timestamp::ZERO));
+        }
+        answer
     }
 
     /// Makes the version durable before anything is written that needs it.

@@ -60,7 +60,7 @@ const INITIAL_REPLICAS: &str = "as born";
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self {
             name: "store-down-ms",
             about: "time without heartbeats after which the peers of a store are replaced",
@@ -134,6 +134,12 @@ impl Setting {
             set: |config, value| set_ms(&mut config.gc_life, value, 0),
         },
         Self {
+            name: "gc-snapshot-life-ms",
+            about: "age up to which a snapshot that is being read keeps its versions",
+            get: |config| config.gc_snapshot_life.as_millis().to_string(),
+            set: |config, value| set_ms(&mut config.gc_snapshot_life, value, 0),
+        },
+        Self {
             name: "gc-collector",
             about: "owner of garbage collection: the scheduler, or a client such as a database",
             get: |config| config.gc_collector.name().to_owned(),
@@ -197,7 +203,7 @@ mod tests {
     #[test]
     fn every_setting_accepts_the_value_it_shows() {
         let mut config = ScheduleConfig::default();
-        let values = ["90000", "zone,host", "5", "2", "0", "4", "77", "60000", "client"];
+        let values = ["90000", "zone,host", "5", "2", "0", "4", "77", "60000", "0", "client"];
         for (setting, value) in Setting::ALL.iter().zip(values) {
             config.set(setting.name, value).unwrap();
             assert_eq!(setting.value(&config), value);

@@ -50,7 +50,7 @@ impl Scheduler {
     }
 
     /// Returns the time of barriers: that of the timestamps, which no step of a clock makes jump.
-    fn now_s(&self) -> u64 {
+    pub(super) fn now_s(&self) -> u64 {
         self.with_oracle(TimestampOracle::now_ms) / 1_000
     }
 
@@ -68,7 +68,7 @@ impl Scheduler {
         Ok(())
     }
 
-    fn local_safe_point(&self) -> Timestamp {
+    pub(super) fn local_safe_point(&self) -> Timestamp {
         self.shared.state().safe_points().safe_point()
     }
 
@@ -103,6 +103,7 @@ impl Scheduler {
             self.apply(StateCommand::AdvanceSafePoint(safe_point));
             return Ok(self.local_safe_point());
         }
+        self.on_gc_target(safe_point);
         let keep_ms = u64::try_from(self.config().gc_life.as_millis()).unwrap_or(u64::MAX);
         let own_ms = self.time_ms().saturating_sub(keep_ms);
         // A request with 0 only reads the safe point.
@@ -126,6 +127,7 @@ impl Scheduler {
         // Also if the request is rejected: the client has its own idea of how long versions are
         // kept.
         self.let_client_collect(&mut writer).await?;
+        self.on_gc_target(target);
         let before = self.shared.state().safe_points().txn_safe_point();
         if target < before {
             return Err(RequestError::DecreasingTxnSafePoint { target, at: before }.into());
@@ -179,6 +181,13 @@ impl Scheduler {
         self.shared.state().safe_points().gc_limit(self.now_s())
     }
 
+    /// Returns the barrier that sets [this limit](Self::gc_limit).
+    pub fn oldest_gc_barrier(&self) -> Option<GcBarrier> {
+        let now = self.now_s();
+        let state = self.shared.state();
+        state.safe_points().active_barriers(now).min_by_key(|it| it.safe_point).cloned()
+    }
+
     /// Returns the time of the last store heartbeat with writes since this member leads, in Unix
     /// milliseconds, or 0.
     pub fn last_write_ms(&self) -> u64 {
@@ -219,6 +228,7 @@ impl Scheduler {
         let now = self.now_s();
         if is_collector {
             self.let_client_collect(&mut writer).await?;
+            self.on_gc_target(safe_point);
             self.advance_to(&mut writer, safe_point).await?;
         } else {
             let change = {

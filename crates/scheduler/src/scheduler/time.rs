@@ -43,6 +43,8 @@ impl Timekeeper {
 impl Scheduler {
     /// Handles the report of a known node. Returns the cluster time for it, once that is settled.
     pub fn on_node_report(&self, node: ClusterNode, report: NodeReport) -> Option<u64> {
+        // First, because a round takes the hints of all reports for known.
+        self.on_gc_hints(&report);
         self.node_reports().insert(node, (report, self.shared.clock.now()));
         self.vote_on_time();
         self.is_time_settled().then(|| self.time_ms())

@@ -12,21 +12,26 @@ use prost::Message;
 use super::{RecordError, UNKNOWN, WireError, invalid};
 use crate::config::{ScheduleConfig, Setting, Task};
 use crate::keyspace::{Keyspace, KeyspaceState};
+use crate::limits::GC_SNAPSHOT_LIFE_TIME;
 use crate::operator_history::OperatorOutcome;
 use crate::rules::{Constraint, Rule, Rules};
 use crate::store::StoreSettings;
 
-/// The first two settings have their own fields, for compatibility with earlier versions.
-const OLD_SETTINGS: [&str; 2] = ["store-down-ms", "location-labels"];
+/// Settings with their own fields, for compatibility with earlier versions: those refuse an unknown
+/// setting, and skip an unknown field.
+const FIELD_SETTINGS: [&str; 3] = ["store-down-ms", "location-labels", "gc-snapshot-life-ms"];
 
 /// Encodes the record of the dynamic configuration.
 pub fn encode_config(config: &ScheduleConfig) -> Vec<u8> {
     let default = ScheduleConfig::default();
     let others = Setting::ALL.iter().filter(|setting| {
-        !OLD_SETTINGS.contains(&setting.name) && setting.value(config) != setting.value(&default)
+        !FIELD_SETTINGS.contains(&setting.name) && setting.value(config) != setting.value(&default)
     });
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     kivapb::Policy {
-        store_down_ms: u64::try_from(config.store_down.as_millis()).unwrap_or(u64::MAX),
+        store_down_ms: millis(config.store_down),
+        gc_snapshot_life_ms: (config.gc_snapshot_life != default.gc_snapshot_life)
+            .then(|| millis(config.gc_snapshot_life)),
         location_labels: config.location_labels.to_vec(),
         settings: others.map(|setting| setting_to_wire(setting, config)).collect(),
         paused: config.paused.iter().map(|task| task.name().to_owned()).collect(),
@@ -36,7 +41,7 @@ pub fn encode_config(config: &ScheduleConfig) -> Vec<u8> {
 
 /// Decodes the record of the dynamic configuration.
 pub fn decode_config(body: &[u8]) -> Result<ScheduleConfig, RecordError> {
-    let kivapb::Policy { store_down_ms, location_labels, settings, paused } =
+    let kivapb::Policy { store_down_ms, location_labels, settings, paused, gc_snapshot_life_ms } =
         kivapb::Policy::decode(body)?;
     if store_down_ms == 0 {
         return Err(invalid("store_down_ms", "is 0: no store would be up").into());
@@ -46,6 +51,7 @@ pub fn decode_config(body: &[u8]) -> Result<ScheduleConfig, RecordError> {
         store_down: Duration::from_millis(store_down_ms),
         location_labels: location_labels.into(),
         paused: paused.collect::<Result<_, _>>()?,
+        gc_snapshot_life: gc_snapshot_life_ms.map_or(GC_SNAPSHOT_LIFE_TIME, Duration::from_millis),
         ..ScheduleConfig::default()
     };
     for setting in settings {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kiva_base::RegionId;
+use kiva_base::{RegionId, Timestamp};
 use kiva_proto::kivapb::ReportVersionRequest;
 
 use crate::limits::{DISK_PATH_MAX, LEADERLESS_REPORTED_MAX};
@@ -17,6 +17,8 @@ pub fn node_report_to_wire(report: NodeReport) -> ReportVersionRequest {
         hung_disk,
         hung_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
         leaderless_regions: leaderless.map(|region| region.get()).collect(),
+        oldest_read_ts: report.oldest_read.map(|ts| ts.0),
+        requested_safe_point: report.requested_safe_point.map(|ts| ts.0),
         ..ReportVersionRequest::default()
     }
 }
@@ -32,5 +34,7 @@ pub fn node_report_from_wire(request: &ReportVersionRequest) -> NodeReport {
             waited: Duration::from_millis(request.hung_ms),
         }),
         leaderless: leaderless.copied().filter_map(RegionId::new).collect(),
+        oldest_read: request.oldest_read_ts.map(Timestamp),
+        requested_safe_point: request.requested_safe_point.map(Timestamp),
     }
 }

@@ -2,6 +2,7 @@
 //! with another binary.
 
 mod clocks;
+mod gc;
 
 use std::sync::Arc;
 use std::time::Duration;
