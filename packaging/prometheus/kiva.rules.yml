@@ -140,6 +140,14 @@ groups:
           summary: "{{ $labels.instance }} has nearly as many files open as it may."
           action: "Raise its limit of open files."
 
+      - alert: KivaGcStalled
+        expr: kiva_gc_stalled == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Old versions are not deleted any more."
+          action: "`kiva ctl status` tells what holds the GC safe point, and what to do."
+
   - name: kiva.backups
     rules:
       - alert: KivaBackupOld

@@ -7,6 +7,7 @@ use kiva_base::{KeyRange, PeerRole, StoreId};
 use kiva_scheduler::cluster::{PeerHealth, StoreHealth};
 use kiva_scheduler::coordinator::OperatorView;
 use kiva_scheduler::gc::GcBarrier;
+use kiva_scheduler::gc::progress::{GcObstacle, GcProgress};
 use kiva_scheduler::node_report::NodeCondition;
 use kiva_scheduler::operator::{OperatorStatus, OperatorStep};
 use kiva_scheduler::operator_history::OperatorOutcome;
@@ -14,8 +15,8 @@ use kiva_scheduler::upgrade::ClusterNode;
 use kiva_scheduler::{Member, RegionHeartbeat, Scheduler, StoreState, StoreView};
 use kiva_status::limits::ROWS_MAX;
 use kiva_status::{
-    BarrierSummary, ClusterFacts, MachineFacts, MemberState, MemberSummary, OperatorSummary,
-    RegionFacts, StoreLiveness, StoreSummary, VoterFacts,
+    BarrierSummary, ClusterFacts, GcHolder, GcSummary, MachineFacts, MemberState, MemberSummary,
+    OperatorSummary, RegionFacts, StoreLiveness, StoreSummary, VoterFacts,
 };
 
 use crate::limits::REPORT_OVERDUE;
@@ -65,6 +66,7 @@ impl LeaderView {
             regions: self.regions(&nodes),
             operators: operators.map(|view| self.operator(&view)).collect(),
             finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
+            gc: gc_summary(scheduler.gc_progress()),
             gc_barriers: scheduler.gc_barriers().iter().map(|it| barrier(it, time_ms)).collect(),
         }
     }
@@ -182,6 +184,23 @@ fn finished_operator(outcome: OperatorOutcome, now_ms: u64) -> OperatorSummary {
         state: format!("{:?}", outcome.status).to_lowercase(),
         copy_bytes: 0,
         age_s: now_ms.saturating_sub(outcome.ended_ms) / 1_000,
+    }
+}
+
+fn gc_summary(progress: GcProgress) -> GcSummary {
+    let holder = |obstacle| match obstacle {
+        GcObstacle::Snapshot => GcHolder::Snapshot,
+        GcObstacle::Barrier(name) => GcHolder::Barrier { name: name.escape_ascii().to_string() },
+        GcObstacle::Transaction => GcHolder::Transaction,
+        GcObstacle::Failure => GcHolder::Failure,
+        GcObstacle::Client => GcHolder::Client,
+    };
+    GcSummary {
+        collector: progress.collector.name().into(),
+        safe_point_age_s: progress.safe_point_age.as_secs(),
+        held_by: progress.obstacle.map(holder),
+        held_for_s: progress.waited.as_secs(),
+        is_stalled: progress.is_stalled,
     }
 }
 

@@ -52,6 +52,7 @@ pub fn diagnose(
         operators,
         finished_operators,
         backups: facts.backups,
+        gc: Some(facts.gc),
         gc_barriers: facts.gc_barriers,
         is_restoring: facts.is_restoring,
         is_upgrading: facts.is_upgrading,

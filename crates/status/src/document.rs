@@ -50,6 +50,8 @@ pub struct StatusDocument {
     pub finished_operators: Vec<OperatorSummary>,
     /// Last backup of each location, the latest first, and then the log backups.
     pub backups: Vec<BackupStatus>,
+    /// Garbage collection; `None` without a leading scheduler.
+    pub gc: Option<GcSummary>,
     /// Backups, feeds and clients that hold garbage collection back.
     pub gc_barriers: Vec<BarrierSummary>,
     /// True while a restore runs, and after its interruption.
@@ -323,6 +325,41 @@ impl BackupStatus {
         self.interval_s
             .is_some_and(|it| self.age_s(now_ms).saturating_sub(60) > it.saturating_mul(2))
     }
+}
+
+/// Progress of garbage collection.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GcSummary {
+    /// Owner: `scheduler` or `client`.
+    pub collector: String,
+    /// Age of the safe point in seconds.
+    pub safe_point_age_s: u64,
+    /// What holds the safe point; `None` if collection is up to date or switched off.
+    pub held_by: Option<GcHolder>,
+    /// Seconds for which it has been held in one place.
+    pub held_for_s: u64,
+    /// True if that is too long.
+    pub is_stalled: bool,
+}
+
+/// Reason why the safe point does not advance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "kind")]
+pub enum GcHolder {
+    /// A snapshot is in use.
+    Snapshot,
+    /// A service has set a GC barrier.
+    Barrier {
+        /// Name of the barrier, escaped.
+        name: String,
+    },
+    /// A transaction is still running.
+    Transaction,
+    /// The rounds of the scheduler fail.
+    Failure,
+    /// The collecting client has not advanced it.
+    Client,
 }
 
 /// GC barrier.

@@ -2,7 +2,9 @@
 
 use kiva_base::{EncodedKey, KeyRange, RegionLoad};
 
-use crate::document::{BackupStatus, BarrierSummary, MemberSummary, OperatorSummary, StoreSummary};
+use crate::document::{
+    BackupStatus, BarrierSummary, GcSummary, MemberSummary, OperatorSummary, StoreSummary,
+};
 use crate::limits::KEY_SIZE_MAX;
 
 /// State of a cluster, not yet judged.
@@ -30,6 +32,8 @@ pub struct ClusterFacts {
     pub finished_operators: Vec<OperatorSummary>,
     /// Backups and log backups.
     pub backups: Vec<BackupStatus>,
+    /// Garbage collection.
+    pub gc: GcSummary,
     /// GC barriers.
     pub gc_barriers: Vec<BarrierSummary>,
     /// True while a restore is unfinished.

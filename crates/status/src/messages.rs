@@ -3,7 +3,8 @@
 use crate::activity::StoreActivity;
 use crate::document::Severity::{self, Error, Notice, Warning};
 use crate::document::{
-    MemberState, RegionTotals, StatusDocument, StatusMessage, StoreLiveness, StoreSummary,
+    GcHolder, GcSummary, MemberState, RegionTotals, StatusDocument, StatusMessage, StoreLiveness,
+    StoreSummary,
 };
 use crate::facts::MachineFacts;
 use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
@@ -24,6 +25,9 @@ pub(crate) fn collect(status: &StatusDocument, machines: &[MachineFacts]) -> Vec
     }
     list.check_regions(status);
     list.check_maintenance(status);
+    if let Some(gc) = &status.gc {
+        list.check_gc(gc);
+    }
     for member in status.members.iter().filter(|it| it.state == MemberState::Disconnected) {
         // A member whose disk hangs cannot answer the leader, but it runs, and is named above.
         let node = MachineFacts::member_node(&member.name);
@@ -131,6 +135,42 @@ impl MessageList {
             let advice =
                 format!("Restart it, or use `kiva ctl store drain {} --cancel`.", store.id);
             self.add(Notice, "store_draining", format!("Store {} is drained.", store.id), &advice);
+        }
+    }
+
+    fn check_gc(&mut self, gc: &GcSummary) {
+        let (reason, advice) = match &gc.held_by {
+            None => return,
+            // Clients collect at their own pace.
+            Some(GcHolder::Client) if !gc.is_stalled => return,
+            Some(GcHolder::Client) => (
+                "the client that collects does not advance the safe point".into(),
+                "Check that client. If it is gone, run `kiva ctl config set gc-collector \
+                 scheduler`.",
+            ),
+            Some(GcHolder::Snapshot) => (
+                "a snapshot is in use".into(),
+                "It ends `gc-life-ms` after its last read, or at the age of `gc-snapshot-life-ms`.",
+            ),
+            Some(GcHolder::Barrier { name }) => (
+                format!("the GC barrier `{name}` holds the safe point"),
+                "Let its backup, feed or client go on, or end it.",
+            ),
+            Some(GcHolder::Transaction) => {
+                ("a transaction is still running".into(), "Let it finish, or end its client.")
+            }
+            Some(GcHolder::Failure) => (
+                "its last round has failed".into(),
+                "It needs all regions. The log of the scheduler's leader has the error.",
+            ),
+        };
+        let kept = format!("Versions of the last {} are kept.", seconds(gc.safe_point_age_s));
+        if gc.is_stalled {
+            let text = format!("Garbage collection has stalled: {reason}. {kept}");
+            self.add(Warning, "gc_stalled", text, advice);
+        } else {
+            let text = format!("Garbage collection waits: {reason}. {kept}");
+            self.add(Notice, "gc_held", text, advice);
         }
     }
 

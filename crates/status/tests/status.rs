@@ -204,6 +204,26 @@ fn a_log_backup_stalls_by_its_own_interval() {
 }
 
 #[test]
+fn held_garbage_collection_is_a_notice_until_it_has_stalled() {
+    let mut it = three();
+    it.facts.gc.held_by = Some(GcHolder::Client);
+    assert!(it.messages().is_empty(), "a client collects at its own pace");
+    it.facts.gc.is_stalled = true;
+    let status = it.status();
+    assert_eq!((status.health, &*status.messages[0].name), (ClusterHealth::Degraded, "gc_stalled"));
+    assert!(page::render(&status).contains("kiva ctl config set gc-collector scheduler"));
+
+    let held_by = Some(GcHolder::Snapshot);
+    it.facts.gc = GcSummary { held_by, safe_point_age_s: 1_800, ..GcSummary::default() };
+    let status = it.status();
+    assert_eq!((status.health, &*status.messages[0].name), (ClusterHealth::Healthy, "gc_held"));
+    assert_eq!(
+        status.messages[0].text,
+        "Garbage collection waits: a snapshot is in use. Versions of the last 30 min are kept."
+    );
+}
+
+#[test]
 fn an_upgrade_is_healthy_and_half_a_restore_is_not() {
     let mut it = three();
     (it.facts.is_upgrading, it.facts.stores[0].is_draining) = (true, true);

@@ -57,6 +57,7 @@ pub(super) fn register(
             .sample(&[("service", "PD")], u8::from(scheduler.is_some()));
         if let Some(scheduler) = scheduler {
             write_cluster(&scheduler, out);
+            write_gc(&scheduler, out);
             crate::backups::write_metrics(&scheduler, out);
         }
     });
@@ -97,6 +98,14 @@ fn write_cluster(scheduler: &Scheduler, out: &mut MetricsText) {
     write_regions(&census, out);
     write_stores(&stores, &census, out);
     write_events(scheduler, &stores, out);
+}
+
+fn write_gc(scheduler: &Scheduler, out: &mut MetricsText) {
+    let progress = scheduler.gc_progress();
+    out.gauge("kiva_gc_safe_point_age_seconds", "Time for which old versions are kept now.")
+        .sample(&[], progress.safe_point_age.as_secs());
+    out.gauge("kiva_gc_stalled", "1 if the GC safe point has been held for too long.")
+        .sample(&[], u8::from(progress.is_stalled));
 }
 
 const STORE_STATES: [&str; 6] = [
