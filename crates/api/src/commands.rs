@@ -61,6 +61,7 @@ macro_rules! store_commands {
                 => kv_scan_lock(ScanLockRequest) -> ScanLockResponse;
             KvResolveLock: Client, Other, batch ResolveLock
                 => kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse;
+            KvGC: Client, Other, batch Gc => kv_gc(GcRequest) -> GcResponse;
             KvDeleteRange: Client, Other, batch DeleteRange
                 => kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
             KvPrepareFlashbackToVersion: Client, Other, batch PrepareFlashbackToVersion

@@ -124,6 +124,7 @@ responses! {
     ScanLockResponse: error = abort;
     ResolveLockResponse: error = abort;
     CleanupResponse: error = abort;
+    GcResponse: error = abort;
     PrewriteResponse: errors = aborts;
     FlushResponse: errors = aborts;
     PessimisticLockResponse: errors = aborts;

@@ -16,7 +16,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     (
         "tikvpb.Tikv",
         Client,
-        "BatchCommands KvImport KvGC CoprocessorStream ReadIndex GetStoreSafeTS GetLockWaitHistory",
+        "BatchCommands KvImport CoprocessorStream ReadIndex GetStoreSafeTS GetLockWaitHistory",
     ),
     (
         "tikvpb.Tikv",

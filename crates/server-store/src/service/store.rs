@@ -11,7 +11,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `context` | target region and flags of a request |
-//! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `region`, `debug` | the methods |
+//! | `raw`, `txn`, `large_txn`, `coprocessor`, `flashback`, `gc`, `region`, `debug` | the methods |
 //! | `import` | service for bulk imports |
 //! | `changes` | service for change feeds |
 //! | `raw_snapshot` | service for snapshots of the raw keys of all stores |
@@ -29,6 +29,7 @@ mod debug;
 mod errors;
 mod flashback;
 mod frames;
+mod gc;
 mod import;
 mod large_txn;
 mod permissions;

@@ -15,7 +15,7 @@ use tower::ServiceExt;
 use crate::cluster::Cluster;
 
 /// Returns the status and the JSON body of a response. The content type is that of `curl -d`.
-fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, Value) {
+pub(crate) fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> (u16, Value) {
     let mut stream = TcpStream::connect(address).unwrap();
     let size = body.len();
     write!(

@@ -1,5 +1,6 @@
 //! Service of a store over real sockets: errors, batch streams, clean stop.
 
+mod gc;
 mod import;
 mod tinykv;
 
@@ -85,7 +86,7 @@ async fn errors_are_in_the_fields_that_clients_check() {
     let status = store.raw_get(get(&wrong, "k")).await.expect_err("another cluster");
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
 
-    let status = store.kv_gc(GcRequest::default()).await.expect_err("not served");
+    let status = store.kv_import(ImportRequest::default()).await.expect_err("not served");
     assert_eq!(status.code(), Code::Unimplemented);
     // The connection still works.
     let response = store.raw_put(put(&context, "k", "v")).await.unwrap().into_inner();

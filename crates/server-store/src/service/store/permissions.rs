@@ -150,7 +150,7 @@ permissions! { it, user;
     GetHealthFeedbackRequest => Ok(()),
     ScanLockRequest | MvccGetByStartTsRequest | GetLockWaitInfoRequest | BroadcastTxnStatusRequest
         | PrepareFlashbackToVersionRequest | FlashbackToVersionRequest | SplitRegionRequest
-        | UnsafeDestroyRangeRequest | RawCoprocessorRequest => admin_only(),
+        | UnsafeDestroyRangeRequest | RawCoprocessorRequest | GcRequest => admin_only(),
 }
 
 #[cfg(test)]
