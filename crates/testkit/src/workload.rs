@@ -39,6 +39,8 @@ pub mod follow;
 #[cfg(feature = "cluster")]
 pub mod lists;
 #[cfg(feature = "cluster")]
+pub mod long_reads;
+#[cfg(feature = "cluster")]
 pub mod manual_large_txn;
 #[cfg(feature = "cluster")]
 pub mod raw_snapshots;

@@ -9,6 +9,7 @@ use kiva_client::IsolationLevel;
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_clients};
 use kiva_testkit::sim::{EventTrace, RunSummary};
 use kiva_testkit::workload::Lists;
+use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
 
 const FAULT_TIME: Duration = Duration::from_secs(6);
 
@@ -28,8 +29,11 @@ fn all_seeds_pass(kind: WorkloadKind) {
 }
 
 fn pass(seeds: impl IntoIterator<Item = u64>, kind: WorkloadKind) -> Vec<RunSummary> {
-    let has_merges = matches!(kind, WorkloadKind::Merges | WorkloadKind::RawSnapshots);
-    let fault_time = if has_merges { FAULT_TIME_WITH_MERGES } else { FAULT_TIME };
+    let fault_time = match kind {
+        WorkloadKind::Merges | WorkloadKind::RawSnapshots => FAULT_TIME_WITH_MERGES,
+        WorkloadKind::LongReads => SNAPSHOT_LIFETIME * 3 / 2,
+        _ => FAULT_TIME,
+    };
     let pass = |seed| {
         let trace = EventTrace::default();
         simulate(seed, kind, fault_time, &trace, |_| {}).unwrap_or_else(|failure| {
@@ -214,6 +218,28 @@ fn a_raw_snapshot_is_of_one_moment() {
         assert!(sum_of_verdicts(&runs, "snapshots") > 5 * runs.len() as u64, "too few snapshots");
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
     }
+}
+
+#[test]
+fn a_snapshot_in_use_holds_the_safe_point_up_to_its_lifetime() {
+    let runs = pass(0..seeds().div_ceil(16), WorkloadKind::LongReads);
+    if runs.len() >= 4 {
+        assert!(sum_of_verdicts(&runs, "late") > 5 * runs.len() as u64, "too few late reads");
+        assert!(sum_of_verdicts(&runs, "expired") > 0, "no snapshot has reached its lifetime");
+    }
+}
+
+#[test]
+fn the_same_readers_lose_their_snapshots_without_the_hold() {
+    let failure = (0..10).find_map(|seed| {
+        let trace = EventTrace::with_limit(0);
+        simulate(seed, WorkloadKind::LongReads, SNAPSHOT_LIFETIME, &trace, |config| {
+            config.snapshot_lifetime = Duration::ZERO;
+        })
+        .err()
+    });
+    let failure = failure.expect("some seed fails").to_string();
+    assert!(failure.contains("is lost after"), "{failure}");
 }
 
 /// Lists and inserted keys, checked by observed dependencies. Snapshot isolation allows write skew,

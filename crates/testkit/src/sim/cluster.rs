@@ -52,7 +52,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_base::{Clock, Moment, RegionId, StoreId};
-use kiva_control::gc::run_rounds;
 use kiva_kv::CommandContext;
 use kiva_raftstore::wire;
 
@@ -85,8 +84,6 @@ const REGION: RegionId = RegionId::new(1).expect("not zero");
 
 /// Host name of the scheduler.
 const SCHEDULER: Host = Host::Scheduler(1);
-/// Shortest interval of GC rounds.
-const GC_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Start of injected crashes that spare a majority: by then a leader is elected and clients are
 /// working.
@@ -214,9 +211,8 @@ impl SimCluster {
         }
         cluster.hosts().into_iter().for_each(|host| cluster.start_process(host, sim));
         cluster.start_patrol();
-        sim.executor.start(SCHEDULER, "GC rounds", async move {
-            run_rounds(&ports.leader().await, &ports, &ports.clock, GC_INTERVAL).await;
-        });
+        let rounds = scheduler::collect_garbage(ports, cluster.config.scheduler_term);
+        sim.executor.start(SCHEDULER, "GC rounds", rounds);
         cluster
     }
 

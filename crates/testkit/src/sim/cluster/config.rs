@@ -60,6 +60,10 @@ pub struct SimConfig {
     pub splits: bool,
     /// Lifetime of old versions; `None` disables garbage collection.
     pub version_lifetime: Option<Duration>,
+    /// Age up to which a snapshot in use holds the safe point.
+    pub snapshot_lifetime: Duration,
+    /// Time after which the scheduler gets another leader, again and again.
+    pub scheduler_term: Option<Duration>,
     /// Memory of a store for the keys of recent commits, in bytes.
     pub recent_commits_size_max: usize,
     /// Largest response in bytes.
@@ -132,6 +136,8 @@ impl SimConfig {
             is_calm: false,
             splits: false,
             version_lifetime: None,
+            snapshot_lifetime: Duration::ZERO,
+            scheduler_term: None,
             recent_commits_size_max: 1 << 20,
             response_size_max: kiva_kv::limits::RESPONSE_SIZE_MAX,
             command_memory_max: 64 << 20,

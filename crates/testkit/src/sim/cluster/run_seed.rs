@@ -17,6 +17,7 @@ use crate::sim::{
 };
 use crate::workload::bank::account;
 use crate::workload::follow::FollowWorkload;
+use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
@@ -57,6 +58,8 @@ pub enum WorkloadKind {
     Backup,
     /// Sequences of raw keys, and snapshots of them, with splits and merges.
     RawSnapshots,
+    /// Snapshots that are read for longer than old versions are kept, under changing schedulers.
+    LongReads,
     /// Transactions on lists by the real client, with splits and merges.
     Lists,
     /// The same with scans, and with most transactions serializable.
@@ -125,6 +128,7 @@ impl WorkloadKind {
                 keys: 0,
                 ..Default::default()
             })),
+            Self::LongReads => Box::new(LongReads::default()),
             Self::Lists => Box::new(Lists::default()),
             Self::Serializable => Box::new(Lists::serializable(IsolationLevel::Serializable)),
             Self::Scheduler => Box::new(SchedulerWorkload::default()),
@@ -175,6 +179,8 @@ impl WorkloadKind {
             Self::Operations | Self::Members if is_calm(seed) => {
                 return FaultProfile::none(fault_duration);
             }
+            // Under faults few readers are steady for the whole lifetime of a snapshot.
+            Self::LongReads if seed.is_multiple_of(4) => return FaultProfile::none(fault_duration),
             Self::Members => profile.clock_jumps = None,
             Self::Placement | Self::Operations => {
                 // Nobody sets a clock right again, so the status would keep warning.
@@ -191,8 +197,11 @@ impl WorkloadKind {
             | Self::Feed
             | Self::Backup
             | Self::RawSnapshots
+            | Self::LongReads
             | Self::Lists
             | Self::Serializable => {
+                // Wrong clocks would outvote the scheduler's, and simulated timestamps ignore that.
+                profile.clock_jumps.take_if(|_| self == Self::LongReads);
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
                 if !profile.stop_modes.is_empty() {
                     profile.stop_modes.push(StopMode::DiskLoss);
@@ -257,6 +266,7 @@ pub fn simulate_clients(
                 | WorkloadKind::LargeBank
                 | WorkloadKind::Feed
                 | WorkloadKind::Backup
+                | WorkloadKind::LongReads
                 | WorkloadKind::Lists
                 | WorkloadKind::Serializable
         );
@@ -281,6 +291,12 @@ pub fn simulate_clients(
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
+        }
+        if kind == WorkloadKind::LongReads {
+            config.version_lifetime = Some(long_reads::VERSION_LIFETIME);
+            config.snapshot_lifetime = long_reads::SNAPSHOT_LIFETIME;
+            let term_s = [3, 7, 1_000][sim.rng.stream("terms").index(3)];
+            config.scheduler_term = Some(Duration::from_secs(term_s));
         }
         if kind == WorkloadKind::Feed {
             config.merge_probability = Probability::percent(80);
@@ -323,6 +339,7 @@ pub fn simulate_clients(
         let expiry = match kind {
             WorkloadKind::Backup => 3 * RangeChange::LEASE,
             WorkloadKind::RawSnapshots => SNAPSHOT_TTL,
+            WorkloadKind::LongReads => 2 * long_reads::SNAPSHOT_LIFETIME,
             WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,
         };

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use futures_channel::mpsc::UnboundedSender;
 use futures_util::FutureExt;
+use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Region, StoreId};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
+use kiva_control::gc::run_rounds;
 use kiva_control::wire::{report_to_wire, step_from_wire};
 use kiva_engine::memory::MemoryEngine;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
@@ -22,6 +24,7 @@ use kiva_scheduler::{
     Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
 };
 
+use super::client_ports::SimPorts;
 use super::message::ClusterMsg;
 use super::{SCHEDULER, SimCluster, SimConfig};
 use crate::sim::{Host, LocalClock, SimContext};
@@ -30,6 +33,8 @@ use crate::sim::{Host, LocalClock, SimContext};
 pub(super) const REPLICAS: usize = 3;
 /// Number of members. Their ids, from one, are also their URLs.
 pub(super) const MEMBERS: u64 = 3;
+/// Shortest interval of GC rounds.
+const GC_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Scheduler with the connections of the stores.
 pub(super) struct SimScheduler {
@@ -71,6 +76,17 @@ pub(super) fn accepted<T, E: std::fmt::Debug>(call: impl Future<Output = Result<
     at_once(call).expect("the scheduler accepts the call")
 }
 
+/// Runs the rounds of garbage collection, and elects another leader after each `term`.
+pub(super) async fn collect_garbage(ports: SimPorts, term: Option<Duration>) {
+    loop {
+        let leader = ports.leader().await;
+        let rounds = run_rounds(&leader, &ports, &ports.clock, GC_INTERVAL);
+        let Some(term) = term else { return rounds.await };
+        with_timeout(&ports.clock, term, rounds).await;
+        ports.handle.run(|cluster, _| cluster.scheduler.elect()).await;
+    }
+}
+
 impl SimScheduler {
     /// Creates the scheduler of an empty cluster.
     pub(super) fn new(cluster: u64, clock: LocalClock, config: &SimConfig) -> Self {
@@ -90,6 +106,7 @@ impl SimScheduler {
         let configured = leader.update_config(|it| {
             it.store_down = config.store_down;
             it.gc_life = config.version_lifetime.unwrap_or(Duration::ZERO);
+            it.gc_snapshot_life = config.snapshot_lifetime;
             it.paused.extend(Task::ALL.into_iter().filter(|_| !config.scheduler_places));
         });
         accepted(configured);
