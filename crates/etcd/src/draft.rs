@@ -238,12 +238,24 @@ impl Draft {
     }
 
     fn range(&self, range: &RangeRequest) -> EtcdResult<RangeResponse> {
-        match range.revision {
-            ..=0 => collect(range, self.revision(), |visit| {
-                self.scan(&range.key, &range.range_end, visit)
-            }),
-            _ => Ok(RangeResponse { header: header(self.revision()), ..self.view.range(range)? }),
+        let keys = span(&range.key, &range.range_end);
+        let is_unchanged = self.overlay.range::<[u8], _>(bounds(&keys)).next().is_none();
+        if range.revision > 0 || is_unchanged {
+            return Ok(RangeResponse {
+                header: header(self.revision()),
+                ..self.view.range(range)?
+            });
         }
+        let scan = |visit: VersionVisitor<'_>| self.scan(&range.key, &range.range_end, visit);
+        let count_from = |first: &Bytes| {
+            let mut count = 0;
+            self.scan(first, &range.range_end, &mut |_| {
+                count += 1;
+                Ok(true)
+            })?;
+            Ok(count)
+        };
+        collect(range, self.revision(), scan, count_from)
     }
 
     fn put(&mut self, put: &PutRequest, run: &TxnRun<'_>) -> EtcdResult<PutResponse> {

@@ -16,6 +16,7 @@
 
 pub mod auth;
 pub mod backup;
+mod count;
 mod draft;
 mod error;
 pub mod flaw;

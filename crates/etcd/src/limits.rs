@@ -71,8 +71,17 @@ pub const FOLLOW_BATCH: usize = 256;
 pub const LEASE_TTL_MIN: i64 = 2;
 /// Longest TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
-/// Paginated lists with a cached count.
-pub const CACHED_COUNTS_MAX: usize = 256;
+/// Keys of a counted block. A count scans about one block, and adds up the others.
+pub const COUNT_BLOCK_KEYS: i64 = 128;
+/// Bytes of the database for each key of a block, where that makes blocks larger. So their bounds
+/// take about twice as much memory, however many keys there are.
+pub const COUNT_BLOCK_SHARE: i64 = 4 * 1024 * 1024;
+/// Memory of the counted blocks: enough for all of them, also with the smallest keys.
+pub const COUNT_INDEX_SIZE_MAX: usize = 32 * 1024 * 1024;
+/// Revisions at which a block keeps its count, so that lists at different ones each find their own.
+pub const COUNTS_PER_BLOCK: usize = 4;
+/// Changes for each key of a range beyond which a scan is less work than correcting its count.
+pub const CHANGES_PER_KEY_MAX: i64 = 2;
 
 const _: () = assert!(ENTRY_SIZE + 2 * VALUE_SIZE_MAX + 8 * KEY_SIZE_MAX < ENTRY_SIZE_MAX);
 const _: () = assert!(KEY_SIZE_MAX / 8 * 9 + 32 < kiva_engine::limits::KEY_SIZE_MAX);

@@ -8,22 +8,25 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use futures_util::future::{Either, join_all, join3, select};
 use kiva_base::{Clock, ClusterId, RegionId, StoreId};
-use kiva_engine::without_disk_reads;
+use kiva_engine::{EngineSnapshot, without_disk_reads};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{Replica, RequestContext, Router};
 
 use crate::auth::{Rights, TokenExpiry, TokenUse};
+use crate::count::CountIndex;
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
 use crate::follow::{TAKEOVER_KEY, check_serving};
 use crate::forward::LeaderPort;
 use crate::lease::LeaseTable;
-use crate::limits::{self, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
+use crate::limits::{
+    self, COUNT_INDEX_SIZE_MAX, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK,
+};
 use crate::pb::*;
 use crate::queue::CommandQueue;
-use crate::range::{CountCache, EncodedList};
+use crate::range::EncodedList;
 use crate::validate::{any, refuse_if, validate};
 use crate::view::MvccView;
 use crate::watch::WatchHub;
@@ -57,6 +60,8 @@ pub struct Options {
     pub ring_size: usize,
     /// Bytes of events that a watch stream takes at a time.
     pub watch_step_size: usize,
+    /// Keys of a counted block, at least one.
+    pub count_block_keys: i64,
     /// Starts a read of many keys where it may block.
     pub run_blocking: fn(Box<dyn FnOnce() + Send>),
     /// Seeded bugs.
@@ -77,6 +82,7 @@ impl Default for Options {
             entry_size: limits::ENTRY_SIZE,
             ring_size: limits::RING_SIZE,
             watch_step_size: limits::WATCH_STEP_SIZE,
+            count_block_keys: limits::COUNT_BLOCK_KEYS,
             run_blocking: |read| read(),
             flaws: EtcdFlaws::NONE,
         }
@@ -100,7 +106,7 @@ pub struct EtcdMember {
     pub(crate) tokens: TokenUse,
     /// Users and roles, with the batch that has written them.
     auth: RwLock<(u64, Arc<AuthState>)>,
-    counts: Arc<CountCache>,
+    counts: Arc<CountIndex>,
     /// True after the first linearizable read since the start.
     has_caught_up: AtomicBool,
     /// Last batch whose replies this member has passed on from the leader.
@@ -126,6 +132,7 @@ impl EtcdMember {
             router,
             clock,
             hub: Arc::new(WatchHub::new(&view.state, options.ring_size, options.flaws)),
+            counts: Arc::new(CountIndex::new(options.count_block_keys, COUNT_INDEX_SIZE_MAX)),
             options,
             local: CommandQueue::default(),
             remote: CommandQueue::default(),
@@ -133,7 +140,6 @@ impl EtcdMember {
             leases: Mutex::default(),
             tokens: TokenUse::default(),
             auth: RwLock::new((view.state.auth_sequence, Arc::new(view.auth()?))),
-            counts: Arc::default(),
             has_caught_up: AtomicBool::new(false),
             acknowledged: AtomicU64::new(0),
             free_bytes: AtomicU64::new(u64::MAX),
@@ -226,7 +232,7 @@ impl EtcdMember {
 
     /// Returns a view of the data applied here, which may be behind.
     pub fn local_view(&self) -> EtcdResult<MvccView> {
-        MvccView::open(self.router.engine().snapshot())
+        self.open_view(self.router.engine().snapshot())
     }
 
     /// Returns the data applied here, which is never older than an earlier response of this member.
@@ -259,13 +265,17 @@ impl EtcdMember {
                     if !self.has_caught_up.load(Ordering::Relaxed) {
                         self.has_caught_up.store(true, Ordering::Release);
                     }
-                    return MvccView::open(view.snapshot);
+                    return self.open_view(view.snapshot);
                 }
                 refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
                 self.clock.sleep(RETRY_INTERVAL).await;
             }
         };
         self.with_timeout(pin!(attempts)).await?
+    }
+
+    fn open_view(&self, applied: Arc<dyn EngineSnapshot>) -> EtcdResult<MvccView> {
+        Ok(MvccView::open(applied)?.with_counts(self.counts.clone()))
     }
 
     /// Returns the users and roles of a view.
@@ -297,14 +307,14 @@ impl EtcdMember {
         request: RangeRequest,
     ) -> EtcdResult<EncodedList> {
         let view = self.view_for(caller, &Operation::RequestRange(request.clone())).await?;
-        let (header, counts) = (self.header(view.state.revision), self.counts.clone());
+        let header = self.header(view.state.revision);
         let short = || {
-            let read = || view.range_encoded(&request, &counts, header);
+            let read = || view.range_encoded(&request, header);
             view.is_short(&request)?.then(read).transpose()
         };
         match without_disk_reads(short).transpose()?.flatten() {
             Some(list) => Ok(list),
-            None => self.blocking(move || view.range_encoded(&request, &counts, header)).await,
+            None => self.blocking(move || view.range_encoded(&request, header)).await,
         }
     }
 

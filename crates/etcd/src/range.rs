@@ -4,15 +4,13 @@ mod encoded;
 mod stream;
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kiva_base::{Order, successor};
+use kiva_base::Order;
 
 use crate::error::{EtcdError, EtcdResult};
 use crate::keys::span;
-use crate::limits::{CACHED_COUNTS_MAX, ITEM_OVERHEAD, RESPONSE_SIZE_MAX, SHORT_LIST_SIZE};
+use crate::limits::{ITEM_OVERHEAD, RESPONSE_SIZE_MAX, SHORT_LIST_SIZE};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::{KeyValue, RangeRequest, RangeResponse, ResponseHeader};
 use crate::records::{LATEST, encode_version, size_of};
@@ -21,48 +19,23 @@ use crate::view::{MvccView, VersionVisitor};
 pub use encoded::EncodedList;
 use encoded::StoredVersion;
 
-/// Numbers of keys by revision, start and end.
-type RangeCounts = BTreeMap<(i64, Bytes, Bytes), i64>;
-
-/// Cache of the number of keys that remain after a page of a list.
-///
-/// Every page has to state that number. Without the cache each would scan all following ones.
-#[derive(Default)]
-pub(crate) struct CountCache(Mutex<RangeCounts>);
-
-impl CountCache {
-    /// Takes the number of keys that an earlier page has left to this one.
-    fn take(&self, request: &RangeRequest, revision: i64) -> Option<i64> {
-        self.counts().remove(&(revision, request.key.clone(), request.range_end.clone()))
-    }
-
-    /// Notes the number of keys after the last one of a page.
-    fn add(&self, request: &RangeRequest, revision: i64, last: &[u8], rest: i64) {
-        let next_page = (revision, successor(last), Bytes::copy_from_slice(&request.range_end));
-        let mut counts = self.counts();
-        if counts.len() >= CACHED_COUNTS_MAX {
-            counts.pop_first();
-        }
-        counts.insert(next_page, rest);
-    }
-
-    fn counts(&self) -> MutexGuard<'_, RangeCounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl MvccView {
     /// Executes a range request.
     pub fn range(&self, request: &RangeRequest) -> EtcdResult<RangeResponse> {
         let (revision, RangeRequest { key, range_end, .. }) =
             (self.readable(request.revision)?, request);
-        collect(request, self.state.revision, |visit| {
+        let scan = |visit: VersionVisitor<'_>| {
             if range_end.is_empty() {
                 self.get(key, revision)?.map(visit).transpose().map(drop)
             } else {
                 self.scan(&span(key, range_end), revision, visit)
             }
-        })
+        };
+        let count_from = |first: &Bytes| match range_end[..] {
+            [] => Ok(i64::from(self.get(key, revision)?.is_some())),
+            _ => self.count(&span(first, range_end), revision),
+        };
+        collect(request, self.state.revision, scan, count_from)
     }
 
     /// Returns true for a range with so little data that it need not queue behind long lists.
@@ -84,7 +57,6 @@ impl MvccView {
     pub(crate) fn range_encoded(
         &self,
         request: &RangeRequest,
-        cache: &CountCache,
         header: Option<ResponseHeader>,
     ) -> EtcdResult<EncodedList> {
         if !is_plain(request) {
@@ -92,35 +64,34 @@ impl MvccView {
             let versions = response.kvs.drain(..).map(to_stored).collect();
             return Ok(EncodedList::new(versions, &RangeResponse { header, ..response }));
         }
-        let (revision, limit) = (self.readable(request.revision)?, limit(request) as u64);
-        let (known, keys) = (cache.take(request, revision), span(&request.key, &request.range_end));
-        let (mut seen, mut versions, mut size) = (0, Vec::new(), 0);
+        let revision = self.readable(request.revision)?;
+        let keys = span(&request.key, &request.range_end);
+        let limit = limit(request);
+        let mut versions = Vec::new();
+        let mut size = 0;
+        let mut first_left_out = None;
         let mut add = |version: StoredVersion| {
+            if versions.len() == limit {
+                first_left_out = Some(version.0);
+                return Ok(false);
+            }
             size += encoded::size_of(&version);
             versions.push(version);
-            refuse_if(size > RESPONSE_SIZE_MAX - ITEM_OVERHEAD, EtcdError::RESPONSE_TOO_LARGE)
-        };
-        // Returns whether the next key is part of the response; `None` ends the scan.
-        let mut wants_next = || {
-            seen += 1;
-            (seen <= limit || known.is_none()).then_some(seen <= limit)
+            refuse_if(size > RESPONSE_SIZE_MAX - ITEM_OVERHEAD, EtcdError::RESPONSE_TOO_LARGE)?;
+            Ok(true)
         };
         if self.is_latest(revision) {
             let mut stored = self.snapshot.iter(LATEST, &keys, Order::Forward);
             while let Some(version) = stored.next()?
-                && let Some(is_wanted) = wants_next()
-            {
-                is_wanted.then(|| add(version)).transpose()?;
-            }
+                && add(version)?
+            {}
         } else {
-            self.scan(&keys, revision, &mut |version| match wants_next() {
-                Some(true) => add(to_stored(version)).map(|()| true),
-                other => Ok(other.is_some()),
-            })?;
+            self.scan(&keys, revision, &mut |version| add(to_stored(version)))?;
         }
-        let (count, more) = (known.unwrap_or(seen as i64), seen > limit);
-        if let Some((last, _)) = versions.last().filter(|_| more) {
-            cache.add(request, revision, last, count - limit as i64);
+        let more = first_left_out.is_some();
+        let mut count = versions.len() as i64;
+        if let Some(first) = first_left_out {
+            count += self.count(&span(&first, &request.range_end), revision)?;
         }
         Ok(EncodedList::new(versions, &RangeResponse { header, kvs: Vec::new(), more, count }))
     }
@@ -136,12 +107,18 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
-/// Builds a response from the versions that `scan` visits.
+/// Builds a response from the versions that `scan` visits. `count_from` returns the number of the
+/// request's keys from one of them on, so that the scan can end at the limit.
 pub(crate) fn collect(
     request: &RangeRequest,
     revision: i64,
     scan: impl FnOnce(VersionVisitor<'_>) -> EtcdResult<()>,
+    count_from: impl FnOnce(&Bytes) -> EtcdResult<i64>,
 ) -> EtcdResult<RangeResponse> {
+    if request.count_only {
+        let count = count_from(&request.key)?;
+        return Ok(RangeResponse { header: header(revision), count, ..Default::default() });
+    }
     let limit = limit(request);
     let is_sorted = is_in_key_order(request);
     let needs_values = !request.keys_only || request.sort_target() == SortTarget::Value;
@@ -152,13 +129,16 @@ pub(crate) fn collect(
         kvs.truncate(limit);
     };
     let (mut kvs, mut seen, mut matching, mut size) = (Vec::new(), 0, 0, 0);
+    let mut first_left_out = None;
     scan(&mut |mut version| {
-        seen += 1;
-        if request.count_only || !passes_filters(request, &version) {
-            return Ok(true);
+        let is_match = passes_filters(request, &version);
+        matching += usize::from(is_match);
+        if is_match && is_sorted && kvs.len() == limit {
+            first_left_out = Some(version.key);
+            return Ok(false);
         }
-        matching += 1;
-        if is_sorted && kvs.len() == limit {
+        seen += 1;
+        if !is_match {
             return Ok(true);
         }
         if !needs_values {
@@ -173,6 +153,9 @@ pub(crate) fn collect(
         }
         if size > RESPONSE_SIZE_MAX as i64 { Err(EtcdError::RESPONSE_TOO_LARGE) } else { Ok(true) }
     })?;
+    if let Some(first) = first_left_out {
+        seen += count_from(&first)?;
+    }
     keep_first(&mut kvs);
     if request.keys_only {
         kvs.iter_mut().for_each(|version| version.value = Bytes::new());

@@ -8,6 +8,7 @@ use kiva_base::{KeyRange, Order};
 use kiva_engine::EngineSnapshot;
 use prost::Message;
 
+use crate::count::CountIndex;
 use crate::error::{EtcdError, EtcdResult};
 use crate::limits::KEY_SIZE_MAX;
 use crate::pb::{AlarmType, AuthState, GroupState, KeyValue, LeaseRecord, Member};
@@ -22,6 +23,8 @@ pub struct MvccView {
     pub(crate) snapshot: Arc<dyn EngineSnapshot>,
     /// Revisions and alarms.
     pub state: GroupState,
+    /// Counts that earlier reads have left; without them a count is a scan.
+    pub(crate) counts: Option<Arc<CountIndex>>,
 }
 
 /// Returns true if any member has this alarm.
@@ -33,7 +36,14 @@ impl MvccView {
     /// Reads the state of a snapshot.
     pub fn open(snapshot: Arc<dyn EngineSnapshot>) -> EtcdResult<Self> {
         let state = snapshot.get(STATE, records::STATE_KEY)?.map(GroupState::decode).transpose()?;
-        Ok(Self { snapshot, state: state.unwrap_or_else(records::initial_state) })
+        Ok(Self { snapshot, state: state.unwrap_or_else(records::initial_state), counts: None })
+    }
+
+    /// Makes the view use and extend an index.
+    ///
+    /// NB: its data must be committed. The revisions of a batch in flight may be given out again.
+    pub(crate) fn with_counts(self, index: Arc<CountIndex>) -> Self {
+        Self { counts: Some(index), ..self }
     }
 
     /// Returns true unless the store is as new.

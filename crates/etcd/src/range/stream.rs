@@ -64,15 +64,11 @@ impl RangeCursor {
             let rest = KeyRange::new(successor(&last.key), self.rest.end().clone());
             self.rest = rest.unwrap_or(KeyRange::EMPTY);
         }
-        // Counts the other keys after the limit; before it, only looks for one.
-        let (mut others, is_at_limit) = (0, kvs.len() == wanted);
-        view.scan(&self.rest, revision, &mut |_| {
-            others += 1;
-            Ok(is_at_limit)
-        })?;
-        if others > 0 && !is_at_limit {
+        let is_at_limit = kvs.len() == wanted;
+        if !is_at_limit && !view.page(&self.rest, revision, 0)?.is_empty() {
             return Ok((RangeResponse { kvs, ..Default::default() }, Some(self)));
         }
+        let others = if is_at_limit { view.count(&self.rest, revision)? } else { 0 };
         let (more, count) = (others > 0 && !count_only, self.sent as i64 + others);
         Ok((RangeResponse { header: self.header, kvs, more, count }, None))
     }

@@ -207,6 +207,7 @@ impl SimConfig {
             ring_size: [1, 4_000, default.ring_size][rng.index(3)],
             watch_step_size: [1, 1_000, default.watch_step_size][rng.index(3)],
             pipeline_delay: [Duration::ZERO, default.pipeline_delay][rng.index(2)],
+            count_block_keys: [1, 2, 3][rng.index(3)],
             ..default
         });
     }
