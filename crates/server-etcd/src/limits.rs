@@ -26,6 +26,10 @@ pub const ETCD_FULL_COMPACTION_BYTES_MAX: i64 = 1 << 30;
 /// Disk space that such a rewrite leaves to the log and to flushes.
 pub const ETCD_FULL_COMPACTION_RESERVE: u64 = 6 << 30;
 
+/// Most requests that wait for a password check: one for each connection that a process serves by
+/// default, and minutes of work at the default cost.
+pub const PASSWORD_QUEUE_MAX: usize = 8 * 1024;
+
 /// Most peer URLs of a member, which bounds its record.
 pub const PEER_URLS_MAX: usize = 16;
 

@@ -11,6 +11,7 @@ use kiva_etcd::{EtcdError, EtcdResult};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
+use super::passwords::PASSWORDS;
 use super::{EtcdService, Served, audit, respond, status};
 use crate::host::token_key;
 
@@ -219,11 +220,8 @@ impl EtcdService {
                 Err(EtcdError::other("bcrypt: password length exceeds 72 bytes"))
             }
             false => {
-                self.member
-                    .blocking(move || {
-                        bcrypt::hash(plain, cost).map(String::into_bytes).map_err(EtcdError::other)
-                    })
-                    .await
+                let hashed = PASSWORDS.run(move || bcrypt::hash(plain, cost)).await;
+                hashed.and_then(|hash| hash.map(String::into_bytes).map_err(EtcdError::other))
             }
         };
         hash.map(Bytes::from).map_err(status)
@@ -238,19 +236,16 @@ impl EtcdService {
             audit::failed_login(None);
             return Err(EtcdError::AUTH_FAILED);
         };
+        let header = self.header(&view);
+        // The wait may be long, and a view pins files and memtables.
+        drop(view);
         let hash = String::from_utf8_lossy(&user.password).into_owned();
-        let verify = move || match bcrypt::verify(request.password, &hash) {
-            Ok(true) => Ok(()),
-            _ => Err(EtcdError::AUTH_FAILED),
-        };
-        self.member
-            .blocking(verify)
-            .await
-            .inspect_err(|_| audit::failed_login(Some(&user.name)))?;
-        Ok(AuthenticateResponse {
-            header: self.header(&view),
-            token: self.member.issue_token(&auth, user),
-        })
+        let verify = move || bcrypt::verify(request.password, &hash).unwrap_or(false);
+        if !PASSWORDS.run(verify).await? {
+            audit::failed_login(Some(&user.name));
+            return Err(EtcdError::AUTH_FAILED);
+        }
+        Ok(AuthenticateResponse { header, token: self.member.issue_token(&auth, user) })
     }
 }
 

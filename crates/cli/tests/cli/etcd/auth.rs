@@ -1,5 +1,6 @@
 //! Users and their rights.
 
+use futures_util::future::{join_all, select_all};
 use kiva_proto::authpb::{Permission, permission};
 use rustix::process::Signal;
 use tonic::Code;
@@ -96,6 +97,44 @@ async fn a_token_is_needed_and_ends_with_its_password() {
     let mut auth = auth_client::AuthClient::new(etcd.channel.clone());
     auth.user_change_password(root.request(change)).await.unwrap();
     assert_eq!(error(user.try_range(key("r")).await), invalid);
+}
+
+#[tokio::test]
+async fn a_burst_of_logins_succeeds() {
+    let (_members, etcd) = Members::one("--bcrypt-cost 4").await;
+    enable(&etcd).await;
+    for user in join_all((0..200).map(|_| log_in(&etcd, "user"))).await {
+        user.range(key("r")).await;
+    }
+}
+
+#[tokio::test]
+async fn lists_and_renewals_do_not_wait_for_password_checks() {
+    let (_members, etcd) = Members::one("--bcrypt-cost 4").await;
+    let [root, _] = enable(&etcd).await;
+    root.fill(pair("k", [0; 1_000]), 100, 100).await;
+    let lease = root.grant(600).await;
+    // `$2a$20$` and zeros: a hash whose check takes a minute.
+    let hashed_password = format!("JDJhJDIwJC4u{}", "Li4u".repeat(17));
+    let slow = AuthUserAddRequest { name: "slow".into(), hashed_password, ..Default::default() };
+    let auth = auth_client::AuthClient::new(etcd.channel.clone());
+    auth.clone().user_add(root.request(slow)).await.unwrap();
+
+    let wrong = AuthenticateRequest { name: "slow".into(), password: "wrong".into() };
+    let log_in = |_| Box::pin(async { auth.clone().authenticate(wrong.clone()).await });
+    // More than there are threads for lists.
+    let burst = 5 * std::thread::available_parallelism().unwrap().get();
+    let others = async {
+        for _ in 0..5 {
+            assert_eq!(root.range(prefix("k")).await.count, 100);
+            assert_eq!(root.renew(lease).await.unwrap(), 600);
+        }
+    };
+    tokio::select! {
+        biased;
+        (login, ..) = select_all((0..burst).map(log_in)) => panic!("a login was first: {login:?}"),
+        () = others => {}
+    }
 }
 
 #[tokio::test]
