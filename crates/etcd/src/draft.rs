@@ -10,7 +10,7 @@ use kiva_engine::WriteBatch;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
 use crate::keys::{bounds, span};
-use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX, TXN_READ_SIZE_MAX};
+use crate::limits::{ENTRY_SIZE, RESPONSE_SIZE_MAX, TXN_REREAD_SIZE_MAX};
 use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::*;
 use crate::range::{collect, header};
@@ -211,7 +211,7 @@ impl Draft {
         Ok(match operation {
             Operation::RequestRange(range) => {
                 refuse_if(
-                    run.response_size > TXN_READ_SIZE_MAX,
+                    run.response_size > self.state.size + TXN_REREAD_SIZE_MAX,
                     EtcdError::TXN_RESPONSE_TOO_LARGE,
                 )?;
                 let response = self.range(range)?;
@@ -404,7 +404,23 @@ mod tests {
             let txn = TxnRequest { success, ..Default::default() };
             draft.execute(&Operation::RequestTxn(txn), &|_| false).map(drop)
         };
-        assert_eq!([read(64), read(65)], [Ok(()), Err(EtcdError::TXN_RESPONSE_TOO_LARGE)]);
+        assert_eq!([read(65), read(66)], [Ok(()), Err(EtcdError::TXN_RESPONSE_TOO_LARGE)]);
+    }
+
+    #[test]
+    fn each_operation_of_a_transaction_may_read_another_large_value() {
+        let view = MvccView::open(MemoryEngine::new().snapshot()).unwrap();
+        let mut draft = Draft::new(view, EtcdFlaws::NONE);
+        let value = Bytes::from(vec![0; 1_500_000]);
+        let mut gets = Vec::new();
+        for number in 0..128 {
+            let key = Bytes::from(vec![number]);
+            let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+            draft.execute(&Operation::RequestPut(put), &|_| false).unwrap();
+            gets.push(Operation::RequestRange(RangeRequest { key, ..Default::default() }));
+        }
+        let txn = TxnRequest { success: crate::keys::branch(gets), ..Default::default() };
+        assert_eq!(draft.execute(&Operation::RequestTxn(txn), &|_| false).err(), None);
     }
 
     #[test]

@@ -69,7 +69,7 @@ errors! {
         NO_SPACE "mvcc: database space exceeded"
         TOO_MANY_REQUESTS "too many requests"
         RESPONSE_TOO_LARGE "response is larger than 2 GiB, set a limit"
-        TXN_RESPONSE_TOO_LARGE "txn has read more than 64 MiB before its last range, split it"
+        TXN_RESPONSE_TOO_LARGE "txn has read more than 64 MiB beyond the database size, split it"
     }
     FAILED_PRECONDITION {
         LEASE_EXISTS "lease already exists"

@@ -12,9 +12,9 @@ pub const EARLIER_VALUE_SIZE_MAX: usize = 3 * 1024 * 1024;
 pub const ENTRY_SIZE_MAX: usize = 22 * 1024 * 1024;
 /// Largest response that clients accept.
 pub const RESPONSE_SIZE_MAX: usize = i32::MAX as usize;
-/// Bytes of a transaction's response from which a further range is refused. Each of its operations
-/// could list all keys again.
-pub const TXN_READ_SIZE_MAX: i64 = 64 * 1024 * 1024;
+/// Bytes by which a transaction's response may exceed the database before a further range is
+/// refused. Each of its operations could list all keys again.
+pub const TXN_REREAD_SIZE_MAX: i64 = 64 * 1024 * 1024;
 /// Largest record of all users and roles: some ten thousand of them.
 pub const AUTH_SIZE_MAX: usize = 4 * 1024 * 1024;
 /// Bytes from which a batch takes no further command.
