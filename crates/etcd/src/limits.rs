@@ -27,8 +27,8 @@ pub const LATENCY_WINDOW: u32 = 64;
 pub const BATCH_COMMANDS_MAX: usize = 1024;
 /// Bytes from which the changes of a batch continue in another log entry.
 pub const ENTRY_SIZE: usize = 1024 * 1024;
-/// Memory of waiting commands from which new ones are refused.
-pub const QUEUE_SIZE_MAX: usize = 256 * 1024 * 1024;
+/// Memory of waiting commands from which those of callers that have left are dropped early.
+pub const QUEUE_PURGE_SIZE: usize = 16 * 1024 * 1024;
 /// Memory of a command or an event besides its keys and values.
 pub const ITEM_OVERHEAD: usize = 256;
 /// Batches that a follower has in flight to the leader: one is replicated while the next waits.

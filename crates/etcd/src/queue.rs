@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::error::{EtcdError, EtcdResult};
 use crate::limits::{
-    BATCH_COMMANDS_MAX, BATCH_SIZE, GATHER_DELAY, GATHERED_MAX, ITEM_OVERHEAD, QUEUE_SIZE_MAX,
+    BATCH_COMMANDS_MAX, BATCH_SIZE, GATHER_DELAY, GATHERED_MAX, ITEM_OVERHEAD, QUEUE_PURGE_SIZE,
 };
 use crate::pb::{Command, Reply};
 
@@ -27,7 +27,8 @@ pub(crate) struct QueuedCommand {
     size: usize,
 }
 
-/// Bounded queue.
+/// Queue that refuses nothing for its size. A waiting caller holds memory of its port for its
+/// request, so the ports bound it, and make further callers wait.
 #[derive(Default)]
 pub(crate) struct CommandQueue {
     state: Mutex<QueueState>,
@@ -39,6 +40,8 @@ pub(crate) struct CommandQueue {
 struct QueueState {
     commands: VecDeque<QueuedCommand>,
     size: usize,
+    /// Size after the last purge, or the smallest since.
+    purged_size: usize,
     has_tick: bool,
     is_closed: bool,
     /// Commands that the next batch is likely to get.
@@ -51,6 +54,17 @@ impl QueueState {
     fn is_due(&self, count: usize) -> bool {
         self.has_tick || self.commands.len() >= count || self.size >= BATCH_SIZE
     }
+
+    /// Drops the commands of callers that have left, each time that the queue has doubled. Nothing
+    /// else bounds them while the consumer is stuck.
+    fn purge_if_due(&mut self) {
+        self.purged_size = self.purged_size.min(self.size);
+        if self.size > QUEUE_PURGE_SIZE.max(2 * self.purged_size) {
+            self.commands.retain(|it| !it.reply.is_canceled());
+            self.size = self.commands.iter().map(|it| it.size).sum();
+            self.purged_size = self.size;
+        }
+    }
 }
 
 impl CommandQueue {
@@ -62,9 +76,7 @@ impl CommandQueue {
             if state.is_closed {
                 return drop(reply.send(Err(EtcdError::STOPPED)));
             }
-            if state.size > QUEUE_SIZE_MAX {
-                return drop(reply.send(Err(EtcdError::TOO_MANY_REQUESTS)));
-            }
+            state.purge_if_due();
             state.size += size;
             state.commands.push_back(QueuedCommand { command, reply, size });
         });
@@ -152,4 +164,41 @@ impl CommandQueue {
 /// Answers commands with an error.
 pub(crate) fn fail_all(senders: impl IntoIterator<Item = ReplySender>, error: &EtcdError) {
     senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone()))));
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::pb::{Op, Operation, PutRequest, RequestOp};
+
+    const MEGABYTE: usize = 1_000_000;
+
+    fn large_put() -> Command {
+        let put = PutRequest { value: Bytes::from(vec![0; MEGABYTE]), ..Default::default() };
+        let operation = RequestOp { request: Some(Operation::RequestPut(put)) };
+        Command { caller: None, op: Some(Op::Kv(operation)) }
+    }
+
+    #[test]
+    fn no_caller_is_refused_while_it_waits() {
+        let queue = CommandQueue::default();
+        let put = large_put();
+        let mut replies = Vec::from_iter((0..1_000).map(|_| queue.push(put.clone()).boxed()));
+        for reply in &mut replies {
+            assert_eq!(reply.now_or_never(), None);
+        }
+    }
+
+    #[test]
+    fn commands_of_callers_that_have_left_do_not_pile_up() {
+        let queue = CommandQueue::default();
+        let put = large_put();
+        for _ in 0..1_000 {
+            drop(queue.push(put.clone()));
+            assert!(queue.state().size < QUEUE_PURGE_SIZE + 2 * MEGABYTE);
+        }
+    }
 }
