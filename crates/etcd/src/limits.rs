@@ -53,8 +53,10 @@ pub const WATCH_STEP_SIZE: usize = 256 * 1024;
 pub const WATCHES_MAX: usize = 1 << 20;
 /// Bytes of deletes that a batch spends on compacted history, so that writes stay steady.
 pub const SWEEP_SIZE: usize = 16 * 1024;
-/// Longest time of a request in the server, as in etcd.
+/// Longest wait of a request while the group applies nothing. etcd allows as much in all.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Interval at which a waiting request looks whether the group has applied anything.
+pub const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before a request looks for the leader again.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval of checks for expired leases and installed snapshots.

@@ -1,12 +1,14 @@
 //! One member of the group: the entrance for all requests.
 
+mod deadlines;
+
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use futures_util::future::{Either, join_all, join3, select};
+use futures_util::future::{join_all, join3};
 use kiva_base::{Clock, ClusterId, RegionId, StoreId};
 use kiva_engine::{EngineSnapshot, without_disk_reads};
 use kiva_raftstore::observer::RegionObserver;
@@ -21,9 +23,7 @@ use crate::flaw::{EtcdFlaw, EtcdFlaws};
 use crate::follow::{TAKEOVER_KEY, check_serving};
 use crate::forward::LeaderPort;
 use crate::lease::LeaseTable;
-use crate::limits::{
-    self, COUNT_INDEX_SIZE_MAX, FORWARDS_MAX, REQUEST_TIMEOUT, RETRY_INTERVAL, TICK,
-};
+use crate::limits::{self, COUNT_INDEX_SIZE_MAX, FORWARDS_MAX, RETRY_INTERVAL, TICK};
 use crate::pb::*;
 use crate::queue::CommandQueue;
 use crate::range::EncodedList;
@@ -258,6 +258,7 @@ impl EtcdMember {
             return self.local_view();
         }
         let attempts = async {
+            let mut first_failure = None;
             loop {
                 if let Ok(replica) = self.replica(true)
                     && let Ok(view) = replica.read_view().await
@@ -268,7 +269,7 @@ impl EtcdMember {
                     return self.open_view(view.snapshot);
                 }
                 refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
-                self.clock.sleep(RETRY_INTERVAL).await;
+                self.before_retry(&mut first_failure).await?;
             }
         };
         self.with_timeout(pin!(attempts)).await?
@@ -378,6 +379,7 @@ impl EtcdMember {
         let remote = if is_renewal { &self.remote_renewals } else { &self.remote };
         let command = Command { caller: Some(caller.clone()), op: Some(op) };
         let attempts = async {
+            let mut first_failure = None;
             loop {
                 let result = if self.leader() == Some(self.id()) {
                     self.execute_here(command.clone()).await
@@ -389,7 +391,7 @@ impl EtcdMember {
                         if error == EtcdError::NOT_LEADER
                             || is_idempotent && error.is_unknown() =>
                     {
-                        self.clock.sleep(RETRY_INTERVAL).await
+                        self.before_retry(&mut first_failure).await?
                     }
                     result => return result,
                 }
@@ -507,17 +509,6 @@ impl EtcdMember {
     /// Returns the local replica; unless `replica_read`, only that of the leader.
     pub(crate) fn replica(&self, replica_read: bool) -> EtcdResult<Replica> {
         local_replica(&self.router, replica_read).ok_or(EtcdError::NOT_LEADER)
-    }
-
-    /// Limits the time of a request. One that is ready at once starts no timer.
-    pub(crate) async fn with_timeout<T>(
-        &self,
-        work: impl Future<Output = T> + Unpin,
-    ) -> EtcdResult<T> {
-        match select(work, pin!(async { self.clock.sleep(REQUEST_TIMEOUT).await })).await {
-            Either::Left((output, _)) => Ok(output),
-            Either::Right(_) => Err(EtcdError::TIMEOUT),
-        }
     }
 }
 

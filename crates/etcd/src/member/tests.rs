@@ -4,6 +4,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Epoch, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region};
 use kiva_engine::memory::MemoryEngine;
@@ -19,6 +20,7 @@ use super::*;
 use crate::ForwardError;
 use crate::auth::{INTERNAL, SAFE_POINT_KEY};
 use crate::keys::prefix;
+use crate::limits::REQUEST_TIMEOUT;
 
 /// Member whose sequencer runs only within [`Self::drive`]. Otherwise it is as good as stuck in a
 /// large write.
@@ -77,6 +79,17 @@ impl TestMember {
         match block_on(select(pin!(request(&self.member)), &mut self.running)) {
             Either::Left((output, _)) => output,
             Either::Right(_) => panic!("the member has ended"),
+        }
+    }
+
+    /// Polls the sequencer once, and waits until the replica has applied what it has proposed.
+    fn step(&mut self) {
+        self.running.as_mut().now_or_never();
+        loop {
+            let peer = block_on(self.member.router.inspect(REGION)).unwrap();
+            if peer.state.applied.index == peer.raft.last {
+                return;
+            }
         }
     }
 
@@ -145,6 +158,58 @@ fn a_renewal_that_a_stall_has_held_up_still_counts() {
     assert_eq!(test.keys_after(5), ["abandoned", "renewed"]);
     assert_eq!(test.renew(1), 2);
     assert_eq!(test.keys_after(6), ["renewed"]);
+}
+
+#[test]
+fn a_write_waits_for_as_long_as_those_before_it_are_applied() {
+    let mut test = TestMember::start(Options::default());
+    let member = test.member.clone();
+    let value = bytes::Bytes::from(vec![0; 1_000_000]);
+    let caller = Caller::default();
+    let request = PutRequest { key: "k".into(), value, ..Default::default() };
+    let mut puts = Vec::from_iter((0..100).map(|_| member.put(&caller, request.clone()).boxed()));
+    while !puts.is_empty() {
+        puts.retain_mut(|put| put.now_or_never().map(Result::unwrap).is_none());
+        // A slow disk: one put a second.
+        test.step();
+        test.clock.advance(Duration::from_secs(1));
+    }
+    assert_eq!(member.local_view().unwrap().state.revision, 101);
+}
+
+#[test]
+fn a_write_times_out_while_nothing_is_applied() {
+    let test = TestMember::start(Options::default());
+    let caller = Caller::default();
+    let mut put =
+        test.member.put(&caller, PutRequest { key: "k".into(), ..Default::default() }).boxed();
+    for _ in 0..REQUEST_TIMEOUT.as_secs() {
+        assert_eq!(put.as_mut().now_or_never(), None);
+        test.clock.advance(Duration::from_secs(1));
+    }
+    assert_eq!(put.now_or_never(), Some(Err(EtcdError::TIMEOUT)));
+}
+
+#[test]
+fn retries_end_although_the_group_makes_progress() {
+    let mut test = TestMember::start(Options::default());
+    // Between two clusters the sequencer sends every write back.
+    let mut view = test.member.local_view().unwrap();
+    view.state.follow.get_or_insert_default().set_stage(FollowStage::TakingOver);
+    let mut batch = WriteBatch::new();
+    crate::records::set_state(&mut batch, &view.state);
+    test.member.router.engine().write(&batch).unwrap();
+
+    let member = test.member.clone();
+    let caller = Caller::default();
+    let mut put = member.put(&caller, PutRequest { key: "k".into(), ..Default::default() }).boxed();
+    let outcome = (0..2 * REQUEST_TIMEOUT.as_secs()).find_map(|_| {
+        let outcome = put.as_mut().now_or_never();
+        test.execute(&INTERNAL, Op::Publish(Member { id: 1, ..Default::default() })).unwrap();
+        test.clock.advance(Duration::from_secs(1));
+        outcome
+    });
+    assert_eq!(outcome, Some(Err(EtcdError::TIMEOUT)));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! instead of a queue, and one that is not read costs no memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -25,6 +26,7 @@ use crate::records::{HISTORY, LATEST, STATE, decode_history_key, decode_version}
 /// Receiver of applied batches.
 pub(crate) struct WatchHub {
     state: Mutex<HubState>,
+    applied_entries: AtomicU64,
     ring_size_max: usize,
     flaws: EtcdFlaws,
 }
@@ -85,7 +87,12 @@ impl WatchHub {
             ring_start: stored.revision + 1,
             ..HubState::default()
         };
-        Self { state: Mutex::new(state), ring_size_max, flaws }
+        Self { state: Mutex::new(state), applied_entries: AtomicU64::new(0), ring_size_max, flaws }
+    }
+
+    /// Returns a number that rises with each applied entry, also within a large batch.
+    pub(crate) fn applied_entries(&self) -> u64 {
+        self.applied_entries.load(Ordering::Relaxed)
     }
 
     /// Advances to a stored state, if the batches up to it were not reported.
@@ -267,6 +274,7 @@ fn decode_events(batch: &Bytes) -> EtcdResult<Vec<Event>> {
 impl RegionObserver for WatchHub {
     fn on_event(&self, event: &RegionEvent<'_>) {
         if let RegionEvent::Applied { batch, .. } = event {
+            self.applied_entries.fetch_add(1, Ordering::Relaxed);
             // An unreadable batch has been logged, and counts as not reported.
             let _ = self.on_applied(batch);
         }

@@ -237,6 +237,24 @@ async fn the_parts_of_a_range_stream_add_up_to_the_range() {
 }
 
 #[tokio::test]
+async fn a_burst_of_large_puts_succeeds_on_the_leader_and_on_a_follower() {
+    let members = Members::start(3, "--election-timeout 5000");
+    let [leader, follower, _] = members.roles().await;
+    let value = pair("", vec![7; 1_000_000]);
+    for at in [leader, follower] {
+        let etcd = members.client(at).await;
+        let numbered =
+            |number| PutRequest { key: format!("{at}/{number}").into(), ..value.clone() };
+        let puts = (0..100).map(|number| etcd.try_put(numbered(number)));
+        for result in join_all(puts).await {
+            result.unwrap();
+        }
+        let all = RangeRequest { count_only: true, ..prefix(&format!("{at}/")) };
+        assert_eq!(etcd.range(all).await.count, 100);
+    }
+}
+
+#[tokio::test]
 async fn a_value_of_ten_mebibytes_is_replaced_on_all_members() {
     let members = Members::start(3, "--max-request-bytes 11000000 --election-timeout 3000");
     for at in 0..3 {
