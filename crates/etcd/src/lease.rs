@@ -110,10 +110,10 @@ impl EtcdMember {
         };
         Either::Right(Box::pin(async move {
             let caller = command.caller.clone().unwrap_or_default();
-            match self.renew_on_arrival(&caller, lease).await {
-                Ok(reply) => Ok(reply),
-                // The sequencer has the last word: the lease may be part of a batch in flight.
-                Err(_) => self.local.push(command).await,
+            match self.renew_on_arrival(&caller, lease).await? {
+                Some(reply) => Ok(reply),
+                // Later renewals of its stream or its member wait for this one.
+                None => self.local.push_first(command).await,
             }
         }))
     }
@@ -128,32 +128,38 @@ impl EtcdMember {
         Some(ttl)
     }
 
-    async fn renew_on_arrival(&self, caller: &Caller, lease: i64) -> EtcdResult<Reply> {
+    /// Answers a renewal without the sequencer. Returns `None` if only that can tell the outcome:
+    /// the lease is being revoked, or a new leader has yet to load it.
+    async fn renew_on_arrival(&self, caller: &Caller, lease: i64) -> EtcdResult<Option<Reply>> {
         let authorize = |view: &MvccView| {
             Rights::of(&*self.auth(view)?, caller)?
                 .check_lease(Type::Write, || view.lease_keys(lease))
         };
         let authorized_at = {
             let view = self.local_view()?;
-            authorize(&view)?;
-            view.state.sequence
+            authorize(&view).is_ok().then_some(view.state.sequence)
         };
-        // A later deadline is safe on any member, and the read below may have to wait.
-        self.renew(lease).ok_or(EtcdError::LEASE_NOT_FOUND)?;
+        if authorized_at.is_some() {
+            // A later deadline is safe on any member, and the read below may have to wait.
+            self.renew(lease);
+        }
 
-        let read = self.replica(false)?.read_view().await.map_err(|_| EtcdError::NOT_LEADER)?;
-        let view = MvccView::open(read.snapshot)?;
+        let read = async { self.replica(false).ok()?.read_view().await.ok() }.await;
         refuse_if(self.local.is_closed(), EtcdError::STOPPED)?;
-        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
-        check_serving(&view.state)?;
-        if view.state.sequence != authorized_at {
+        let view = MvccView::open(read.ok_or(EtcdError::NOT_LEADER)?.snapshot)?;
+        if authorized_at != Some(view.state.sequence) {
             authorize(&view)?;
         }
-        // The data lacks a lease that is being granted, and the table one that is being revoked.
-        let ttl = view.lease(lease)?.ok_or(EtcdError::LEASE_NOT_FOUND)?.ttl;
-        refuse_if(self.renew(lease) != Some(ttl), EtcdError::LEASE_NOT_FOUND)?;
+        refuse_if(view.has_alarm(AlarmType::Corrupt), EtcdError::CORRUPT)?;
+        check_serving(&view.state)?;
+        let ttl = match view.lease(lease)? {
+            // It has ended, or its grant is not acknowledged yet.
+            None => 0,
+            Some(stored) if self.renew(lease) == Some(stored.ttl) => stored.ttl,
+            Some(_) => return Ok(None),
+        };
         let outcome = Some(lease_outcome(lease, ttl));
-        Ok(Reply { revision: view.state.revision, sequence: view.state.sequence, outcome })
+        Ok(Some(Reply { revision: view.state.revision, sequence: view.state.sequence, outcome }))
     }
 }
 

@@ -70,6 +70,22 @@ impl QueueState {
 impl CommandQueue {
     /// Adds a command at once, and returns its future reply.
     pub(crate) fn push(&self, command: Command) -> impl Future<Output = EtcdResult<Reply>> + use<> {
+        self.insert(command, VecDeque::push_back)
+    }
+
+    /// Like [`Self::push`], ahead of all waiting commands.
+    pub(crate) fn push_first(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = EtcdResult<Reply>> + use<> {
+        self.insert(command, VecDeque::push_front)
+    }
+
+    fn insert(
+        &self,
+        command: Command,
+        add: fn(&mut VecDeque<QueuedCommand>, QueuedCommand),
+    ) -> impl Future<Output = EtcdResult<Reply>> + use<> {
         let (reply, answer) = oneshot::channel();
         let size = command.encoded_len() + ITEM_OVERHEAD;
         self.update(|state| {
@@ -78,7 +94,7 @@ impl CommandQueue {
             }
             state.purge_if_due();
             state.size += size;
-            state.commands.push_back(QueuedCommand { command, reply, size });
+            add(&mut state.commands, QueuedCommand { command, reply, size });
         });
         async { answer.await.unwrap_or(Err(EtcdError::LEADER_FAILED)) }
     }

@@ -150,6 +150,36 @@ fn a_forwarded_renewal_does_not_wait_for_the_sequencer() {
 }
 
 #[test]
+fn renewals_that_fail_do_not_hold_up_those_of_their_batch() {
+    let mut test = TestMember::start(Options::default());
+    test.grant(1, "k");
+    test.grant(2, "/kiva/reserved");
+    let user = Caller { is_restricted: true, ..Caller::default() };
+    let renewals = [3, 2, 1]
+        .map(|id| Command { caller: Some(user.clone()), op: Some(Op::LeaseKeepAlive(id)) });
+    let replies = block_on(test.member.execute_forwarded(renewals.into()));
+    let [ended, denied, renewed] = replies.try_into().unwrap();
+    assert_eq!([ttl(ended), ttl(renewed)], [0, 2]);
+    assert!(
+        matches!(denied.outcome, Some(Outcome::Failure(it)) if it.code == EtcdError::DENIED.code)
+    );
+}
+
+#[test]
+fn a_renewal_that_needs_the_sequencer_overtakes_waiting_writes() {
+    let mut test = TestMember::start(Options::default());
+    test.grant(1, "k");
+    // As if the leader were new.
+    *test.member.leases() = LeaseTable::default();
+    let before = test.member.local_view().unwrap().state.revision;
+    let member = test.member.clone();
+    let caller = Caller::default();
+    let mut put = member.put(&caller, PutRequest { key: "k".into(), ..Default::default() }).boxed();
+    assert_eq!(put.as_mut().now_or_never(), None);
+    assert_eq!(test.execute(&caller, Op::LeaseKeepAlive(1)).unwrap().revision, before);
+}
+
+#[test]
 fn a_renewal_that_a_stall_has_held_up_still_counts() {
     let mut test = TestMember::start(Options::default());
     test.grant(1, "renewed");
