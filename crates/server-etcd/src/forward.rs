@@ -6,7 +6,7 @@ use kiva_base::StoreId;
 use kiva_base::clock::BoxFuture;
 use kiva_etcd::pb::forwarding_client::ForwardingClient;
 use kiva_etcd::pb::forwarding_server::{Forwarding, ForwardingServer};
-use kiva_etcd::pb::{Command, ForwardRequest, ForwardResponse, Reply};
+use kiva_etcd::pb::{Command, ForwardRequest, ForwardResponse, Op, Reply};
 use kiva_etcd::{EtcdError, EtcdMember, ForwardError, LeaderPort};
 use kiva_net::Http2Channel;
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
@@ -40,18 +40,32 @@ impl Forwarding for ForwardingService {
 }
 
 /// Connection to the leader, kept until it fails or the leader changes.
+type LeaderConnection = Mutex<Option<(StoreId, Http2Channel)>>;
+
+/// Connections to the leader.
 pub(crate) struct GrpcLeaderPort {
     place: EtcdPlace,
-    connection: Mutex<Option<(StoreId, Http2Channel)>>,
+    commands: LeaderConnection,
+    /// On a shared one, renewals would follow megabytes of puts through the socket's buffers.
+    renewals: LeaderConnection,
 }
 
 impl GrpcLeaderPort {
     pub(crate) fn new(place: EtcdPlace) -> Self {
-        Self { place, connection: Mutex::default() }
+        Self { place, commands: Mutex::default(), renewals: Mutex::default() }
     }
 
-    async fn channel(&self, leader: StoreId) -> Option<Http2Channel> {
-        let mut connection = self.connection.lock().await;
+    fn connection_for(&self, commands: &[Command]) -> &LeaderConnection {
+        let are_renewals = commands.iter().all(|it| matches!(it.op, Some(Op::LeaseKeepAlive(_))));
+        if are_renewals { &self.renewals } else { &self.commands }
+    }
+
+    async fn channel(
+        &self,
+        connection: &LeaderConnection,
+        leader: StoreId,
+    ) -> Option<Http2Channel> {
+        let mut connection = connection.lock().await;
         if connection.as_ref().is_none_or(|(known, _)| *known != leader) {
             let address = self.place.addresses.find(leader).await.ok()?;
             *connection = Some((leader, connect(&self.place.transport.dialer, &address)));
@@ -67,7 +81,8 @@ impl LeaderPort for GrpcLeaderPort {
         commands: Vec<Command>,
     ) -> BoxFuture<'_, Result<Vec<Reply>, ForwardError>> {
         Box::pin(async move {
-            let channel = self.channel(leader).await.ok_or(ForwardError::Unsent)?;
+            let connection = self.connection_for(&commands);
+            let channel = self.channel(connection, leader).await.ok_or(ForwardError::Unsent)?;
             let request = ForwardRequest { cluster_id: self.place.ident.cluster.get(), commands };
             let failure = match ForwardingClient::new(channel)
                 .max_decoding_message_size(usize::MAX)
@@ -77,7 +92,7 @@ impl LeaderPort for GrpcLeaderPort {
                 Ok(response) => return Ok(response.into_inner().replies),
                 Err(failure) => failure,
             };
-            *self.connection.lock().await = None;
+            *connection.lock().await = None;
             Err(if Http2Channel::is_unsent(&failure) {
                 ForwardError::Unsent
             } else {

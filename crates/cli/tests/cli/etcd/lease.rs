@@ -1,10 +1,18 @@
 //! Leases, and the locks and elections that rest on them.
 
+use std::convert::Infallible;
+use std::sync::Mutex;
+
+use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
+use futures_util::stream::FuturesUnordered;
 use kiva_proto::v3electionpb::election_client::ElectionClient;
 use kiva_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use kiva_proto::v3lockpb::LockRequest;
 use kiva_proto::v3lockpb::lock_client::LockClient;
+use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::Code;
 
 use super::client::*;
@@ -85,4 +93,83 @@ async fn an_observer_sees_each_value_of_each_leader() {
     join(campaign("second"), client().resign(ResignRequest { leader })).await.1.unwrap();
     assert_eq!(next().await, "second");
     assert_eq!(error(client().proclaim(proclaim).await).1, "election: not leader");
+}
+
+#[tokio::test]
+async fn a_follower_sends_renewals_and_puts_on_different_connections() {
+    let mut members = Members::start(3, "--election-timeout 5000");
+    let [leader, follower, _] = members.roles().await;
+    let etcd = members.client(leader).await;
+    let lease = etcd.grant(600).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let detour = proxy.local_addr().unwrap().to_string();
+    let peer_ur_ls = vec![format!("http://{detour}")];
+    let update = MemberUpdateRequest { id: etcd.status().await.leader, peer_ur_ls };
+    let target = members.peer_address(leader);
+    let command = members.command(follower);
+    *command = command.replace(&target, &detour);
+    let sent = Mutex::default();
+
+    let requests = async {
+        etcd.cluster().member_update(update.clone()).await.unwrap();
+        let other = members.client(follower).await;
+        let listed = other.cluster().member_list(MemberListRequest { linearizable: true }).await;
+        let listed = listed.unwrap().into_inner().members;
+        assert!(listed.iter().any(|it| it.peer_ur_ls == update.peer_ur_ls));
+        let restart = move || {
+            // A running follower keeps its connections to the former address.
+            members.take(follower).signal(Signal::TERM);
+            members.restart();
+            members
+        };
+        let members = tokio::task::spawn_blocking(restart).await.unwrap();
+        let etcd = members.client(follower).await;
+        etcd.put("k", "bulk data").await;
+        assert_eq!(etcd.renew(lease).await.unwrap(), 600);
+        members
+    };
+    let _members = tokio::select! {
+        members = requests => members,
+        never = record(proxy, &target, &sent) => match never {},
+    };
+    let connection_with = |bytes: &[u8]| {
+        let has_them = |sent: &Vec<u8>| sent.windows(bytes.len()).any(|it| it == bytes);
+        sent.lock().unwrap().iter().position(has_them).unwrap()
+    };
+    let mut id = Vec::new();
+    prost::encoding::encode_varint(lease as u64, &mut id);
+    assert_ne!(connection_with(&id), connection_with(b"bulk data"));
+}
+
+/// Passes connections on to `target`, and keeps what each has sent.
+async fn record(proxy: TcpListener, target: &str, sent: &Mutex<Vec<Vec<u8>>>) -> Infallible {
+    let relay = async |mut client: TcpStream, number: usize| {
+        let mut server = TcpStream::connect(target).await.unwrap();
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = server.split();
+        let upstream = async {
+            let mut buffer = [0; 4096];
+            while let Ok(size @ 1..) = from_client.read(&mut buffer).await {
+                sent.lock().unwrap()[number].extend(&buffer[..size]);
+                if to_server.write_all(&buffer[..size]).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = upstream => {}
+            _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
+        }
+    };
+    let mut relays = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = proxy.accept() => {
+                let mut sent = sent.lock().unwrap();
+                relays.push(relay(accepted.unwrap().0, sent.len()));
+                sent.push(Vec::new());
+            }
+            Some(()) = relays.next() => {}
+        }
+    }
 }
