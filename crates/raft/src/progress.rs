@@ -53,6 +53,8 @@ pub(crate) struct Progress {
     pub(crate) state: ProgressState,
     /// In `Probe`: an append is in flight, or was sent since the last response.
     pub(crate) is_probing: bool,
+    /// In `Probe`: the entries from `next` on were sent once.
+    pub(crate) has_probed: bool,
     /// True if the member answered a heartbeat and lacks entries. An append is then sent even if
     /// the in-flight limits are reached or there is nothing new, because earlier ones may have been
     /// lost.
@@ -81,6 +83,7 @@ impl Progress {
             next: last.next(),
             state: ProgressState::Probe,
             is_probing: false,
+            has_probed: false,
             is_resend_due: false,
             awaits_log_fetch: false,
             // A new member has an election timeout to respond before it counts as inactive.
@@ -145,6 +148,7 @@ impl Progress {
         self.state = ProgressState::Probe;
         self.next = next.max(self.matched.next());
         self.is_probing = false;
+        self.has_probed = false;
         self.inflights.clear();
     }
 
@@ -175,7 +179,10 @@ impl Progress {
         self.is_commit_due = false;
         self.sent_commit = self.sent_commit.max(commit.min(last.index));
         match self.state {
-            ProgressState::Probe => self.is_probing = true,
+            ProgressState::Probe => {
+                self.is_probing = true;
+                self.has_probed |= count > 0;
+            }
             ProgressState::Replicate if count > 0 => {
                 self.next = last.index.next();
                 self.inflights.push(last.index, bytes);

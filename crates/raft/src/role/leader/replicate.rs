@@ -44,7 +44,8 @@ impl Leader {
                 }
             }
             // Entries restart the election timers, and acknowledgements carry all that heartbeat
-            // responses do, so the next heartbeat can wait.
+            // responses do, so the next heartbeat can wait. Not so for entries behind unanswered
+            // ones: they may be stuck in a queue, which a heartbeat can overtake.
             if all_get_entries {
                 self.heartbeat_elapsed = 0;
             }
@@ -64,10 +65,11 @@ impl Leader {
     }
 
     /// Sends the next append to a follower, if one is due. Returns true if it has entries and the
-    /// follower is in `Replicate`.
+    /// follower has acknowledged all earlier ones.
     fn send_to(&mut self, state: &mut State, position: usize) -> bool {
         let progress = &self.progress[position];
-        let accepts = progress.state == ProgressState::Replicate;
+        let keeps_up =
+            progress.state == ProgressState::Replicate && progress.inflights.count() == 0;
         match self.next_append(state, progress) {
             AppendKind::Nothing => {
                 self.progress[position].is_commit_due = false;
@@ -75,7 +77,7 @@ impl Leader {
             }
             AppendKind::Entries => {
                 self.send_append(state, position, state.config.append_bytes_max);
-                accepts
+                keeps_up
             }
             AppendKind::Empty => {
                 self.send_append(state, position, 0);
@@ -92,6 +94,9 @@ impl Leader {
         match progress.state {
             ProgressState::Snapshot { .. } => AppendKind::Nothing,
             ProgressState::Probe if progress.is_probing => AppendKind::Nothing,
+            // The heartbeat may have overtaken the first probe. On a slow link, a copy of its
+            // entries for each heartbeat would leave room for nothing else.
+            ProgressState::Probe if progress.has_probed => AppendKind::Empty,
             ProgressState::Probe => AppendKind::Entries,
             ProgressState::Replicate => {
                 let config = &state.config;
