@@ -14,10 +14,11 @@ use tonic::transport::{Endpoint, Error};
 /// Limits on how long a connection waits for a silent server.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionDeadlines {
-    /// Timeout for opening the connection, with its TLS handshake.
+    /// Timeout for the handshakes of TCP and TLS, after the name lookup. It grows for a server that
+    /// has answered late.
     pub connect: Duration,
     /// Silence after which a ping is sent.
-    ping_interval: Duration,
+    pub(crate) ping_interval: Duration,
     ping_timeout: Duration,
     /// True if a connection without calls sends pings too.
     pings_while_idle: bool,

@@ -1,19 +1,25 @@
 //! Opening of connections.
 
 use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use kiva_http2::{ClientSocket, Http2Channel, Http2Settings};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::{Service, service_fn};
 
+use crate::activity::ChannelActivity;
 use crate::deadlines::ConnectionDeadlines;
 use crate::listener::ByteStream;
 use crate::local::LocalNetwork;
+use crate::opening::{OPEN_TIME_MAX, connect_tcp, look_up, open_in_time};
 use crate::tls::{ClientTls, HttpVersion, MaybeTlsStream, TlsCredentials, TlsMode, TlsStatus};
+
+/// Port of an endpoint whose URL has none.
+const HTTP_PORT: u16 = 80;
 
 /// Opener of connections. It alone decides on TLS: endpoints always have the scheme `http`.
 #[derive(Clone, Debug, Default)]
@@ -36,40 +42,44 @@ impl Dialer {
     /// Returns a channel to `HOST:PORT` on the current runtime. Its calls cost a fraction of those
     /// to an [`Endpoint`], and have no timeout of their own.
     pub fn channel(&self, address: &str, deadlines: ConnectionDeadlines) -> Http2Channel {
+        self.observed_channel(address, deadlines).0
+    }
+
+    /// Returns such a channel with its activity, by which the deadlines of calls can measure
+    /// silence.
+    pub fn observed_channel(
+        &self,
+        address: &str,
+        deadlines: ConnectionDeadlines,
+    ) -> (Http2Channel, Arc<ChannelActivity>) {
         let keepalive = Some(deadlines.keepalive());
-        let target = (self.clone(), address.to_owned());
-        Http2Channel::new(
-            address,
-            Http2Settings { keepalive, ..Http2Settings::CLIENT },
-            move || {
-                let (dialer, address) = target.clone();
-                Box::pin(async move {
-                    let opened =
-                        timeout(deadlines.connect, dialer.open(&address, HttpVersion::Http2));
-                    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connect timed out");
-                    Ok(Box::new(opened.await.map_err(late)??) as Box<dyn ClientSocket>)
-                })
-            },
-        )
+        let settings = Http2Settings { keepalive, ..Http2Settings::CLIENT };
+        let activity = Arc::new(ChannelActivity::default());
+        let target = (self.clone(), address.to_owned(), activity.clone());
+        let channel = Http2Channel::new(address, settings, move || {
+            let (dialer, address, activity) = target.clone();
+            Box::pin(async move {
+                let opening = dialer.open_in_time(&address, deadlines.connect);
+                let socket = activity.observe(deadlines.ping_interval, opening).await?;
+                Ok(Box::new(socket) as Box<dyn ClientSocket>)
+            })
+        });
+        (channel, activity)
     }
 
     /// Connects to the address of `endpoint`.
     // Boxed: as an `async fn`, the HTTP/2 client would be compiled again in every calling crate.
     pub fn connect<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Channel, Error>> {
         Box::pin(async move {
-            match self {
-                Self::Tcp => endpoint.connect().await,
-                _ => endpoint.connect_with_connector(self.connector()).await,
-            }
+            let (endpoint, deadline) = take_connect_timeout(endpoint);
+            endpoint.connect_with_connector(self.connector(deadline)).await
         })
     }
 
     /// Returns a channel that connects with its first call, and again after an error.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
-        match self {
-            Self::Tcp => endpoint.connect_lazy(),
-            _ => endpoint.connect_with_connector_lazy(self.connector()),
-        }
+        let (endpoint, deadline) = take_connect_timeout(endpoint);
+        endpoint.connect_with_connector_lazy(self.connector(deadline))
     }
 
     /// Opens a stream of bytes to `HOST:PORT`, without a timeout.
@@ -79,18 +89,50 @@ impl Dialer {
         version: HttpVersion,
     ) -> BoxFuture<'a, io::Result<MaybeTlsStream<ByteStream>>> {
         Box::pin(async move {
-            match self {
-                Self::Tcp => connect_tcp(address).await.map(MaybeTlsStream::plain),
-                Self::Local(network) => {
-                    Ok(MaybeTlsStream::plain(ByteStream::Local(network.connect(address).await?)))
-                }
-                Self::Tls(tls) => tls.open(address, version).await,
-            }
+            let targets = self.look_up(address).await?;
+            self.handshake(address, &targets, version).await
         })
+    }
+
+    /// Opens a stream for HTTP/2, with a `deadline` for its handshakes.
+    async fn open_in_time(
+        &self,
+        address: &str,
+        deadline: Duration,
+    ) -> io::Result<MaybeTlsStream<ByteStream>> {
+        let handshake = |targets: Vec<SocketAddr>| -> BoxFuture<'static, _> {
+            let dialer = self.clone();
+            let address = address.to_owned();
+            Box::pin(async move { dialer.handshake(&address, &targets, HttpVersion::Http2).await })
+        };
+        open_in_time(address, deadline, self.look_up(address), handshake).await
+    }
+
+    async fn look_up(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        match self {
+            Self::Tcp | Self::Tls(_) => look_up(address).await,
+            Self::Local(_) => Ok(Vec::new()),
+        }
+    }
+
+    async fn handshake(
+        &self,
+        address: &str,
+        targets: &[SocketAddr],
+        version: HttpVersion,
+    ) -> io::Result<MaybeTlsStream<ByteStream>> {
+        match self {
+            Self::Tcp => connect_tcp(targets).await.map(MaybeTlsStream::plain),
+            Self::Local(network) => {
+                Ok(MaybeTlsStream::plain(ByteStream::Local(network.connect(address).await?)))
+            }
+            Self::Tls(tls) => tls.open(address, targets, version).await,
+        }
     }
 
     fn connector(
         &self,
+        deadline: Duration,
     ) -> impl Service<
         Uri,
         Response = TokioIo<MaybeTlsStream<ByteStream>>,
@@ -102,8 +144,13 @@ impl Dialer {
         service_fn(move |uri: Uri| {
             let dialer = dialer.clone();
             async move {
-                let address = uri.authority().map_or("", |authority| authority.as_str());
-                dialer.open(address, HttpVersion::Http2).await.map(TokioIo::new)
+                let address = match uri.authority() {
+                    Some(host) if host.port().is_none() && !dialer.is_local() => {
+                        format!("{host}:{HTTP_PORT}")
+                    }
+                    authority => authority.map(ToString::to_string).unwrap_or_default(),
+                };
+                dialer.open_in_time(&address, deadline).await.map(TokioIo::new)
             }
         })
     }
@@ -142,11 +189,10 @@ impl Dialer {
     }
 }
 
-/// Opens a socket that sends small writes at once.
-pub(crate) async fn connect_tcp(address: &str) -> io::Result<ByteStream> {
-    let socket = TcpStream::connect(address).await?;
-    socket.set_nodelay(true)?;
-    Ok(ByteStream::Tcp(socket))
+/// Separates an endpoint from its connect timeout, under which tonic would put the name lookup too.
+fn take_connect_timeout(endpoint: &Endpoint) -> (Endpoint, Duration) {
+    let deadline = endpoint.get_connect_timeout().unwrap_or(OPEN_TIME_MAX);
+    (endpoint.clone().connect_timeout(OPEN_TIME_MAX), deadline)
 }
 
 /// Returns an address or a URL as host and port.

@@ -16,21 +16,25 @@
 //! The servers of a local network open no sockets, and its clients reach nothing outside of the
 //! process.
 
+mod activity;
 mod causes;
 mod deadlines;
 mod dialer;
 mod listener;
 mod local;
+mod opening;
 mod runtime;
 mod socket;
 mod tls;
 
+pub use activity::ChannelActivity;
 pub use causes::{root_cause, with_causes};
 pub use deadlines::ConnectionDeadlines;
 pub use dialer::{Dialer, without_scheme};
 pub use kiva_http2::Http2Channel;
 pub use listener::{Acceptor, BoundSocket, ByteStream, DetachedStream, Listener};
 pub use local::{LocalListener, LocalNetwork};
+pub use opening::OPEN_TIME_MAX;
 pub use tls::{
     AllowedNames, CertificateAuthority, CertificateExpiry, CertificateUse, ClientCertificate,
     ClientTls, HttpVersion, Identity, IdentityKind, IssueError, IssuedCertificate, MaybeTlsStream,

@@ -1,6 +1,7 @@
 //! Client's side of the handshake.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio_rustls::TlsConnector;
@@ -15,8 +16,8 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, Signature
 
 use super::error::{TlsHandshakeError, explain};
 use super::{MaybeTlsStream, TlsCredentials, TlsMode, TlsStatus, provider};
-use crate::dialer::connect_tcp;
 use crate::listener::ByteStream;
+use crate::opening::connect_tcp;
 
 /// Protocol that a client announces in its handshake (ALPN).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,17 +74,19 @@ impl ClientTls {
         }
     }
 
-    /// Connects to `HOST:PORT`. In [`TlsMode::Accept`] only a server that answers in another
-    /// protocol gets a plain connection: a wrong certificate must not go unnoticed.
+    /// Connects to `HOST:PORT` at one of its `targets`. In [`TlsMode::Accept`] only a server that
+    /// answers in another protocol gets a plain connection: a wrong certificate must not go
+    /// unnoticed.
     pub(crate) async fn open(
         &self,
         address: &str,
+        targets: &[SocketAddr],
         version: HttpVersion,
     ) -> io::Result<MaybeTlsStream<ByteStream>> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let socket = connect_tcp(address).await?;
+        let socket = connect_tcp(targets).await?;
         let error = match self.connector(version)?.connect(name, socket).await {
             Ok(stream) => return Ok(MaybeTlsStream::tls(stream)),
             Err(error) => error,
@@ -91,7 +94,7 @@ impl ClientTls {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>());
         match (cause, self.mode) {
             (Some(Error::InvalidMessage(_)), TlsMode::Accept) => {
-                connect_tcp(address).await.map(MaybeTlsStream::plain)
+                connect_tcp(targets).await.map(MaybeTlsStream::plain)
             }
             (Some(Error::InvalidMessage(_)), TlsMode::Required) => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, TlsHandshakeError::NotTls))
