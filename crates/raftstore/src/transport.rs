@@ -1,12 +1,12 @@
 //! Port to other stores, and the messages between stores.
 //!
 //! An [`Envelope`] carries one message between two peers of a region. All envelopes of an iteration
-//! for one store travel in one frame, so the heartbeats of ten thousand regions cost one message
-//! per pair of stores and tick.
+//! for one store travel in one frame per [`Lane`], so the heartbeats of ten thousand regions cost
+//! one message per pair of stores and tick.
 //!
 //! Messages may be lost, duplicated, delayed and reordered; Raft tolerates that, so a transport
-//! drops messages rather than blocks. It reports dropped ones with [`Feedback::Unreachable`], and
-//! the leader probes before it sends more.
+//! drops messages rather than blocks. It reports a broken connection with
+//! [`Feedback::Unreachable`], and the leader probes before it sends more.
 
 use std::sync::Arc;
 
@@ -71,7 +71,38 @@ pub enum Content {
     StoreAlive,
 }
 
+/// Class of messages between two stores. Each has its own queue and connection, and keeps its
+/// order; one overtakes the other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Lane {
+    /// Small messages on which timeouts depend: heartbeats, votes, and all answers.
+    Control,
+    /// Data, which may queue for seconds on a slow link.
+    Bulk,
+}
+
+impl Lane {
+    /// All lanes, the most urgent first.
+    pub const ALL: [Self; 2] = [Self::Control, Self::Bulk];
+}
+
 impl Content {
+    /// Returns the lane in which the message travels.
+    pub fn lane(&self) -> Lane {
+        match self {
+            Self::Raft(message) => match message.body {
+                // Empty appends too: ahead of the entries that they follow, they would be rejected,
+                // and the leader would send those again.
+                Body::Append { .. } | Body::Propose { .. } | Body::Snapshot(_) => Lane::Bulk,
+                _ => Lane::Control,
+            },
+            Self::SafeTs(_) => Lane::Bulk,
+            // These two take the place of heartbeats.
+            Self::Hibernate { .. } | Self::StoreAlive => Lane::Control,
+            Self::Removed | Self::Compare(_) | Self::Merge(_) => Lane::Control,
+        }
+    }
+
     /// Returns the name of the message, for traces.
     pub fn name(&self) -> &'static str {
         match self {
@@ -151,11 +182,11 @@ impl OutgoingSnapshot {
 
 /// Sends messages to other stores. May lose, duplicate and reorder them.
 pub trait Transport: Send {
-    /// Queues an envelope for the next flush. Envelopes above the store's byte budget are dropped
-    /// and reported.
+    /// Queues an envelope for the next flush. Envelopes above the byte budget of their lane are
+    /// dropped.
     fn send(&mut self, to: StoreId, envelope: Envelope);
 
-    /// Sends one frame per store. Called at the end of an iteration.
+    /// Sends one frame per store and lane. Called at the end of an iteration.
     fn flush(&mut self);
 
     /// Sends a snapshot on its own connection and reports the result.
@@ -165,7 +196,7 @@ pub trait Transport: Send {
 /// Reports of the transport to the loops.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Feedback {
-    /// Messages to this store were dropped.
+    /// A connection to this store has failed, and the messages in it are lost.
     Unreachable(StoreId),
     /// Result of sending a snapshot.
     SnapshotSent {

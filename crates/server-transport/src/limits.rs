@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kiva_raftstore::limits::WINDOW_BYTES_MAX;
 use kiva_server_rpc::limits::NODE_REQUEST_SIZE_MAX;
 
 /// Most stores to which a loop writes itself in one flush: the followers of one region.
@@ -10,9 +11,12 @@ pub const INLINE_STORES_MAX: usize = 4;
 /// Most bytes of such a flush. More are worth encoding on another core.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Send queue per store in bytes; messages beyond it are dropped. A quarter of a second of a
-/// gigabit link: Raft repeats messages that wait longer anyway.
-pub const PEER_QUEUE_MAX: usize = 32 * 1024 * 1024;
+/// Default queue of bulk data per store in bytes: all that the leader of one region has in flight.
+pub const PEER_QUEUE_MAX: usize = WINDOW_BYTES_MAX + FRAME_BYTES_MAX;
+
+/// Queue of heartbeats, votes and answers per store in bytes: a message for each of a hundred
+/// thousand regions. Raft repeats those beyond it.
+pub const CONTROL_QUEUE_MAX: usize = 16 * 1024 * 1024;
 
 /// Target size of a frame between stores in bytes. Half of a stream's window, so that the next
 /// frame is encoded while this one is sent; larger frames save nothing.
@@ -21,10 +25,14 @@ pub const FRAME_BYTES: usize = 1024 * 1024;
 /// Largest frame between stores in bytes. Fits the largest entry, of etcd, with its headers.
 pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-/// Timeout for each step of a connection to another store: address lookup, connect, stream. With
-/// the longest backoff this bounds the delay until a returning store hears from this one, which
-/// must stay below the cost of a lost leader.
+/// Timeout for asking the scheduler for the address of a store, and for connecting to it. With the
+/// longest backoff this bounds the delay until a returning store hears from this one, which must
+/// stay below the cost of a lost leader.
 pub const LINK_TIMEOUT: Duration = kiva_net::ConnectionDeadlines::PEER.connect;
+
+/// Timeout for the greeting of a stream, and for its confirmation. It is long enough for a lost
+/// packet on a congested link; pings notice a lost store much sooner.
+pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// First backoff after a store has become unreachable.
 pub const LINK_BACKOFF_MIN: Duration = Duration::from_millis(50);

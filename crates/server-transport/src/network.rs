@@ -2,19 +2,24 @@
 //! own.
 //!
 //! ```text
-//!   store loop ─ send* ─ flush ─▶ queue per store ─▶ link ═══ frames ═══▶ service ─▶ inbox
+//!   store loop ─ send* ─ flush ┬▶ control queue   ─▶ link ═══ frames ═══▶ service ─▶ inbox
+//!        │                     └▶ bulk queue      ─▶ link ═══ frames ═══▶ service ─▶ inbox
 //!        └────── send_snapshot ─▶ slots, rate     ─▶ call ═══ chunks ═══▶ folder  ─▶ inbox
 //! ```
 //!
-//! A store loop never waits here: a flush moves its envelopes to the queue of each store, and a
-//! separate thread sends them. One [link] per store keeps one stream to it open. Envelopes that
-//! arrive while a frame is being sent travel in the next one, so frames grow with the load and no
-//! timer delays them. A slow store fills only its own queue. A small flush is written to the
-//! sockets by the loop itself, which costs it less than waking that thread.
+//! A store loop never waits here: a flush moves its envelopes to the queues of each store, and a
+//! separate thread sends them. One [link] per store keeps a stream open for each [`Lane`], so
+//! heartbeats, votes and answers never wait behind entries. Envelopes that arrive while a frame is
+//! being sent travel in the next one, so frames grow with the load and no timer delays them. A slow
+//! store fills only its own queues. A small flush is written to the sockets by the loop itself,
+//! which costs it less than waking that thread.
 //!
-//! Delivery is not guaranteed. A full queue drops new envelopes, a broken link drops the ones it
-//! has, and both are reported, so that leaders probe instead of replicating further. A store that
-//! was unreachable is tried again after at most
+//! The bulk queue holds all that Raft's windows let the leaders have in flight, so a slow link
+//! slows them down. If it overflows all the same, it drops new envelopes without a report, which
+//! would make every leader send again what is still queued. The follower finds the gap instead.
+//!
+//! A broken link drops the envelopes it has, and is reported, so that leaders probe instead of
+//! replicating further. A store that was unreachable is tried again after at most
 //! [`LINK_BACKOFF_MAX`](crate::limits::LINK_BACKOFF_MAX), and at once when it calls this store.
 //!
 //! A snapshot travels on a connection of its own, so that heartbeats never wait behind it. The
@@ -34,11 +39,11 @@ mod service;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::num::NonZeroU64;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 
 use kiva_base::{Clock, ClusterId, StoreId};
 use kiva_metrics::LabelledCounters;
@@ -47,7 +52,7 @@ use kiva_proto::kivapb::Greeting;
 use kiva_raftstore::limits::{SNAPSHOT_TIMEOUT, SNAPSHOTS_RECEIVING_MAX, SNAPSHOTS_SENDING_MAX};
 use kiva_raftstore::mailbox::Inbox;
 use kiva_raftstore::snapshot::{RateLimiter, SnapshotDir};
-use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot, Transport};
+use kiva_raftstore::transport::{Envelope, Lane, OutgoingSnapshot, Transport};
 use kiva_raftstore::wire::size_estimate;
 use kiva_server_rpc::runtime::{Shutdown, Supervisor};
 use tokio::sync::Semaphore;
@@ -75,6 +80,34 @@ pub struct LocalStore {
     pub store: StoreId,
 }
 
+/// Role of the nodes that a transport connects, by which the log names them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RemoteRole {
+    /// Stores.
+    Store,
+    /// Members of the scheduler, or of etcd's group.
+    Member,
+}
+
+impl RemoteRole {
+    /// Returns the log fields `store` and `member`, of which one is set.
+    fn log_fields(self, id: StoreId) -> (Option<u64>, Option<u64>) {
+        match self {
+            Self::Store => (Some(id.get()), None),
+            Self::Member => (None, Some(id.get())),
+        }
+    }
+}
+
+impl fmt::Display for RemoteRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Store => "store",
+            Self::Member => "member",
+        })
+    }
+}
+
 /// Settings of the transport between stores.
 #[derive(Clone, Debug)]
 pub struct TransportOptions {
@@ -85,7 +118,10 @@ pub struct TransportOptions {
     pub address: Option<String>,
     /// Value of [`GROUP_HEADER`], for a second Raft group behind the same port. Default: none.
     pub group: Option<&'static str>,
-    /// Capacity of the queue per store, in bytes; envelopes beyond it are dropped. Default 32 MiB.
+    /// Role of the other nodes. Default: stores.
+    pub remote_role: RemoteRole,
+    /// Capacity of the bulk queue per store, in bytes; envelopes beyond it are dropped. It should
+    /// exceed the entries that all leaders have in flight. Default 40 MiB, enough for one region.
     pub queue_bytes_max: usize,
     /// Rate limit for all outgoing snapshots together. Default 100 MiB per second.
     pub snapshot_bytes_per_second: Option<NonZeroU64>,
@@ -108,6 +144,7 @@ impl TransportOptions {
             dialer: Dialer::Tcp,
             address: None,
             group: None,
+            remote_role: RemoteRole::Store,
             queue_bytes_max: PEER_QUEUE_MAX,
             snapshot_bytes_per_second: NonZeroU64::new(SNAPSHOT_BYTES_PER_SECOND),
             snapshots_sending_max: SNAPSHOTS_SENDING_MAX,
@@ -223,7 +260,7 @@ impl Shared {
     fn link(self: &Arc<Self>, store: StoreId) -> Arc<StoreLink> {
         let mut links = self.links();
         let link = links.entry(store).or_insert_with(|| {
-            let link = Arc::new(StoreLink::new(store));
+            let link = Arc::new(StoreLink::new(store, self.options.queue_bytes_max));
             self.spawner.spawn(link::run(Arc::clone(&link), Arc::clone(self)));
             link
         });
@@ -258,38 +295,47 @@ pub struct GrpcTransport {
 /// Envelopes of one loop for one store, until the next flush.
 struct PendingEnvelopes {
     link: Arc<StoreLink>,
-    /// Envelopes with their approximate sizes.
-    envelopes: Vec<(usize, Envelope)>,
+    /// Envelopes with their approximate sizes, by lane.
+    lanes: [Vec<(usize, Envelope)>; Lane::ALL.len()],
+}
+
+impl PendingEnvelopes {
+    fn size(&self) -> usize {
+        self.lanes.iter().flatten().map(|(size, _)| size).sum()
+    }
 }
 
 impl Transport for GrpcTransport {
     fn send(&mut self, to: StoreId, envelope: Envelope) {
         let shared = &self.shared;
-        let outgoing = self
-            .outgoing
-            .entry(to)
-            .or_insert_with(|| PendingEnvelopes { link: shared.link(to), envelopes: Vec::new() });
-        outgoing.envelopes.push((size_estimate(&envelope), envelope));
+        let outgoing = self.outgoing.entry(to).or_insert_with(|| PendingEnvelopes {
+            link: shared.link(to),
+            lanes: Default::default(),
+        });
+        let lane = envelope.content.lane();
+        outgoing.lanes[lane as usize].push((size_estimate(&envelope), envelope));
     }
 
     fn flush(&mut self) {
-        let due = self.outgoing.values().filter(|it| !it.envelopes.is_empty());
-        let size: usize = due.clone().flat_map(|it| &it.envelopes).map(|(size, _)| size).sum();
-        let is_small = due.count() <= INLINE_STORES_MAX && size <= INLINE_BYTES_MAX;
+        let sizes = self.outgoing.values().map(PendingEnvelopes::size).filter(|size| *size > 0);
+        let is_small =
+            sizes.clone().count() <= INLINE_STORES_MAX && sizes.sum::<usize>() <= INLINE_BYTES_MAX;
         for (store, outgoing) in &mut self.outgoing {
-            if outgoing.envelopes.is_empty() {
-                continue;
-            }
-            let bytes_max = self.shared.options.queue_bytes_max;
-            let channel = is_small.then(|| outgoing.link.channel().clone()).flatten();
-            let mut push = || outgoing.link.queue.push(outgoing.envelopes.drain(..), bytes_max);
-            let dropped = match channel {
-                Some(channel) => channel.write_inline(push),
-                None => push(),
-            };
-            if dropped > 0 {
-                tracing::debug!(store = store.get(), dropped, "send queue full: dropped messages");
-                self.shared.inbox.report(&Feedback::Unreachable(*store));
+            for lane in Lane::ALL {
+                let envelopes = &mut outgoing.lanes[lane as usize];
+                if envelopes.is_empty() {
+                    continue;
+                }
+                let sender = outgoing.link.lane(lane);
+                let dropped = if is_small {
+                    sender.push_inline(envelopes.drain(..))
+                } else {
+                    sender.push(envelopes.drain(..))
+                };
+                if dropped > 0 {
+                    let store = store.get();
+                    tracing::debug!(store, ?lane, dropped, "send queue full: dropped messages");
+                }
             }
         }
     }

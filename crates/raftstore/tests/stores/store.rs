@@ -4,6 +4,7 @@
 mod backlog;
 mod disk_stall;
 mod elections;
+mod slow_link;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

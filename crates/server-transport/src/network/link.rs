@@ -1,14 +1,23 @@
-//! Link to one store: a connection with one stream of frames, reopened when it breaks.
+//! Link to one store: for each [`Lane`] a connection with one stream of frames, reopened when it
+//! breaks.
+//!
+//! Streams of one connection would not do, because a heartbeat would wait behind the bytes in the
+//! socket's buffers. The receiver treats all streams alike, and need not know of lanes.
+//!
+//! Both connections open together. The control lane decides whether the store is reachable, and its
+//! failure ends both. The bulk lane fails alone, so that heartbeats go on while it reconnects.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 
 use futures_util::StreamExt;
 use kiva_base::StoreId;
 use kiva_net::{ConnectionDeadlines, Dialer, Http2Channel};
 use kiva_proto::kivapb::peers_client::PeersClient;
-use kiva_raftstore::transport::Feedback;
+use kiva_raftstore::transport::{Envelope, Feedback, Lane};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -18,15 +27,21 @@ use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
 use super::queue::TransportQueue;
 use super::service::STOPPING;
-use crate::limits::LINK_TIMEOUT;
+use crate::limits::{CONTROL_QUEUE_MAX, GREETING_TIMEOUT};
 
-/// Queue for a store, and the signals for the task that sends it.
+/// Lanes to a store, and the signals for the task that sends them.
 pub(super) struct StoreLink {
     store: StoreId,
-    pub(super) queue: Arc<TransportQueue>,
+    control: LinkLane,
+    bulk: LinkLane,
     reachable: Notify,
     /// Address that the store has announced in its last call, until it is tried.
     announced: Mutex<Option<String>>,
+}
+
+/// Sending end of one lane.
+pub(super) struct LinkLane {
+    queue: Arc<TransportQueue>,
     /// Channel of the stream, while that is open.
     channel: Mutex<Option<Http2Channel>>,
 }
@@ -56,13 +71,13 @@ impl LinkError {
 }
 
 impl StoreLink {
-    pub(super) fn new(store: StoreId) -> Self {
+    pub(super) fn new(store: StoreId, bulk_bytes_max: usize) -> Self {
         Self {
             store,
-            queue: Arc::default(),
+            control: LinkLane::new(CONTROL_QUEUE_MAX),
+            bulk: LinkLane::new(bulk_bytes_max),
             reachable: Notify::new(),
             announced: Mutex::default(),
-            channel: Mutex::default(),
         }
     }
 
@@ -73,8 +88,27 @@ impl StoreLink {
         self.reachable.notify_one();
     }
 
-    pub(super) fn channel(&self) -> MutexGuard<'_, Option<Http2Channel>> {
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lane(&self, lane: Lane) -> &LinkLane {
+        match lane {
+            Lane::Control => &self.control,
+            Lane::Bulk => &self.bulk,
+        }
+    }
+
+    /// Waits until a lane has something to send.
+    async fn wait_for_envelopes(&self) {
+        poll_fn(|context| match self.control.queue.poll_not_empty(context) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => self.bulk.queue.poll_not_empty(context),
+        })
+        .await;
+    }
+
+    /// Reports lost messages to the loops. Frames in transit may be among them, so this is due even
+    /// if the queues were empty.
+    fn report_failure(&self, shared: &Shared) {
+        shared.inbox.report(&Feedback::Unreachable(self.store));
+        shared.link_failures.count(self.store);
     }
 
     fn announced(&self) -> MutexGuard<'_, Option<String>> {
@@ -82,31 +116,59 @@ impl StoreLink {
     }
 }
 
-/// Sends the queue to the store, reconnecting forever.
+impl LinkLane {
+    fn new(bytes_max: usize) -> Self {
+        Self { queue: Arc::new(TransportQueue::new(bytes_max)), channel: Mutex::default() }
+    }
+
+    /// Queues envelopes with their sizes for the link's task. Returns the number of dropped ones.
+    pub(super) fn push(&self, envelopes: impl Iterator<Item = (usize, Envelope)>) -> usize {
+        self.queue.push(envelopes)
+    }
+
+    /// Like [`Self::push`], but writes to the socket on this thread if the connection is free.
+    pub(super) fn push_inline(&self, envelopes: impl Iterator<Item = (usize, Envelope)>) -> usize {
+        let channel = self.channel().clone();
+        match channel {
+            Some(channel) => channel.write_inline(|| self.push(envelopes)),
+            None => self.push(envelopes),
+        }
+    }
+
+    /// Ends the stream, and drops the queued envelopes.
+    fn close(&self) {
+        self.queue.clear();
+        *self.channel() = None;
+    }
+
+    fn channel(&self) -> MutexGuard<'_, Option<Http2Channel>> {
+        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends the queues to the store, reconnecting forever.
 pub(super) async fn run(link: Arc<StoreLink>, shared: Arc<Shared>) {
-    let seed = shared.options.seed ^ link.store.get();
+    let role = shared.options.remote_role;
+    let (store, member) = role.log_fields(link.store);
     let mut last_address = LastAddress::default();
-    let mut backoff = LinkBackoff::new(seed);
+    let mut backoff = LinkBackoff::new(shared.options.seed ^ link.store.get());
     let mut is_away = false;
     loop {
-        poll_fn(|context| link.queue.poll_not_empty(context)).await;
+        link.wait_for_envelopes().await;
         let mut was_accepted = false;
-        let ended = run_stream(&link, &shared, &mut last_address, &mut was_accepted).await;
-        let error = ended.err().unwrap_or(LinkError::Ended);
-        // Frames in transit may be lost too, so the store is reported even if the queue is empty.
-        link.queue.clear();
-        *link.channel() = None;
-        shared.inbox.report(&Feedback::Unreachable(link.store));
-        shared.link_failures.count(link.store);
+        let Err(error) = run_lanes(&link, &shared, &mut last_address, &mut was_accepted).await;
+        link.control.close();
+        link.bulk.close();
+        link.report_failure(&shared);
         if was_accepted {
             backoff.reset();
         }
         if was_accepted || !is_away {
-            let store = link.store.get();
+            let address = &last_address.address;
             if error.is_shutdown() {
-                tracing::info!(store, "another store is shutting down")
+                tracing::info!(store, member, "another {role} is shutting down")
             } else {
-                tracing::warn!(store, address = last_address.address, %error, "store unreachable")
+                tracing::warn!(store, member, address, %error, "{role} unreachable")
             }
         }
         is_away = true;
@@ -154,30 +216,73 @@ impl LastAddress {
     }
 }
 
-/// Runs one connection, from the address lookup to the end of the stream.
-async fn run_stream(
+/// Runs both lanes, from the address lookup to the end of the control lane's stream.
+async fn run_lanes(
     link: &StoreLink,
     shared: &Shared,
     last_address: &mut LastAddress,
     was_accepted: &mut bool,
-) -> Result<(), LinkError> {
+) -> Result<Infallible, LinkError> {
     let address = last_address.find(shared, link).await?;
     last_address.is_verified = false;
-    let channel = connect(&shared.options.dialer, &address);
+    let control = run_stream(link, Lane::Control, shared, &address, || {
+        let role = shared.options.remote_role;
+        let (store, member) = role.log_fields(link.store);
+        tracing::info!(store, member, address, "connected to a {role}");
+        *was_accepted = true;
+        last_address.is_verified = true;
+    });
+    tokio::select! {
+        biased;
+        ended = control => ended,
+        never = run_bulk_lane(link, shared, &address) => match never {},
+    }
+}
+
+/// Keeps the stream of the bulk lane open.
+async fn run_bulk_lane(link: &StoreLink, shared: &Shared, address: &str) -> Infallible {
+    let (store, member) = shared.options.remote_role.log_fields(link.store);
+    let mut backoff = LinkBackoff::new(shared.options.seed ^ link.store.get());
+    let mut is_logged = false;
+    loop {
+        let on_accepted = || {
+            backoff.reset();
+            is_logged = false;
+        };
+        let Err(error) = run_stream(link, Lane::Bulk, shared, address, on_accepted).await;
+        // If the whole store is gone, the control lane fails meanwhile, and reports that once.
+        sleep(backoff.next()).await;
+        link.bulk.close();
+        link.report_failure(shared);
+        if !std::mem::replace(&mut is_logged, true) && !error.is_shutdown() {
+            tracing::warn!(store, member, address, %error, "connection for log entries failed");
+        }
+    }
+}
+
+/// Runs one connection until its stream ends.
+async fn run_stream(
+    link: &StoreLink,
+    lane: Lane,
+    shared: &Shared,
+    address: &str,
+    on_accepted: impl FnOnce(),
+) -> Result<Infallible, LinkError> {
+    let lane = link.lane(lane);
+    let channel = connect(&shared.options.dialer, address);
     let mut client = PeersClient::new(channel.clone());
     let traffic = shared.traffic.clone();
-    let frames = link.queue.open(shared.greeting(link.store)).inspect(move |sent| {
+    let frames = lane.queue.open(shared.greeting(link.store)).inspect(move |sent| {
         traffic.sent.fetch_add(sent.frame.len() as u64, Ordering::Relaxed);
     });
-    // The call includes connecting.
-    let call = timeout(2 * LINK_TIMEOUT, client.frames(shared.request(frames)));
+    // The call includes connecting, which has deadlines of its own.
+    let call = client.frames(shared.request(frames));
+    let call = timeout(kiva_net::OPEN_TIME_MAX + GREETING_TIMEOUT, call);
     let mut answers = call.await.map_err(|_| LinkError::Timeout)??.into_inner();
-    tracing::info!(store = link.store.get(), address, "connected to a store");
-    *was_accepted = true;
-    *link.channel() = Some(channel);
-    last_address.is_verified = true;
+    *lane.channel() = Some(channel);
+    on_accepted();
     while answers.message().await?.is_some() {}
-    Ok(())
+    Err(LinkError::Ended)
 }
 
 /// Returns a new channel to a store.

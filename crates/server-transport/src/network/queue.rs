@@ -1,4 +1,4 @@
-//! Send queue of one store, and the stream of frames that drains it.
+//! Send queue of one lane to a store, and the stream of frames that drains it.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -14,13 +14,13 @@ use kiva_raftstore::wire::encode_frames;
 
 use crate::limits::{FRAME_BYTES, FRAME_BYTES_MAX};
 
-/// Envelopes for one store, in the order in which each loop sent them.
+/// Envelopes of one lane, in the order in which each loop sent them.
 ///
 /// Invariants:
 /// - `bytes` is the sum of the sizes in `envelopes`.
 /// - Only the newest stream takes envelopes: older ones belong to closed connections.
-#[derive(Default)]
 pub(super) struct TransportQueue {
+    bytes_max: usize,
     /// Locked while envelopes are moved in and out, never while they are encoded.
     state: Mutex<State>,
 }
@@ -36,17 +36,17 @@ struct State {
 }
 
 impl TransportQueue {
-    /// Adds the envelopes that fit into `bytes_max`, and returns the number of dropped ones.
-    pub(super) fn push(
-        &self,
-        envelopes: impl Iterator<Item = (usize, Envelope)>,
-        bytes_max: usize,
-    ) -> usize {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, state: Mutex::default() }
+    }
+
+    /// Adds the envelopes that fit, and returns the number of dropped ones.
+    pub(super) fn push(&self, envelopes: impl Iterator<Item = (usize, Envelope)>) -> usize {
         let mut state = self.lock();
         let mut dropped = 0;
         for (size, envelope) in envelopes {
             // The receiver would refuse a larger message.
-            if state.bytes + size > bytes_max || size > FRAME_BYTES_MAX {
+            if state.bytes + size > self.bytes_max || size > FRAME_BYTES_MAX {
                 dropped += 1;
                 continue;
             }

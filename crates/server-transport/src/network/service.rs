@@ -21,7 +21,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Shared;
-use crate::limits::LINK_TIMEOUT;
+use crate::limits::{GREETING_TIMEOUT, LINK_TIMEOUT};
 
 /// Message of the refusal while all slots for incoming snapshots are taken.
 pub(super) const NO_FREE_SLOT: &str = "too many snapshots are being received";
@@ -177,7 +177,7 @@ impl Peers for PeersService {
 
 /// First message of a stream.
 async fn first<T>(message: impl Future<Output = Result<Option<T>, Status>>) -> Result<T, Status> {
-    timeout(LINK_TIMEOUT, message)
+    timeout(GREETING_TIMEOUT, message)
         .await
         .map_err(|_| Status::deadline_exceeded("no greeting in time"))??
         .ok_or_else(|| Status::invalid_argument("a stream begins with a greeting"))

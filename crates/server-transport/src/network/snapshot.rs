@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::{Peer, RegionId, StoreId};
 use kiva_engine::{EngineError, EngineSnapshot};
+use kiva_net::{ChannelActivity, ConnectionDeadlines, without_scheme};
 use kiva_proto::kivapb::SendSnapshotRequest;
 use kiva_proto::kivapb::peers_client::PeersClient;
 use kiva_raftstore::mailbox::Inbox;
@@ -16,14 +17,14 @@ use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
 use kiva_raftstore::wire::encode_frames;
 use kiva_server_rpc::runtime::blocking;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::Shared;
 use super::addresses::StoreAddressError;
 use super::backoff::LinkBackoff;
-use super::link::{LinkError, connect};
+use super::link::LinkError;
 use super::service::NO_FREE_SLOT;
 use crate::limits::{LINK_TIMEOUT, SNAPSHOT_SPOOL_DELAY, SNAPSHOT_WAIT_MAX, SNAPSHOT_WAIT_MIN};
 
@@ -98,14 +99,16 @@ pub(super) fn send(shared: &Arc<Shared>, to: StoreId, snapshot: OutgoingSnapshot
     let sender = Arc::clone(shared);
     shared.spawner.spawn(async move {
         let region_id = region.get();
-        let store = to.get();
+        let (store, member) = sender.options.remote_role.log_fields(to);
         let outcome = deliver(&sender, to, snapshot).await;
         match &outcome {
-            Ok(()) => tracing::info!(region_id, store, "sent a snapshot"),
+            Ok(()) => tracing::info!(region_id, store, member, "sent a snapshot"),
             Err(error) if error.is_queueing() => {
-                tracing::debug!(region_id, store, "renewing a snapshot")
+                tracing::debug!(region_id, store, member, "renewing a snapshot")
             }
-            Err(error) => tracing::warn!(region_id, store, %error, "failed to send a snapshot"),
+            Err(error) => {
+                tracing::warn!(region_id, store, member, %error, "failed to send a snapshot")
+            }
         }
         report.end(outcome.is_ok());
     });
@@ -160,7 +163,9 @@ async fn attempt(
     builder: SnapshotBuilder,
 ) -> Result<(), SnapshotError> {
     let address = shared.addresses.find(to).await?;
-    let mut client = PeersClient::new(connect(&shared.options.dialer, &address));
+    let (channel, activity) =
+        shared.options.dialer.observed_channel(without_scheme(&address), ConnectionDeadlines::PEER);
+    let mut client = PeersClient::new(channel);
     let (messages, requests) = mpsc::channel(CHUNKS_AHEAD);
     let envelope = encode_frames(std::slice::from_ref(envelope), usize::MAX).pop();
     let first = SendSnapshotRequest {
@@ -172,7 +177,8 @@ async fn attempt(
     let spool = SnapshotSpool::new(builder, &shared.snapshot_dir);
     let reading = blocking(move || read_chunks(spool, &reads));
     let sending = async {
-        tokio::try_join!(async { Ok(reading.await?) }, send_chunks(shared, first, reader, messages))
+        let forwarding = send_chunks(shared, &activity, first, reader, messages);
+        tokio::try_join!(async { Ok(reading.await?) }, forwarding)
     };
     let call = client.send_snapshot(shared.request(ReceiverStream::new(requests)));
     tokio::pin!(call);
@@ -184,8 +190,9 @@ async fn attempt(
         }
         sent = sending => {
             sent?;
-            let answer = timeout(shared.options.snapshot_stall_max, call).await;
-            answer.map_err(|_| SnapshotError::Stalled)??;
+            // Buffers hold the last chunks, which may take minutes on a slow link.
+            let answer = activity.unless_silent(shared.options.snapshot_stall_max, call).await;
+            answer.ok_or(SnapshotError::Stalled)??;
         }
     }
     Ok(())
@@ -219,6 +226,7 @@ fn read_chunks(mut spool: SnapshotSpool, reads: &Receiver<ChunkReply>) -> Result
 /// Forwards chunks at the rate that the limiter grants. Dropping `messages` ends the stream.
 async fn send_chunks(
     shared: &Shared,
+    activity: &ChannelActivity,
     first: SendSnapshotRequest,
     reader: SyncSender<ChunkReply>,
     messages: mpsc::Sender<SendSnapshotRequest>,
@@ -228,8 +236,9 @@ async fn send_chunks(
         // The next chunk is read while this one is sent. A reader that has ended drops the reply.
         let (reply, next) = oneshot::channel();
         let _ = reader.try_send(reply);
-        let sent = timeout(shared.options.snapshot_stall_max, messages.send(message)).await;
-        if sent.map_err(|_| SnapshotError::Stalled)?.is_err() {
+        let sent =
+            activity.unless_silent(shared.options.snapshot_stall_max, messages.send(message));
+        if sent.await.ok_or(SnapshotError::Stalled)?.is_err() {
             // The receiver has ended the call; its response contains the reason.
             return Ok(());
         }

@@ -24,7 +24,7 @@ use crate::node::{
     AddressBook, CLUSTER, Node, NodeSetup, envelope, greeting, heartbeat, serve_fake, store,
 };
 
-fn append(region: u64, to: u64, size: usize) -> Envelope {
+pub(crate) fn append(region: u64, to: u64, size: usize) -> Envelope {
     let payload = Payload::Command(Bytes::from(vec![7; size]));
     let entry = Entry { index: Index(2), term: Term(2), payload };
     let previous = EntryId::new(Term(2), Index(1));
@@ -119,7 +119,7 @@ impl AddressResolver for DelayedAddresses {
 
 /// Covers OPT-msg-batch-wire: a slow store does not block others.
 #[test]
-fn a_full_queue_drops_and_reports_and_blocks_no_other_store() {
+fn a_full_queue_drops_entries_and_blocks_no_other_store() {
     let address_book = AddressBook::default();
     let (tell, known) = watch::channel(false);
     let mut setup = NodeSetup::new(&address_book);
@@ -134,7 +134,6 @@ fn a_full_queue_drops_and_reports_and_blocks_no_other_store() {
     }
     one.transport.send(store(3), heartbeat(1, 3, 5));
     one.transport.flush();
-    assert_eq!(one.events.feedback(), Feedback::Unreachable(store(2)));
     assert_eq!(round_of(&three.events.envelope()), 5);
     assert!(two.events.is_quiet());
 
@@ -143,10 +142,10 @@ fn a_full_queue_drops_and_reports_and_blocks_no_other_store() {
     for region in 1..=9 {
         assert_eq!(two.events.envelope(), append(region, 2, 1_000));
     }
-    one.transport.send(store(2), heartbeat(77, 2, 6));
+    one.transport.send(store(2), append(77, 2, 1));
     one.transport.flush();
-    assert_eq!(two.events.envelope(), heartbeat(77, 2, 6), "the other eleven were dropped");
-    assert!(one.events.is_quiet());
+    assert_eq!(two.events.envelope(), append(77, 2, 1), "the other eleven were dropped");
+    assert!(one.events.is_quiet(), "a report would make leaders repeat the first nine");
 }
 
 /// Covers 2B-wire: a message above the size limit breaks neither the connection nor later messages.
@@ -162,7 +161,6 @@ fn an_envelope_beyond_the_wire_limit_is_dropped_and_the_next_one_arrives() {
     one.transport.flush();
     assert_eq!(two.events.envelope(), append(1, 2, 4 * MIB));
     assert_eq!(two.events.envelope(), append(1, 2, 22 * MIB));
-    assert_eq!(one.events.feedback(), Feedback::Unreachable(store(2)));
     assert!(one.events.is_quiet(), "the link did not break");
 }
 

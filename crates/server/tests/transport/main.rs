@@ -7,6 +7,7 @@
 
 mod big;
 mod frames;
+mod lanes;
 mod node;
 mod parts;
 mod snapshots;

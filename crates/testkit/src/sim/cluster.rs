@@ -511,9 +511,9 @@ impl SimCluster {
 
     fn send(&mut self, from: Host, output: ProcessOutput) {
         let now = self.time.now();
-        for (to, frame) in output.frames {
+        for (to, lane, frame) in output.frames {
             let Some(to) = self.store(to).map(|machine| machine.host) else { continue };
-            self.raft_net.send(now, from, to, frame);
+            self.raft_net.send_in(lane, now, (from, to), frame);
         }
         for (to, packet) in output.snapshot_packets {
             let Some(to) = self.store(to).map(|machine| machine.host) else { continue };
@@ -851,6 +851,7 @@ impl SystemUnderTest for SimCluster {
             ("delayed messages", sum(|counts| counts.delayed)),
             ("duplicated messages", sum(|counts| counts.duplicated)),
             ("reordered messages", sum(|counts| counts.reordered)),
+            ("stalls of bulk data", sum(|counts| counts.stalls)),
             ("elections", self.invariants.leader_count()),
             ("splits", self.placement.regions_created().saturating_sub(1)),
             ("merges", self.placement.merges()),

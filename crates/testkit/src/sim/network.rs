@@ -5,6 +5,9 @@
 //! one host to another can be blocked, in one direction or both. Messages in flight on a blocked
 //! link are lost or delayed, as in the buffers of a connection that is still open.
 //!
+//! A link has two [lanes](Lane), each with an order of its own. The bulk lane of a degraded link
+//! stalls now and then, while the other one goes on.
+//!
 //! Messages may have any type; the network never inspects them. The seed decides the order of two
 //! that are due at the same time.
 
@@ -13,6 +16,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_base::Moment;
+use kiva_raftstore::transport::Lane;
 
 use super::{Host, Probability, SimRng};
 
@@ -36,6 +40,10 @@ pub struct LinkConditions {
     pub long_delay_probability: Probability,
     /// Range of the long delay.
     pub long_delay: Range<Duration>,
+    /// Probability that a message stalls the bulk lane for `stall`, and so all messages behind it.
+    pub stall_probability: Probability,
+    /// Range of such a stall.
+    pub stall: Range<Duration>,
 }
 
 impl LinkConditions {
@@ -49,6 +57,8 @@ impl LinkConditions {
         delay: Duration::from_millis(5)..Duration::from_millis(300),
         long_delay_probability: Probability::NEVER,
         long_delay: Duration::from_secs(1)..Duration::from_secs(20),
+        stall_probability: Probability::NEVER,
+        stall: Duration::from_millis(50)..Duration::from_millis(1_500),
     };
 
     /// Degraded link: every fault occurs now and then.
@@ -58,6 +68,7 @@ impl LinkConditions {
         reordering: Probability::percent(10),
         delay_probability: Probability::percent(5),
         long_delay_probability: Probability::per_million(3_000),
+        stall_probability: Probability::per_million(5_000),
         ..Self::GOOD
     };
 
@@ -101,21 +112,23 @@ pub struct MessageCounts {
     pub delayed: u64,
     /// Messages allowed to overtake earlier ones.
     pub reordered: u64,
+    /// Stalls of a bulk lane.
+    pub stalls: u64,
 }
 
 /// Simulated network; see the module documentation.
 ///
 /// Invariants:
 /// - No message is delivered over a blocked link.
-/// - Messages between two hosts that are neither reordered nor delayed keep their order.
+/// - Messages of one lane that are neither reordered nor delayed keep their order.
 pub struct SimNetwork<M> {
     rng: SimRng,
     default_conditions: LinkConditions,
     blocked: BTreeSet<(Host, Host)>,
     /// Messages by due time, then by a random tie-breaker, then by sequence number.
     in_flight: BTreeMap<(Moment, u64, u64), Delivery<M>>,
-    /// Due time of the last message that keeps its order, per link.
-    last_in_order: BTreeMap<(Host, Host), Moment>,
+    /// Due time of the last message that keeps its order, per link and lane.
+    last_in_order: BTreeMap<(Host, Host, Lane), Moment>,
     enqueued: u64,
     counts: MessageCounts,
 }
@@ -164,8 +177,13 @@ impl<M: Clone> SimNetwork<M> {
         self.blocked.contains(&(from, to))
     }
 
-    /// Sends a message.
+    /// Sends a message in the lane that never stalls.
     pub fn send(&mut self, now: Moment, from: Host, to: Host, message: M) {
+        self.send_in(Lane::Control, now, (from, to), message);
+    }
+
+    /// Sends a message in a lane of the link from one host to another.
+    pub fn send_in(&mut self, lane: Lane, now: Moment, (from, to): (Host, Host), message: M) {
         self.counts.sent += 1;
         let link = self.default_conditions.clone();
         // Drawn in any case, so that blocking a link does not change later draws.
@@ -175,12 +193,17 @@ impl<M: Clone> SimNetwork<M> {
             self.counts.lost += 1;
             return;
         }
+        if lane == Lane::Bulk && self.rng.happens(link.stall_probability) {
+            self.counts.stalls += 1;
+            let last = self.last_in_order.entry((from, to, lane)).or_default();
+            *last = (*last).max(now + self.rng.duration(&link.stall));
+        }
         let delivery = Delivery { from, to, sent_at: now, message };
         if is_duplicated {
             self.counts.duplicated += 1;
-            self.schedule(now, &link, delivery.clone());
+            self.schedule(now, &link, lane, delivery.clone());
         }
-        self.schedule(now, &link, delivery);
+        self.schedule(now, &link, lane, delivery);
     }
 
     /// Draws the time that a message takes on a connection that repeats lost packets.
@@ -196,7 +219,7 @@ impl<M: Clone> SimNetwork<M> {
         self.rng.duration(range)
     }
 
-    fn schedule(&mut self, now: Moment, link: &LinkConditions, delivery: Delivery<M>) {
+    fn schedule(&mut self, now: Moment, link: &LinkConditions, lane: Lane, delivery: Delivery<M>) {
         let mut due = now + self.rng.duration(&link.latency);
         let (is_late, is_very_late) = (
             self.rng.happens(link.delay_probability),
@@ -209,7 +232,7 @@ impl<M: Clone> SimNetwork<M> {
         } else if self.rng.happens(link.reordering) {
             self.counts.reordered += 1;
         } else {
-            let last = self.last_in_order.entry((delivery.from, delivery.to)).or_default();
+            let last = self.last_in_order.entry((delivery.from, delivery.to, lane)).or_default();
             // An extra nanosecond keeps the random tie-breaker from reordering messages of one
             // link.
             due = due.max(*last + Duration::from_nanos(1));
@@ -308,6 +331,20 @@ mod tests {
         assert_eq!(network.deliver(at(0)), None, "no message arrives before its latency");
         assert!(deliver_all(&mut network, at(20)).into_iter().eq(0..1_000));
         assert_eq!(network.count(), 0);
+    }
+
+    #[test]
+    fn a_stalled_bulk_lane_keeps_its_order_and_is_overtaken() {
+        let (a, b, _) = hosts();
+        let stall_probability = Probability::percent(100);
+        let link = LinkConditions { stall_probability, ..LinkConditions::GOOD };
+        let mut network = SimNetwork::new(SimRng::from_seed(1), link);
+        for number in 1..=20 {
+            network.send_in(Lane::Bulk, at(0), (a, b), number);
+        }
+        network.send_in(Lane::Control, at(0), (a, b), 0);
+        assert_eq!(deliver_all(&mut network, at(10)), [0]);
+        assert!(deliver_all(&mut network, at(2_000)).into_iter().eq(1..=20));
     }
 
     #[test]

@@ -40,7 +40,7 @@ use kiva_raftstore::snapshot::{
     ReceiveStart, SnapshotBuilder, SnapshotDir, SnapshotReceiver, SnapshotSpool,
 };
 use kiva_raftstore::store::StoreLoop;
-use kiva_raftstore::transport::{Envelope, Feedback, OutgoingSnapshot};
+use kiva_raftstore::transport::{Envelope, Feedback, Lane, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, wire};
 
 use super::crash_injection::log_uniform_delay;
@@ -144,7 +144,7 @@ pub(super) type ProcessError = String;
 /// Messages that a process sends in one step.
 #[derive(Default)]
 pub(super) struct ProcessOutput {
-    pub(super) frames: Vec<(StoreId, Bytes)>,
+    pub(super) frames: Vec<(StoreId, Lane, Bytes)>,
     pub(super) snapshot_packets: Vec<(StoreId, SnapshotPacket)>,
 }
 
@@ -357,15 +357,15 @@ impl StoreProcess {
         } else if !after_sync.is_empty() {
             check.fail("the store loop waits for a log write that it did not request".into());
         }
-        let mut by_store: BTreeMap<StoreId, Vec<Envelope>> = BTreeMap::new();
+        let mut by_lane: BTreeMap<(StoreId, Lane), Vec<Envelope>> = BTreeMap::new();
         for (to, envelope) in envelopes {
             check.on_sent(&envelope);
             self.events.push(envelope.content.name());
-            by_store.entry(to).or_default().push(envelope);
+            by_lane.entry((to, envelope.content.lane())).or_default().push(envelope);
         }
-        for (to, envelopes) in by_store {
+        for ((to, lane), envelopes) in by_lane {
             let frames = wire::encode_frames(&envelopes, FRAME_MAX);
-            output.frames.extend(frames.into_iter().map(|frame| (to, frame)));
+            output.frames.extend(frames.into_iter().map(|frame| (to, lane, frame)));
         }
         for (to, snapshot) in snapshots {
             self.events.push("sends a snapshot");
