@@ -45,6 +45,7 @@ use kiva_server_rpc::runtime::{
 use kiva_server_rpc::start_error::io_error;
 use kiva_server_rpc::wake_batch::WakeBatch;
 use kiva_server_rpc::{REPORTED_VERSION, http};
+use kiva_server_transport::limits::PEER_QUEUE_MAX;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
@@ -278,6 +279,8 @@ impl<'a> StoreStart<'a> {
                 supervisor: self.shutdown.supervisor().clone(),
                 snapshot_bytes_per_second: self.config.snapshot_bytes_per_second.try_into().ok(),
                 snapshots_receiving_max: self.memory.snapshots_receiving_max(),
+                // Twice the windows of all regions, which adapt to a burst only with the next tick.
+                queue_bytes_max: PEER_QUEUE_MAX.max(2 * options.entry_memory_max),
                 ..TransportOptions::new(random_seed())
             },
             placement: queue.clone(),
