@@ -11,6 +11,7 @@ use kiva_control::failover::{MemberFailover, MemberLookup, MemberUrls};
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::pdpb::GetMembersRequest;
 use kiva_proto::pdpb::pd_client::PdClient;
+use kiva_raftstore::transport::Lane;
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::grpc::STORE_AGENT;
@@ -31,11 +32,15 @@ pub struct MemberChannel {
     pub(super) metrics: Arc<SchedulerCallMetrics>,
 }
 
-/// Channels by URL, each opened at its first use.
+/// Path of the stream of region reports.
+const REGION_REPORTS_PATH: &str = "/pdpb.PD/RegionHeartbeat";
+
+/// Channels by URL, each opened at its first use. Region reports have their own: those of all
+/// regions are megabytes, behind which heartbeats and timestamps would wait.
 struct MemberChannels {
     dialer: Dialer,
     cluster: ClusterId,
-    open: Mutex<BTreeMap<String, Channel>>,
+    open: Mutex<BTreeMap<(String, Lane), Channel>>,
 }
 
 /// Endpoint of a member with its timeouts.
@@ -48,7 +53,7 @@ impl MemberChannel {
     /// Starts with an established connection to the member at `address`.
     pub(super) fn new(dialer: Dialer, cluster: ClusterId, address: &str, channel: Channel) -> Self {
         let url = http::url(address);
-        let open = Mutex::new(BTreeMap::from([(url.clone(), channel)]));
+        let open = Mutex::new(BTreeMap::from([((url.clone(), Lane::Control), channel)]));
         let channels = Arc::new(MemberChannels { dialer, cluster, open });
         let members = MemberFailover::new(cluster, url, channels.clone(), Arc::new(SystemClock));
         Self { members: Arc::new(members), channels, metrics: Arc::default() }
@@ -56,20 +61,21 @@ impl MemberChannel {
 }
 
 impl MemberChannels {
-    fn get(&self, url: &str) -> Result<Channel, Error> {
+    fn get(&self, url: &str, lane: Lane) -> Result<Channel, Error> {
+        let key = (url.to_owned(), lane);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if !open.contains_key(url) {
-            open.insert(url.to_owned(), self.dialer.connect_lazy(&endpoint(url)?));
+        if !open.contains_key(&key) {
+            open.insert(key.clone(), self.dialer.connect_lazy(&endpoint(url)?));
         }
-        Ok(open[url].clone())
+        Ok(open[&key].clone())
     }
 }
 
 #[tonic::async_trait]
 impl MemberLookup for MemberChannels {
     async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls> {
-        let channel =
-            self.get(url).map_err(|it| SchedulerClientError::unanswered("GetMembers", it));
+        let channel = self.get(url, Lane::Control);
+        let channel = channel.map_err(|it| SchedulerClientError::unanswered("GetMembers", it));
         let request = GetMembersRequest { header: Some(header(self.cluster)) };
         let answer = PdClient::new(channel?).get_members(request).await;
         let answer = answer.map_err(rpc_error("GetMembers"))?.into_inner();
@@ -95,8 +101,10 @@ impl Service<Request<Body>> for MemberChannel {
         let Self { members, channels, metrics } = self.clone();
         Box::pin(async move {
             let uri = request.uri().clone();
+            let lane = if uri.path() == REGION_REPORTS_PATH { Lane::Bulk } else { Lane::Control };
             let began = SystemClock.now();
-            let call = |url: String| async move { channels.get(&url)?.oneshot(request).await };
+            let call =
+                |url: String| async move { channels.get(&url, lane)?.oneshot(request).await };
             let answer = members.call(call, is_unavailable).await;
             if !is_unavailable(&answer) {
                 metrics.on_answer(uri.path(), began, SystemClock.now());
