@@ -37,7 +37,7 @@ use kiva_server_rpc::runtime::{
     blocking, cores, random_seed, serve, shutdown, spawn,
 };
 use kiva_server_rpc::start_error::io_error;
-use kiva_server_transport::network::{LocalStore, TransportOptions};
+use kiva_server_transport::network::{LocalStore, RemoteRole, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
 use kiva_server_transport::replicas::{
     ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas,
@@ -231,6 +231,7 @@ impl<'a> MemberStart<'a> {
                 dialer: self.dialer.clone(),
                 address: Some(self.member.config.peer_address.clone()),
                 supervisor: self.stop.supervisor().clone(),
+                remote_role: RemoteRole::Member,
                 ..TransportOptions::new(random_seed())
             },
             placement: NoScheduler,
