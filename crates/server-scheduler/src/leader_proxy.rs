@@ -22,10 +22,9 @@ use kiva_server_rpc::grpc::{is_client_streaming, is_grpc};
 use kiva_server_rpc::http;
 use kiva_server_rpc::limits::REQUEST_SIZE_MAX;
 use kiva_server_rpc::runtime::PortService;
-use kiva_server_transport::limits::LINK_TIMEOUT;
 use serde_json::json;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
@@ -147,7 +146,7 @@ impl LeaderProxy {
             return Some(channel);
         }
         let endpoint = ConnectionDeadlines::PROXY.endpoint(http::url(address)).ok()?;
-        let channel = timeout(LINK_TIMEOUT, self.dialer.connect(&endpoint)).await.ok()?.ok()?;
+        let channel = self.dialer.connect(&endpoint).await.ok()?;
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         *connection = Some((address.to_owned(), channel.clone()));
         Some(channel)
