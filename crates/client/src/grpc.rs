@@ -1,17 +1,21 @@
 //! Implementation of the ports over gRPC.
 //!
 //! [`stores`] sends single commands and [`batch`] sends many in the messages of one stream; both
-//! share a few connections per store. [`scheduler`] calls the leader of the scheduler, which
-//! [`leader`] finds. [`probe`] identifies other servers at a scheduler's address.
+//! share a few connections per store, and the deadlines of [`transfer`]. [`scheduler`] calls the
+//! leader of the scheduler, which [`leader`] finds. [`probe`] identifies other servers at a
+//! scheduler's address.
 
 pub(crate) mod batch;
 pub(crate) mod leader;
 pub(crate) mod probe;
 pub(crate) mod scheduler;
 pub(crate) mod stores;
+mod transfer;
+
+use std::sync::Arc;
 
 use kiva_base::RegionError;
-use kiva_net::{ConnectionDeadlines, Dialer, Http2Channel};
+use kiva_net::{ChannelActivity, ConnectionDeadlines, Dialer, Http2Channel};
 use tonic::codegen::http::uri::Authority;
 use tonic::{Code, Status};
 
@@ -27,9 +31,13 @@ pub(crate) fn endpoint<'a>(dialer: &Dialer, address: &'a str) -> Result<&'a str,
     Ok(bare)
 }
 
-/// Returns a connection that opens with the first call and reopens after an error.
-pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Http2Channel, ConnectError> {
-    Ok(dialer.channel(endpoint(dialer, address)?, ConnectionDeadlines::CLIENT))
+/// Returns a connection that opens with the first call and reopens after an error, with its
+/// activity.
+pub(crate) fn channel(
+    dialer: &Dialer,
+    address: &str,
+) -> Result<(Http2Channel, Arc<ChannelActivity>), ConnectError> {
+    Ok(dialer.observed_channel(endpoint(dialer, address)?, ConnectionDeadlines::CLIENT))
 }
 
 /// Classifies a failed call by whether the command may have been executed.

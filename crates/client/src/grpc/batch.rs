@@ -34,6 +34,7 @@ use kiva_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tokio::sync::Notify;
 use tonic::Streaming;
 
+use super::transfer::{CallDeadline, SAMPLE_INTERVAL, TransferMonitor, TransferSample};
 use super::{call_error, describe};
 use crate::limits::{BATCH_COMMANDS_MAX, BATCH_IN_FLIGHT_MAX, BATCH_MESSAGE_SIZE};
 use crate::rpc::{CallError, Spawn};
@@ -41,7 +42,7 @@ use crate::wire::malformed;
 
 /// Interval of the timeout check. One timer serves all commands, because a timer per command would
 /// cost as much as sending it.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+const EXPIRY_INTERVAL: Duration = SAMPLE_INTERVAL;
 /// Method name for error messages.
 const NAME: &str = "BatchCommands";
 
@@ -56,6 +57,7 @@ struct Shared {
     state: Mutex<State>,
     /// Wakes [`run`] when a command is queued, or when the handle is dropped.
     has_commands: Notify,
+    transfers: Arc<TransferMonitor>,
 }
 
 /// Invariants:
@@ -72,6 +74,8 @@ struct State {
     /// Waker of the sender while the queue is empty.
     idle_sender: Option<Waker>,
     is_closed: bool,
+    /// Sample of the last timeout check.
+    sample: TransferSample,
 }
 
 struct QueuedCommand {
@@ -83,7 +87,7 @@ struct QueuedCommand {
 
 struct PendingCommand {
     answer: oneshot::Sender<Result<Response, CallError>>,
-    deadline: Moment,
+    deadline: CallDeadline,
 }
 
 impl Drop for BatchStream {
@@ -101,25 +105,28 @@ impl Drop for BatchStream {
 
 impl BatchStream {
     /// Creates a stream over a connection. It opens with the first command.
-    pub(crate) fn open(
+    pub(super) fn open(
         client: TikvClient<Http2Channel>,
+        transfers: Arc<TransferMonitor>,
         clock: Arc<dyn Clock>,
         spawn: &dyn Spawn,
     ) -> Self {
-        let shared = Arc::new(Shared { state: Mutex::default(), has_commands: Notify::new() });
+        let shared =
+            Arc::new(Shared { state: Mutex::default(), has_commands: Notify::new(), transfers });
         spawn.spawn(Box::pin(run(shared.clone(), client, clock)));
         Self { shared }
     }
 
     /// Queues a command of `size` bytes. The future resolves with the response, or with an error
-    /// soon after `deadline`.
+    /// soon after `timeout` without progress.
     pub(crate) fn call(
         &self,
         request: Request,
         size: usize,
-        deadline: Moment,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Response, CallError>> + Send + 'static {
         let (answer, receiver) = oneshot::channel();
+        let deadline = self.shared.transfers.begin_call(size, timeout);
         let mut state = self.shared.state();
         let is_full = state.queue.len() >= BATCH_IN_FLIGHT_MAX;
         if !is_full {
@@ -153,6 +160,7 @@ impl Shared {
 
     /// Passes responses to their callers.
     fn dispatch(&self, message: BatchCommandsResponse) {
+        self.transfers.on_answer();
         let mut state = self.state();
         for (id, response) in message.request_ids.into_iter().zip(message.responses) {
             // Expired commands have already been answered.
@@ -171,16 +179,18 @@ impl Shared {
 
     /// Fails the commands whose deadline has passed.
     fn expire(&self, now: Moment) {
+        let sample = self.transfers.sample(now);
         let mut state = self.state();
+        state.sample = sample;
         state.queue.retain_mut(|entry| {
-            let is_over = entry.waiting.deadline <= now;
+            let is_over = entry.waiting.deadline.due(&sample) <= now;
             if is_over {
                 entry.waiting.fail(CallError::Unsent("timed out in the queue".into()));
             }
             !is_over
         });
         state.pending.retain(|_, waiting| {
-            let is_over = waiting.deadline <= now;
+            let is_over = waiting.deadline.due(&sample) <= now;
             if is_over {
                 waiting.fail(CallError::Lost("no answer in time".into()));
             }
@@ -322,7 +332,7 @@ impl Stream for BatchSender {
             let Some(QueuedCommand { request, size, mut waiting }) = state.queue.pop_front() else {
                 break;
             };
-            if waiting.deadline <= now {
+            if waiting.deadline.due(&state.sample) <= now {
                 waiting.fail(CallError::Unsent("timed out in the queue".into()));
                 continue;
             }

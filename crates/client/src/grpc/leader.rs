@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::WeakShared;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use kiva_net::{Dialer, Http2Channel};
+use kiva_net::{ChannelActivity, Dialer, Http2Channel};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, GetMembersResponse};
@@ -21,7 +21,7 @@ use crate::limits::MESSAGE_SIZE_MAX;
 use crate::rpc::{SchedulerCallError as Error, SchedulerFuture};
 use crate::wire;
 
-/// Timeout of a call and of a search. A scheduler answers from memory.
+/// Timeout of a call, or of the silence in a large one. A scheduler answers from memory.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Head start of each address over the next one in a search. A healthy member answers within it,
@@ -37,9 +37,22 @@ pub(super) struct LeaderConnection {
     pub(super) client: PdClient<Http2Channel>,
     pub(super) channel: Http2Channel,
     pub(super) cluster: u64,
+    /// Second connection, for large messages. It opens with the first of them.
+    bulk: (Http2Channel, Arc<ChannelActivity>),
 }
 
 impl LeaderConnection {
+    /// Makes a call whose messages may be large. It has a separate connection, so that no timestamp
+    /// waits behind it, and times out only after a silence.
+    pub(super) async fn call_in_bulk<T, F: Future<Output = Result<T, Error>>>(
+        self,
+        call: impl FnOnce(Self) -> F,
+    ) -> Result<T, Error> {
+        let (channel, activity) = self.bulk.clone();
+        let called = call(Self { client: pd_client(&channel), channel, ..self });
+        activity.unless_silent(CALL_TIMEOUT, called).await.unwrap_or_else(|| Err(no_answer()))
+    }
+
     /// Returns a client of the service that only Kiva's schedulers have.
     pub(super) fn cluster_client(&self) -> ClusterClient<Http2Channel> {
         ClusterClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
@@ -89,7 +102,7 @@ impl LeaderFinder {
             let running = slot.as_ref().and_then(WeakShared::upgrade);
             let search = running.filter(|search| search.peek().is_none()).unwrap_or_else(|| {
                 let finder = self.clone();
-                async move { with_timeout(finder.search()).await }.boxed().shared()
+                async move { finder.search().await }.boxed().shared()
             });
             *slot = search.downgrade();
             search
@@ -97,12 +110,12 @@ impl LeaderFinder {
         search.await
     }
 
-    /// Runs a call with its timeout. After a failure the next call looks for the leader again.
+    /// Runs a call. After a failure the next call looks for the leader again.
     pub(super) async fn attempt<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let outcome = with_timeout(call).await;
+        let outcome = call.await;
         if matches!(outcome, Err(Error::Unreachable(_))) {
             *self.leader.write().unwrap_or_else(PoisonError::into_inner) = None;
         }
@@ -157,10 +170,13 @@ impl LeaderFinder {
         &self,
         address: &str,
     ) -> Result<(LeaderConnection, GetMembersResponse), MemberFailure> {
-        let channel = channel(&self.dialer, address);
-        let channel = channel.map_err(|error| Error::Refused(error.to_string()))?;
-        let mut client = PdClient::new(channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX);
-        let answer = client.get_members(GetMembersRequest::default()).await.map_err(|status| {
+        let new_channel =
+            || channel(&self.dialer, address).map_err(|error| Error::Refused(error.to_string()));
+        let (channel, activity) = new_channel()?;
+        let mut client = pd_client(&channel);
+        let request = GetMembersRequest::default();
+        let answer = activity.unless_silent(CALL_TIMEOUT, client.get_members(request)).await;
+        let answer = answer.ok_or_else(no_answer)?.map_err(|status| {
             let reason = format!("{address}: {}", describe(&status));
             match status.code() {
                 Code::Unauthenticated | Code::PermissionDenied => Error::Refused(reason),
@@ -183,7 +199,7 @@ impl LeaderFinder {
                 addresses.push(url.clone());
             }
         }
-        Ok((LeaderConnection { client, channel, cluster }, answer))
+        Ok((LeaderConnection { client, channel, cluster, bulk: new_channel()? }, answer))
     }
 }
 
@@ -208,11 +224,19 @@ fn search_error(failures: impl Iterator<Item = MemberFailure>) -> Error {
     Error::Refused(reasons.into_iter().next().unwrap_or_else(|| "no address".into()))
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| {
-        let waited = CALL_TIMEOUT.as_millis();
-        Err(Error::Unreachable(format!("no answer in {waited} ms")))
-    })
+fn pd_client(channel: &Http2Channel) -> PdClient<Http2Channel> {
+    PdClient::new(channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
+}
+
+/// Runs a call with small messages.
+pub(super) async fn with_timeout<T>(
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(no_answer()))
+}
+
+fn no_answer() -> Error {
+    Error::Unreachable(format!("no answer in {} ms", CALL_TIMEOUT.as_millis()))
 }
 
 /// True if two addresses differ only in notation.

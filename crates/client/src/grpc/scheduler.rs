@@ -1,12 +1,13 @@
-//! Calls to the leader of the scheduler, and a stream for timestamps.
+//! Calls to the leader of the scheduler.
+
+mod timestamps;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_channel::mpsc;
 use kiva_api::store::{RangeChange, RangeChanges};
-use kiva_api::wire::{decode_regions, decode_timestamps};
+use kiva_api::wire::decode_regions;
 use kiva_base::api_version::ApiVersion;
 use kiva_base::codec::DecodeError;
 use kiva_base::{RegionId, StoreId, Timestamp};
@@ -22,13 +23,13 @@ use kiva_proto::kivapb::{
 use kiva_proto::pdpb::{
     self, GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest, GetMembersResponse,
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, RequestHeader, ScanRegionsRequest,
-    ScatterRegionRequest, SplitRegionsRequest, TsoRequest, TsoResponse, UpdateGcSafePointRequest,
+    ScatterRegionRequest, SplitRegionsRequest, UpdateGcSafePointRequest,
 };
 use tokio::runtime::Handle;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::describe;
-use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster};
+use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster, with_timeout};
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder,
@@ -37,6 +38,7 @@ use crate::rpc::{
 };
 use crate::runtime::within;
 use crate::wire;
+use timestamps::TsoStream;
 
 /// Unwraps a response and takes its header out. Returns from the caller if the call has failed, or
 /// if the header has an error.
@@ -61,12 +63,6 @@ struct Shared {
     tso: tokio::sync::Mutex<Option<TsoStream>>,
 }
 
-struct TsoStream {
-    requests: mpsc::Sender<TsoRequest>,
-    responses: Streaming<TsoResponse>,
-    leader: LeaderConnection,
-}
-
 impl GrpcScheduler {
     /// Creates a port for these member addresses, one of which is enough. Connects with the first
     /// call. Calls run within `runtime`, by default that of the caller.
@@ -80,8 +76,32 @@ impl GrpcScheduler {
         Self { runtime, shared: Arc::new(Shared { finder, tso: tokio::sync::Mutex::new(None) }) }
     }
 
-    /// Calls the leader once. After a failure the next call looks for the leader again.
+    /// Calls the leader once, with small messages.
     fn call<T, F>(
+        &self,
+        call: impl FnOnce(LeaderConnection) -> F + Send + 'static,
+    ) -> SchedulerFuture<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send,
+    {
+        self.with_leader(|leader| with_timeout(call(leader)))
+    }
+
+    /// Calls the leader once, with messages that may be large.
+    fn call_in_bulk<T, F>(
+        &self,
+        call: impl FnOnce(LeaderConnection) -> F + Send + 'static,
+    ) -> SchedulerFuture<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send,
+    {
+        self.with_leader(|leader| leader.call_in_bulk(call))
+    }
+
+    /// Runs a call at the leader. After a failure the next call looks for the leader again.
+    fn with_leader<T, F>(
         &self,
         call: impl FnOnce(LeaderConnection) -> F + Send + 'static,
     ) -> SchedulerFuture<T>
@@ -116,32 +136,17 @@ impl Shared {
         let mut slot = self.tso.lock().await;
         // Taken out of the slot, so that after a cancelled call the next one does not read its
         // response.
-        let mut stream = match slot.take() {
-            Some(stream) => stream,
-            None => self.open_tso().await?,
+        let requested = slot.take().and_then(|stream| stream.request(count));
+        let (stream, last) = match requested {
+            Some(stream) => with_timeout(stream.response(count)).await?,
+            None => {
+                let leader = self.finder.leader().await?;
+                with_timeout(async { TsoStream::open(leader, count).await?.response(count).await })
+                    .await?
+            }
         };
-        let request =
-            TsoRequest { header: header(stream.leader.cluster), count, ..Default::default() };
-        if stream.requests.try_send(request).is_err() {
-            return Err(Error::Unreachable("the stream has ended".into()));
-        }
-        let response = match stream.responses.message().await {
-            Ok(Some(response)) => response,
-            Ok(None) => return Err(Error::Unreachable("the stream has ended".into())),
-            Err(status) => return Err(call_failed(status)),
-        };
-        wire::header(response.header.clone())?;
-        let last = decode_timestamps(response, count)?;
         *slot = Some(stream);
         Ok(last)
-    }
-
-    async fn open_tso(&self) -> Result<TsoStream, Error> {
-        let mut leader = self.finder.leader().await?;
-        // At most one request is in flight.
-        let (requests, outgoing) = mpsc::channel(1);
-        let responses = leader.client.tso(outgoing).await.map_err(call_failed)?;
-        Ok(TsoStream { requests, responses: responses.into_inner(), leader })
     }
 }
 
@@ -219,7 +224,7 @@ impl SchedulerPort for GrpcScheduler {
         end: Bytes,
         limit: u32,
     ) -> SchedulerFuture<Vec<RegionInfo>> {
-        self.call(move |mut leader| async move {
+        self.call_in_bulk(move |mut leader| async move {
             let request = ScanRegionsRequest {
                 header: header(leader.cluster),
                 start_key: start,
@@ -316,7 +321,7 @@ impl SchedulerPort for GrpcScheduler {
     }
 
     fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let header = header(leader.cluster);
             let request = kivapb::ListRangeChangesRequest { header, since_ts: since.0 };
             let answer = match leader.cluster_client().list_range_changes(request).await {
@@ -335,7 +340,7 @@ impl SchedulerPort for GrpcScheduler {
         part: MetadataPart,
         cursor: Bytes,
     ) -> SchedulerFuture<Option<MetadataPage>> {
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let (header, is_etcd) = (header(leader.cluster), part == MetadataPart::EtcdKeys);
             let request = kivapb::ExportMetadataRequest { header, is_etcd, cursor };
             let answer = match leader.cluster_client().export_metadata(request).await {
@@ -350,7 +355,7 @@ impl SchedulerPort for GrpcScheduler {
     fn import_metadata(&self, records: Vec<(Bytes, Bytes)>) -> SchedulerFuture<Vec<String>> {
         let records = records.into_iter().map(|(key, value)| kivapb::MetadataRecord { key, value });
         let records = records.collect();
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let request = kivapb::ImportMetadataRequest { header: header(leader.cluster), records };
             Ok(accepted!(leader.cluster_client().import_metadata(request).await).warnings)
         })
@@ -429,7 +434,7 @@ impl SchedulerPort for GrpcScheduler {
         store: Option<StoreId>,
         limit: u32,
     ) -> SchedulerFuture<Vec<RegionDetail>> {
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let order = match order {
                 RegionOrder::Key => kivapb::RegionOrder::Key,
                 RegionOrder::Load => kivapb::RegionOrder::Load,
@@ -572,7 +577,7 @@ impl SchedulerPort for GrpcScheduler {
     }
 
     fn operators(&self, with_ended: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let header = header(leader.cluster);
             let request = ListOperatorsRequest { header, with_finished: with_ended };
             let answer = accepted!(leader.cluster_client().list_operators(request).await);
@@ -592,7 +597,7 @@ impl SchedulerPort for GrpcScheduler {
     }
 
     fn outcomes(&self, limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
-        self.call(move |leader| async move {
+        self.call_in_bulk(move |leader| async move {
             let request = ListOutcomesRequest { header: header(leader.cluster), limit };
             let answer = accepted!(leader.cluster_client().list_outcomes(request).await);
             Ok(answer

@@ -24,6 +24,7 @@ use tonic::Status;
 
 use super::batch::BatchStream;
 use super::leader::PinnedCluster;
+use super::transfer::TransferMonitor;
 use super::{call_error, channel};
 use crate::consistency_check::ReplicaDigest;
 use crate::limits::{BATCH_MESSAGE_SIZE, MESSAGE_SIZE_MAX};
@@ -48,12 +49,17 @@ pub(crate) struct GrpcStores {
 /// Connections to one store, used in turn.
 struct StoreConnections {
     address: String,
-    clients: Vec<TikvClient<Http2Channel>>,
-    /// The same connections, for other services.
-    channels: Vec<Http2Channel>,
+    connections: Vec<StoreConnection>,
     /// Batch streams, one per connection; empty with [`Wire::Unary`].
     streams: Vec<BatchStream>,
     next: AtomicUsize,
+}
+
+/// One connection to a store.
+#[derive(Clone)]
+struct StoreConnection {
+    channel: Http2Channel,
+    transfers: Arc<TransferMonitor>,
 }
 
 impl GrpcStores {
@@ -94,30 +100,25 @@ impl GrpcStores {
             Ok(connections) => connections,
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
-        if let EncodedRequest::Batched(request) = &outgoing
-            && let size = request.encoded_len()
-            && size < BATCH_MESSAGE_SIZE
+        let size = request_size(&outgoing);
+        if size < BATCH_MESSAGE_SIZE
+            && matches!(outgoing, EncodedRequest::Batched(_))
             && let Some(stream) = connections.round_robin(&connections.streams)
             && let EncodedRequest::Batched(request) = outgoing
         {
-            let answer = stream.call(request, size, self.clock.now() + timeout);
+            let answer = stream.call(request, size, timeout);
             return Box::pin(async move { Ok(KvReply::decode(answer.await?)?) });
         }
-        let Some(client) = connections.round_robin(&connections.clients).cloned() else {
+        let Some(connection) = connections.round_robin(&connections.connections).cloned() else {
             let error = CallError::Unsent("no connection".into());
             return Box::pin(std::future::ready(Err(error)));
         };
+        let client = connection.client();
         let called = match outgoing {
             EncodedRequest::Batched(request) => call_batchable(client, request, name),
             other => Box::pin(call_unary(client, other, name)),
         };
-        Box::pin(async move {
-            let called = tokio::time::timeout(timeout, called);
-            called.await.unwrap_or_else(|_| {
-                let waited = timeout.as_millis();
-                Err(CallError::Lost(format!("no answer in {waited} ms")))
-            })
-        })
+        Box::pin(async move { connection.in_time(size, timeout, called).await })
     }
 
     fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
@@ -135,35 +136,52 @@ impl GrpcStores {
     }
 
     /// Returns the next connection to a store.
-    fn channel_to(&self, store: &StoreInfo) -> Result<Http2Channel, CallError> {
+    fn connection_to(&self, store: &StoreInfo) -> Result<StoreConnection, CallError> {
         let connections = self.connections_to(store)?;
-        let channel = connections.round_robin(&connections.channels).cloned();
-        channel.ok_or_else(|| CallError::Unsent("no connection".into()))
+        let connection = connections.round_robin(&connections.connections).cloned();
+        connection.ok_or_else(|| CallError::Unsent("no connection".into()))
     }
 
     fn connect(&self, store: &StoreInfo) -> Result<StoreConnections, CallError> {
-        let mut clients = Vec::with_capacity(self.connections_per_store);
-        let mut channels = Vec::with_capacity(self.connections_per_store);
+        let mut connections = Vec::with_capacity(self.connections_per_store);
         for _ in 0..self.connections_per_store {
-            let channel = channel(&self.dialer, &store.address)
+            let (channel, activity) = channel(&self.dialer, &store.address)
                 .map_err(|error| CallError::Unsent(format!("store {}: {error}", store.id)))?;
-            channels.push(channel.clone());
-            clients.push(TikvClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX));
+            let transfers = Arc::new(TransferMonitor::new(activity, self.clock.clone()));
+            connections.push(StoreConnection { channel, transfers });
         }
-        let stream = |client: &TikvClient<Http2Channel>| {
-            BatchStream::open(client.clone(), self.clock.clone(), &*self.spawn)
+        let stream = |connection: &StoreConnection| {
+            let transfers = connection.transfers.clone();
+            BatchStream::open(connection.client(), transfers, self.clock.clone(), &*self.spawn)
         };
         let streams = match self.wire {
             Wire::Unary => Vec::new(),
-            Wire::Batch => clients.iter().map(stream).collect(),
+            Wire::Batch => connections.iter().map(stream).collect(),
         };
         Ok(StoreConnections {
             address: store.address.clone(),
-            clients,
-            channels,
+            connections,
             streams,
             next: AtomicUsize::new(0),
         })
+    }
+}
+
+impl StoreConnection {
+    fn client(&self) -> TikvClient<Http2Channel> {
+        TikvClient::new(self.channel.clone()).max_decoding_message_size(MESSAGE_SIZE_MAX)
+    }
+
+    /// Waits for the answer to a request of `size` bytes, which counts as lost after `timeout`
+    /// without progress.
+    async fn in_time<T>(
+        &self,
+        size: usize,
+        timeout: Duration,
+        call: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let answer = self.transfers.in_time(size, timeout, call).await;
+        answer.unwrap_or_else(|| Err(no_answer(timeout)))
     }
 }
 
@@ -207,15 +225,17 @@ impl StorePort for GrpcStores {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KeyResult<ChangePage>, CallError>> {
         let request = request.encode(self.encode_context(context, timeout));
-        let channel = self.channel_to(store);
-        let called = async move {
-            let mut client =
-                ChangesClient::new(channel?).max_decoding_message_size(MESSAGE_SIZE_MAX);
-            let answer = client.scan_changes(request).await;
-            let answer = answer.map_err(|status| call_error(&status, "ScanChanges"))?;
-            Ok(decode_response(answer.into_inner())?)
-        };
-        Box::pin(within(timeout, called))
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            let mut client = ChangesClient::new(connection.channel.clone())
+                .max_decoding_message_size(MESSAGE_SIZE_MAX);
+            let called = async {
+                let answer = client.scan_changes(request).await;
+                answer.map_err(|status| call_error(&status, "ScanChanges"))
+            };
+            Ok(decode_response(connection.in_time(0, timeout, called).await?.into_inner())?)
+        })
     }
 
     fn raw_snapshot(
@@ -224,14 +244,18 @@ impl StorePort for GrpcStores {
         call: RawSnapshotCall,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RawSnapshotReply, CallError>> {
-        let channel = self.channel_to(store);
-        Box::pin(within(timeout, async move {
-            let client = RawSnapshotsClient::new(channel?);
-            let answer =
-                client.max_decoding_message_size(MESSAGE_SIZE_MAX).step(call.encode()).await;
-            let answer = answer.map_err(|status| call_error(&status, "RawSnapshots"))?;
+        let connection = self.connection_to(store);
+        Box::pin(async move {
+            let connection = connection?;
+            let mut client = RawSnapshotsClient::new(connection.channel.clone())
+                .max_decoding_message_size(MESSAGE_SIZE_MAX);
+            let called = async {
+                let answer = client.step(call.encode()).await;
+                answer.map_err(|status| call_error(&status, "RawSnapshots"))
+            };
+            let answer = connection.in_time(0, timeout, called).await?;
             Ok(RawSnapshotReply::decode(answer.into_inner())?)
-        }))
+        })
     }
 
     /// Uses a separate connection, because consistency checks are rare.
@@ -244,7 +268,7 @@ impl StorePort for GrpcStores {
     ) -> BoxFuture<'static, Result<Option<ReplicaDigest>, CallError>> {
         let (dialer, store) = (self.dialer.clone(), store.clone());
         let called = async move {
-            let channel = channel(&dialer, &store.address)
+            let (channel, _) = channel(&dialer, &store.address)
                 .map_err(|error| CallError::Unsent(error.to_string()))?;
             let (store_id, region_id) = (store.id.get(), region.get());
             let request = DigestRequest { store_id, region_id, readable_at_ms };
@@ -252,7 +276,10 @@ impl StorePort for GrpcStores {
             let answer = answer.map_err(|status| call_error(&status, "Digest"))?.into_inner();
             Ok(answer.replica.map(ReplicaDigest::decode).transpose()?)
         };
-        Box::pin(within(timeout, called))
+        Box::pin(async move {
+            let answer = tokio::time::timeout(timeout, called).await;
+            answer.unwrap_or_else(|_| Err(no_answer(timeout)))
+        })
     }
 
     fn tell(
@@ -272,10 +299,7 @@ impl StorePort for GrpcStores {
         status: LargeTxnStatus,
         timeout: Duration,
     ) -> BoxFuture<'static, ()> {
-        let client = self
-            .connections_to(store)
-            .ok()
-            .and_then(|connections| connections.round_robin(&connections.clients).cloned());
+        let client = self.connection_to(store).ok().map(|connection| connection.client());
         Box::pin(async move {
             let Some(mut client) = client else { return };
             let broadcast = client
@@ -287,13 +311,17 @@ impl StorePort for GrpcStores {
     }
 }
 
-/// Waits for the answer to a call, which counts as lost after `timeout`.
-async fn within<T>(
-    timeout: Duration,
-    call: impl Future<Output = Result<T, CallError>>,
-) -> Result<T, CallError> {
-    let waited = tokio::time::timeout(timeout, call).await;
-    waited.unwrap_or_else(|_| Err(CallError::Lost("no answer in time".to_owned())))
+fn no_answer(timeout: Duration) -> CallError {
+    CallError::Lost(format!("no answer in {} ms", timeout.as_millis()))
+}
+
+/// Returns the size of a request in bytes; zero for those that cannot be large.
+fn request_size(request: &EncodedRequest) -> usize {
+    match request {
+        EncodedRequest::Batched(request) => request.encoded_len(),
+        EncodedRequest::RawCompareAndSwap(swap) => swap.value.len() + swap.previous_value.len(),
+        EncodedRequest::RawGetTtl(_) | EncodedRequest::RawChecksum(_) => 0,
+    }
 }
 
 /// Sends a command by a call of its own.
@@ -360,7 +388,8 @@ mod tests {
             Request::ResolveLock(Default::default()),
             Request::ScanLock(Default::default()),
         ] {
-            let client = TikvClient::new(channel(&Dialer::Tcp, "127.0.0.1:1").expect("an address"));
+            let (channel, _) = channel(&Dialer::Tcp, "127.0.0.1:1").expect("an address");
+            let client = TikvClient::new(channel);
             let result = call_batchable(client, request, "anything").await;
             assert!(matches!(result, Err(CallError::Unsent(_))), "{result:?}");
         }

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "spawns servers")]
 
 mod members;
+mod timestamps;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
