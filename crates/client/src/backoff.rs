@@ -5,6 +5,9 @@
 //! of that, so that clients refused at the same moment do not retry at the same moment. After a
 //! refusal that names the right leader or region it retries without a sleep, a few times in a row.
 //!
+//! The deadline measures the time without progress: each finished part of an operation, such as a
+//! page or a region, renews it.
+//!
 //! This module neither waits nor reads a clock: [`Backoff::next_delay`] takes the time and returns
 //! the duration to sleep, or an error when the budget is spent.
 
@@ -16,7 +19,7 @@ use kiva_base::{Moment, split_mix};
 use crate::error::{GaveUp, RetryCause};
 use crate::limits::{
     ATTEMPT_TIME_MIN, ATTEMPTS_MAX, BACKOFF_MAX, BACKOFF_MIN, BUSY_BACKOFF_MAX, BUSY_BACKOFF_MIN,
-    HINTS_MAX,
+    HINTS_MAX, SLOW_ANSWERS_MAX,
 };
 
 /// Cause of a retry, which decides the delay before it.
@@ -39,11 +42,14 @@ pub(crate) enum BackoffKind {
 #[derive(Debug, Clone)]
 pub(crate) struct Backoff {
     started: Moment,
+    timeout: Duration,
     deadline: Moment,
     attempts: u32,
     /// Number of sleeps so far; each doubles the next one.
     sleeps: u32,
     hints: u32,
+    /// Number of slow answers that have renewed the deadline.
+    slow_answers: u32,
     /// Cause of the last failure.
     last: Option<RetryCause>,
 }
@@ -51,7 +57,16 @@ pub(crate) struct Backoff {
 impl Backoff {
     /// Returns the budget of an operation that begins now.
     pub(crate) fn new(now: Moment, timeout: Duration) -> Self {
-        Self { started: now, deadline: now + timeout, attempts: 0, sleeps: 0, hints: 0, last: None }
+        Self {
+            started: now,
+            timeout,
+            deadline: now + timeout,
+            attempts: 0,
+            sleeps: 0,
+            hints: 0,
+            slow_answers: 0,
+            last: None,
+        }
     }
 
     /// Returns the time left until the deadline.
@@ -64,9 +79,24 @@ impl Backoff {
         self.attempts
     }
 
-    /// Restores the attempts after a finished part of the operation; the deadline stays.
-    pub(crate) fn reset(&mut self) {
-        (self.attempts, self.sleeps, self.hints) = (0, 0, 0);
+    /// Restores the whole budget after a finished part of the operation.
+    pub(crate) fn reset(&mut self, now: Moment) {
+        (self.attempts, self.sleeps, self.hints, self.slow_answers) = (0, 0, 0, 0);
+        self.renew(now);
+    }
+
+    /// Makes the timeout count from a moment of progress, unless it counts from a later one.
+    pub(crate) fn renew(&mut self, progress: Moment) {
+        self.deadline = self.deadline.max(progress + self.timeout);
+    }
+
+    /// Renews the deadline after an answer that a slow link has delayed beyond the timeout of its
+    /// call. It may be a refusal, and a retry needs time too.
+    pub(crate) fn on_slow_answer(&mut self, now: Moment) {
+        if self.slow_answers < SLOW_ANSWERS_MAX {
+            self.slow_answers += 1;
+            self.renew(now);
+        }
     }
 
     /// Counts a failed attempt and returns the delay before the next one, or an error when the

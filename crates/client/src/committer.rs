@@ -346,7 +346,7 @@ impl Committer {
         retry: &mut RetryState,
     ) -> Result<Committed, CommitError> {
         let core = &self.core;
-        retry.backoff.reset();
+        retry.backoff.reset(core.clock.now());
         let boundary = core.txn.boundary(&plan.primary);
         let undetermined = |retry: &RetryState, error: CommitError, last: RetryCause| {
             if !retry.is_lost {
@@ -371,6 +371,7 @@ impl Committer {
                     return Err(undetermined(retry, error.clone(), into_retry_cause(error)));
                 }
                 validated_at = commit_ts;
+                retry.backoff.renew(core.clock.now());
             }
             let route = match core.route(RouteLookup::Key(&boundary), retry).await {
                 Ok(route) => route,

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 pub use crate::deprecated::limits::*;
 
-/// Default timeout of an operation. A leader is replaced within 1.5 s; the rest allows for the
-/// restart of a store.
+/// Default time for which an operation may make no progress. A leader is replaced within 1.5 s; the
+/// rest allows for the restart of a store.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a single call to a store. After that long the store is most likely lost, and the
-/// operation has time left for another one.
+/// Time for which a single call to a store may make no progress. After that long the store is most
+/// likely lost, and the operation has time left for another one.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a read from a follower, after which the leader is asked. A follower that cannot reach
 /// its leader notices within an election timeout.
@@ -16,6 +16,9 @@ pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of attempts without a backoff. Attempts with a backoff are limited by the
 /// deadline only: the lock of a crashed client may take twenty seconds to expire.
 pub const ATTEMPTS_MAX: u32 = 100;
+/// Maximum number of slow answers that renew the deadline of an operation without finishing a part
+/// of it: enough for a new leader, a split and a lock.
+pub(crate) const SLOW_ANSWERS_MAX: u32 = 3;
 /// Minimum time for an attempt. With less time left the answer would often be lost, and the outcome
 /// unknown.
 pub const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(10);

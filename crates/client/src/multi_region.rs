@@ -2,7 +2,8 @@
 //! parallel.
 //!
 //! Regions may split or move meanwhile. The keys of a refused batch are grouped again with the
-//! updated region cache, and the new batches share the retry budget of the old one.
+//! updated region cache, and the new batches share the retry budget of the old one. Each answer
+//! renews the deadline of all batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kiva_api::store::{KvReply, KvRequest};
 use kiva_base::error::LockInfo;
-use kiva_base::{Key, RegionError, Timestamp};
+use kiva_base::{Key, Moment, RegionError, Timestamp};
 
 use crate::keyspace::KeyCodec;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, REGION_CONCURRENCY};
@@ -184,7 +185,14 @@ pub(crate) async fn group_by_region<T: KeyedItem>(
                         open.retain(|&other| other != position);
                         batches[position].0.route.clone()
                     }
-                    None => core.route(RouteLookup::Key(&boundary), retry).await?,
+                    None => {
+                        // Not before the first region: a refused batch would renew its own deadline
+                        // with every retry.
+                        if !open.is_empty() {
+                            retry.backoff.renew(core.clock.now());
+                        }
+                        core.route(RouteLookup::Key(&boundary), retry).await?
+                    }
                 };
                 let batch = RegionBatch { route, items: Vec::new(), retry: retry.clone() };
                 batches.push((batch, 0));
@@ -195,6 +203,13 @@ pub(crate) async fn group_by_region<T: KeyedItem>(
         let (batch, size) = &mut batches[position];
         *size += item.size();
         batch.items.push(item);
+    }
+    // The first batches have waited for the lookups of all regions.
+    if open.len() > 1 {
+        let now = core.clock.now();
+        for (batch, _) in &mut batches {
+            batch.retry.backoff.renew(now);
+        }
     }
     Ok(batches.into_iter().map(|(batch, _)| batch).collect())
 }
@@ -215,11 +230,13 @@ pub(crate) async fn send_batches<S: MultiRegionCommand>(
     let mut answers = Vec::with_capacity(queue.len());
     let mut failed: Option<PartialFailure<S::Error>> = None;
     let (mut done, mut was_lost) = (0, false);
+    let mut last_answer = Moment::default();
     loop {
         while failed.is_none() && running.len() < REGION_CONCURRENCY {
-            let Some(batch) = queue.pop_front() else {
+            let Some(mut batch) = queue.pop_front() else {
                 break;
             };
+            batch.retry.backoff.renew(last_answer);
             running.push(send_batch(core, command, batch));
         }
         let Some(outcome) = running.next().await else {
@@ -228,6 +245,7 @@ pub(crate) async fn send_batches<S: MultiRegionCommand>(
         let failure = match outcome {
             BatchOutcome::Done(answer, items, retry) => {
                 done += items;
+                last_answer = core.clock.now();
                 was_lost |= retry.is_lost;
                 answers.push(answer);
                 continue;
@@ -289,7 +307,7 @@ async fn send_batch<S: MultiRegionCommand>(
 ) -> BatchOutcome<S::Item, S::Answer, S::Error> {
     let RegionBatch { route, items, mut retry } = batch;
     let request = command.command(&items);
-    let result = core.call_once(&route, command.codec(core), &request, &retry).await;
+    let result = core.call_once(&route, command.codec(core), &request, &mut retry).await;
     let waited = match result {
         Err(error) => core.handle_error(&route, error, command.retry_policy(), &mut retry).await,
         Ok(reply) => match command.accept(reply) {

@@ -16,7 +16,8 @@ pub struct Options {
     pub api_version: ApiVersion,
     /// Name of the keyspace. Used under API version 2 only.
     pub keyspace: String,
-    /// Default timeout of an operation, including its retries.
+    /// Default time for which an operation, with its retries, may make no progress. Each finished
+    /// page, region or batch renews it, and so does a large message while it is in transit.
     pub timeout: Duration,
     /// Transport of commands to stores.
     pub wire: Wire,

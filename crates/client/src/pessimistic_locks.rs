@@ -100,7 +100,7 @@ impl PessimisticLocks {
             let route = core.route(RouteLookup::Key(&boundary), &mut retry).await?;
             let count = remaining.len().min(at_once).min(self.keys_per_request(&route, &remaining));
             let command = self.command(&remaining[..count]);
-            let locked = match core.call_once(&route, &core.txn, &command, &retry).await {
+            let locked = match core.call_once(&route, &core.txn, &command, &mut retry).await {
                 Ok(KvReply::PessimisticLock(locked)) => locked,
                 Ok(_) => return Err(unexpected_reply().into()),
                 Err(error) => {
@@ -128,6 +128,7 @@ impl PessimisticLocks {
                         self.add(key, locked);
                     }
                     at_once = fitting;
+                    retry.backoff.reset(core.clock.now());
                 }
                 Ok(_) => return Err(unexpected_reply().into()),
                 Err(KeyError::Locked(_) | KeyError::Conflict { .. }) if count > 1 => at_once = 1,

@@ -38,7 +38,7 @@ use crate::options::ReadFrom;
 use crate::region_cache::Route;
 use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
 use crate::resolver::{unexpected_reply, unexpected_write_reply};
-use crate::scan::{PagedScan, ScanPage, ScanRange, scan};
+use crate::scan::{PagedScan, ScanPage, ScanRange, scan, scan_next_page};
 pub use kiva_api::store::Checksum;
 
 /// Handle for raw reads and writes. Cheap to clone.
@@ -246,9 +246,19 @@ impl Raw {
     /// response of a store holds, which bounds the memory for large values. Only a range without
     /// pairs gives an empty page.
     pub async fn scan_page(&self, range: KeyRange, limit: usize) -> Result<Vec<KvPair>, RawError> {
+        let mut rest = range;
+        self.scan_next_page(&mut rest, limit).await
+    }
+
+    /// Like [`Self::scan_page`], and removes from `rest` what it has scanned. It does so after an
+    /// error too, so that the next call need not cross the same empty regions again.
+    pub async fn scan_next_page(
+        &self,
+        rest: &mut KeyRange,
+        limit: usize,
+    ) -> Result<Vec<KvPair>, RawError> {
         let pages = ScanTemplate { cf: &self.cf, key_only: false };
-        let scan_range = self.scan_range(&range, limit, Order::Forward).one_page();
-        self.user_pairs(scan(&self.core, &pages, scan_range, self.retry_state()).await?)
+        self.user_pairs(scan_next_page(&self.core, &pages, rest, limit, self.retry_state()).await?)
     }
 
     /// Returns the last `limit` pairs of `range` in reverse key order.
@@ -408,7 +418,7 @@ impl Raw {
                 .send_to_region(&core.raw, RouteLookup::Key(&bound), part, policy, &mut retry)
                 .await?;
             accept(reply)?;
-            retry.backoff.reset();
+            retry.backoff.reset(core.clock.now());
             remaining.advance_past_region(&core.raw, &route);
         }
         Ok(())

@@ -68,6 +68,10 @@ impl Client {
             let peers = regions.map_err(RawError::Scheduler)?.into_iter();
             let mut stores = Vec::new();
             for id in BTreeSet::from_iter(peers.flat_map(|it| it.region.peers).map(|it| it.store)) {
+                // The first time, each answer about thousands of regions and stores is progress.
+                if retry.backoff.attempts() == 0 {
+                    retry.backoff.renew(core.clock.now());
+                }
                 // Not from the cache: a store that has restarted may have another address.
                 let store =
                     core.call_scheduler(&mut retry, |scheduler| scheduler.store(id)).await?;

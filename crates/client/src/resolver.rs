@@ -128,6 +128,8 @@ pub(crate) fn resolve_locks<'a>(
     // Boxed because of recursion: resolving is itself a command for many keys, which may meet
     // locks.
     Box::pin(async move {
+        // A single lock is no progress: the waiter for a contended key may meet one after another.
+        let is_long_job = locks.len() > 1;
         let mut by_txn: BTreeMap<(Timestamp, bool), Vec<LockInfo>> = BTreeMap::new();
         for lock in locks {
             by_txn.entry((lock.start_ts, is_pessimistic(&lock))).or_default().push(lock);
@@ -141,6 +143,9 @@ pub(crate) fn resolve_locks<'a>(
                 LockStatus::Finished(outcome) => {
                     resolve_txn(core, start_ts, outcome, locks, retry).await?;
                     result.finished.push((lock.clone(), outcome));
+                    if is_long_job {
+                        retry.backoff.renew(core.clock.now());
+                    }
                 }
                 LockStatus::Bypassed => retry.resolved_locks.push(start_ts),
                 LockStatus::Alive => result.alive.push(lock.clone()),

@@ -6,13 +6,15 @@
 //!
 //! The size of the values is unknown before the first page. A store refuses a page that is too
 //! large, and the limit is halved; later limits follow from the size of the last page.
+//!
+//! Each page renews the deadline, also an empty one.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kiva_api::store::{KvReply, KvRequest, RawScan, Scan};
-use kiva_base::{Key, Order, RegionError, Timestamp};
+use kiva_base::{Key, KeyRange, Order, RegionError, Timestamp};
 
 use crate::keyspace::KeyCodec;
 use crate::limits::{SCAN_PAGE, SCAN_PAGE_SIZE};
@@ -76,11 +78,45 @@ pub(crate) struct ScanRange {
 pub(crate) async fn scan<P: PagedScan>(
     core: &Arc<ClientCore>,
     pages: &P,
-    scan_range: ScanRange,
+    mut scan_range: ScanRange,
+    retry: RetryState,
+) -> Result<Vec<(Key, Bytes)>, P::Error> {
+    scan_remaining(core, pages, &mut scan_range, retry).await
+}
+
+/// Returns the first page of `rest` that has pairs, and removes from `rest` what was scanned, also
+/// before an error.
+pub(crate) async fn scan_next_page<P: PagedScan>(
+    core: &Arc<ClientCore>,
+    pages: &P,
+    rest: &mut KeyRange,
+    limit: usize,
+    retry: RetryState,
+) -> Result<Vec<(Key, Bytes)>, P::Error> {
+    if rest.is_empty() || limit == 0 {
+        return Ok(Vec::new());
+    }
+    let codec = pages.codec(core);
+    let (lower, upper) = codec.wire_range(rest);
+    let mut remaining =
+        ScanRange { is_one_page: true, ..ScanRange::new(lower, upper, limit, Order::Forward) };
+    let page = scan_remaining(core, pages, &mut remaining, retry).await;
+    let start = match &page {
+        Ok(pairs) => pairs.last().map(|(last, _)| kiva_base::successor(&last.0)),
+        Err(_) => Some(remaining.lower),
+    };
+    let unscanned = start.and_then(|start| KeyRange::new(start, remaining.upper));
+    *rest = unscanned.and_then(|wire| codec.user_range(&wire)).unwrap_or(KeyRange::EMPTY);
+    page
+}
+
+async fn scan_remaining<P: PagedScan>(
+    core: &Arc<ClientCore>,
+    pages: &P,
+    remaining: &mut ScanRange,
     mut retry: RetryState,
 ) -> Result<Vec<(Key, Bytes)>, P::Error> {
     let codec = pages.codec(core);
-    let mut remaining = scan_range;
     let mut page_limit = SCAN_PAGE;
     let mut pairs = Vec::new();
     while remaining.limit > 0 && !remaining.is_empty() {
@@ -118,7 +154,7 @@ pub(crate) async fn scan<P: PagedScan>(
         };
         // Locks are resolved page by page. A growing list would be sent with every request.
         retry.resolved_locks.clear();
-        retry.backoff.reset();
+        retry.backoff.reset(core.clock.now());
         remaining.limit = remaining.limit.saturating_sub(page.len());
         match page.last() {
             Some((last, _)) if page.len() >= limit as usize => remaining.advance_past_key(&last.0),
@@ -140,11 +176,6 @@ impl ScanRange {
     /// Returns a scan of at most `limit` pairs, upward from `lower` or downward from `upper`.
     pub(crate) fn new(lower: Bytes, upper: Bytes, limit: usize, direction: Order) -> Self {
         Self { lower, upper, limit, direction, region_start: None, is_one_page: false }
-    }
-
-    /// Ends the scan with the first page that has pairs.
-    pub(crate) fn one_page(self) -> Self {
-        Self { is_one_page: true, ..self }
     }
 
     /// Region boundary at which the next page starts.

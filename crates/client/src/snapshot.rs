@@ -17,7 +17,7 @@ use crate::options::ReadFrom;
 use crate::raw::KvPair;
 use crate::region_request::{ClientCore, RetryPolicy, RetryState};
 use crate::resolver::{resolve_or_wait, unexpected_reply};
-use crate::scan::{PagedScan, ScanPage, ScanRange, scan};
+use crate::scan::{PagedScan, ScanPage, ScanRange, scan, scan_next_page};
 
 /// Consistent view of the data at one timestamp. Cheap to clone.
 ///
@@ -107,9 +107,19 @@ impl Snapshot {
         range: KeyRange,
         limit: usize,
     ) -> Result<Vec<KvPair>, TxnReadError> {
+        let mut rest = range;
+        self.scan_next_page(&mut rest, limit).await
+    }
+
+    /// Like [`Self::scan_page`], and removes from `rest` what it has scanned. It does so after an
+    /// error too, so that the next call need not cross the same empty regions again.
+    pub async fn scan_next_page(
+        &self,
+        rest: &mut KeyRange,
+        limit: usize,
+    ) -> Result<Vec<KvPair>, TxnReadError> {
         let pages = SnapshotScan { version: self.version, key_only: false };
-        let scan_range = self.scan_range(&range, limit, Order::Forward).one_page();
-        self.user_pairs(scan(&self.core, &pages, scan_range, self.retry_state()).await?)
+        self.user_pairs(scan_next_page(&self.core, &pages, rest, limit, self.retry_state()).await?)
     }
 
     /// Returns the last `limit` pairs of `range` in reverse key order.

@@ -29,7 +29,7 @@ pub struct ConnectionArgs {
     /// Keyspace name, for API version 2
     #[arg(long, value_name = "NAME", default_value = "DEFAULT", global = true)]
     pub keyspace: String,
-    /// Timeout of an operation, including its retries
+    /// Time for which an operation, with its retries, may make no progress
     #[arg(
         long,
         value_name = "SECONDS",

@@ -121,8 +121,11 @@ pub(super) async fn read_page(
     loop {
         let route = core.route(RouteLookup::Key(&boundary), &mut retry).await?;
         let context = route.leader_context(&core.txn, &retry);
-        let timeout = CALL_TIMEOUT.min(retry.backoff.remaining(core.clock.now()));
-        match core.stores.scan_changes(&route.store, &context, request, timeout).await {
+        let began = core.clock.now();
+        let timeout = CALL_TIMEOUT.min(retry.backoff.remaining(began));
+        let result = core.stores.scan_changes(&route.store, &context, request, timeout).await;
+        core.note_answer(&result, began + timeout, &mut retry);
+        match result {
             Ok(Ok(ChangePage::Versions { mut versions, next })) => {
                 for version in &mut versions {
                     version.key = core.txn.user(std::mem::take(&mut version.key.0))?;

@@ -224,6 +224,9 @@ impl FlushTask {
             );
             core.spawn.spawn(Box::pin(heartbeats));
             batches = others;
+            for batch in &mut batches {
+                batch.retry.backoff.renew(core.clock.now());
+            }
         }
         send_batches(core, &prewriter, batches).await.map_err(|failure| failure.error)?;
         Ok(())

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use kiva_api::store::{CommitMode, KvReply, KvRequest, SerializablePrewrite};
-use kiva_base::{Peer, RegionError};
+use kiva_base::{Moment, Peer, RegionError};
 use tracing::Instrument;
 use tracing::field::Empty;
 
@@ -47,7 +47,7 @@ impl ClientCore {
         route: &Route,
         codec: &KeyCodec,
         command: &KvRequest,
-        retry: &RetryState,
+        retry: &mut RetryState,
     ) -> Result<KvReply, CallError> {
         let context = route.leader_context(codec, retry);
         // Locks found by a read are resolved by writes, which use the same retry state.
@@ -74,9 +74,10 @@ impl ClientCore {
         store: &Arc<StoreInfo>,
         context: &Context,
         command: &KvRequest,
-        retry: &RetryState,
+        retry: &mut RetryState,
     ) -> Result<KvReply, CallError> {
-        let remaining = retry.backoff.remaining(self.clock.now());
+        let began = self.clock.now();
+        let remaining = retry.backoff.remaining(began);
         let timeout = match context.read_from {
             ReadFrom::Leader => CALL_TIMEOUT.min(remaining),
             // Leaves half of the time to the leader.
@@ -104,7 +105,22 @@ impl ClientCore {
         if !span.is_disabled() {
             span.record("outcome", outcome(&result));
         }
+        self.note_answer(&result, began + timeout, retry);
         result
+    }
+
+    /// Renews the deadline of an operation if the store has answered after `due`. Only a slow
+    /// transfer keeps a call open for that long.
+    pub(crate) fn note_answer<T>(
+        &self,
+        result: &Result<T, CallError>,
+        due: Moment,
+        retry: &mut RetryState,
+    ) {
+        let now = self.clock.now();
+        if now > due && matches!(result, Ok(_) | Err(CallError::Region(_))) {
+            retry.backoff.on_slow_answer(now);
+        }
     }
 
     /// Picks a random replica whose store is not marked unreachable.

@@ -11,6 +11,7 @@ mod gc_barrier;
 mod large;
 mod locks;
 mod lost_answers;
+mod progress;
 mod raw;
 mod replicas;
 mod resolver;

@@ -56,6 +56,8 @@ pub(crate) struct State {
     /// Overrides the next timestamp.
     pub(crate) next_ts: Option<u64>,
     pub(crate) scheduler_down: bool,
+    /// Round trip of a call to a store, and of the lookup of a region.
+    pub(crate) latency: Duration,
     pub(crate) safe_point: Timestamp,
     /// Expiry of each GC barrier.
     pub(crate) barriers: BTreeMap<String, Duration>,
@@ -244,6 +246,13 @@ impl World {
     /// Advances time.
     pub(crate) fn advance_clock(&self, duration: Duration) {
         self.state().now += duration;
+    }
+
+    async fn await_latency(&self) {
+        let latency = self.state().latency;
+        if !latency.is_zero() {
+            self.sleep(latency).await;
+        }
     }
 
     /// Returns the elapsed time.
@@ -465,6 +474,7 @@ impl StorePort for Network {
                 Poll::Pending
             })
             .await;
+            world.await_latency().await;
             world.state().serve(&store, &context, &command)
         })
     }
@@ -642,10 +652,15 @@ impl SchedulerPort for World {
     }
 
     fn region_by_key(&self, key: Bytes) -> SchedulerFuture<Option<RegionInfo>> {
-        self.answer(move |state| {
+        let world = self.clone();
+        let answer = self.answer(move |state| {
             state.trace.push("region?".into());
             let found = state.scheduler_view().iter().find(|info| info.region.contains(&key));
             found.cloned()
+        });
+        Box::pin(async move {
+            world.await_latency().await;
+            answer.await
         })
     }
 
