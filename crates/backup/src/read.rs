@@ -4,11 +4,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::{Timestamp, successor};
 use kiva_client::{
-    Client, ExpiringPair, Key, KeyMode, KeyRange, KvPair, Raw, RawSnapshot, ReadFrom, Snapshot, Ttl,
+    Client, ExpiringPair, Key, KeyMode, KeyRange, Raw, RawSnapshot, ReadFrom, Snapshot, Ttl,
 };
 
 use crate::error::BackupError;
-use crate::job::BackupJob;
+use crate::job::{Attempts, BackupJob};
 use crate::limits::{KEY_REQUESTS_AT_ONCE, PAGE_BYTES, PAGE_PAIRS_FIRST};
 use crate::record::BackupRecord;
 use crate::runtime;
@@ -117,28 +117,23 @@ impl<'a> PairReader<'a> {
 
     /// Returns the next pairs; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<BackupRecord>>, BackupError> {
-        let (job, rest, limit) = (self.job, &self.rest, self.limit);
-        let records = |page: Vec<KvPair>| -> Vec<_> {
-            page.into_iter().map(|it| BackupRecord::pair(it.key.0, it.value)).collect()
+        let job = self.job;
+        let mut attempts = Attempts::default();
+        let page = loop {
+            let start = self.rest.start().clone();
+            let error = match self.read_page().await {
+                Ok(page) => break page,
+                Err(error) => error,
+            };
+            // Empty regions were crossed, so this is a new outage.
+            if *self.rest.start() != start {
+                attempts = Attempts::default();
+            }
+            job.pause_or_fail(error, &mut attempts).await?;
         };
-        let page = match &self.source {
-            PairSource::Txn(snapshot) => {
-                records(job.retry(|| snapshot.scan_page(rest.clone(), limit)).await?)
-            }
-            PairSource::Raw(raw) => {
-                records(job.retry(|| raw.scan_page(rest.clone(), limit)).await?)
-            }
-            PairSource::RawSnapshot(snapshot, cf) => {
-                let record = |ExpiringPair { key, value, expires_at_s }| BackupRecord {
-                    expires_at_s,
-                    ..BackupRecord::pair(key.0, value)
-                };
-                snapshot.scan_page(cf, rest).await?.into_iter().map(record).collect()
-            }
-        };
-        let Some(last) = page.last() else { return Ok(None) };
-        let behind = KeyRange::new(successor(&last.key), rest.end().clone());
-        self.rest = behind.unwrap_or(KeyRange::EMPTY);
+        if page.is_empty() {
+            return Ok(None);
+        }
         let size: usize =
             page.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, Bytes::len)).sum();
         self.limit = (PAGE_BYTES * page.len() / size.max(1)).max(1);
@@ -151,6 +146,28 @@ impl<'a> PairReader<'a> {
             }
             _ => Ok(Some(page)),
         }
+    }
+
+    /// Reads a page once, and advances past what it has scanned.
+    async fn read_page(&mut self) -> Result<Vec<BackupRecord>, BackupError> {
+        let rest = &mut self.rest;
+        let pairs = match &self.source {
+            PairSource::Txn(snapshot) => snapshot.scan_next_page(rest, self.limit).await?,
+            PairSource::Raw(raw) => raw.scan_next_page(rest, self.limit).await?,
+            PairSource::RawSnapshot(snapshot, cf) => {
+                let pairs = snapshot.scan_page(cf, rest).await?;
+                if let Some(last) = pairs.last() {
+                    let behind = KeyRange::new(successor(&last.key.0), rest.end().clone());
+                    *rest = behind.unwrap_or(KeyRange::EMPTY);
+                }
+                let record = |ExpiringPair { key, value, expires_at_s }| BackupRecord {
+                    expires_at_s,
+                    ..BackupRecord::pair(key.0, value)
+                };
+                return Ok(pairs.into_iter().map(record).collect());
+            }
+        };
+        Ok(pairs.into_iter().map(|it| BackupRecord::pair(it.key.0, it.value)).collect())
     }
 
     /// Adds the expiry, which a scan does not return; `None` if the key is gone meanwhile.
