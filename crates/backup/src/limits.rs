@@ -58,10 +58,12 @@ pub const SNAPSHOT_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// rate.
 pub const RATE_BURST: Duration = Duration::from_millis(100);
 
-/// Timeout of a connection to S3.
-pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a request to S3: a data file at a megabit per second.
-pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(150);
+/// Timeout of a connection to S3. It includes the name lookup, which takes five seconds for each
+/// name server that is down.
+pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for which a request to S3 may make no progress. The end of an upload waits unseen in the
+/// socket's buffer, and its 4 MiB take this long at a quarter of a megabit per second.
+pub const S3_STALL_MAX: Duration = Duration::from_secs(150);
 /// Longest outage of S3 that a request waits for.
 pub const S3_RETRY_FOR: Duration = Duration::from_secs(15 * 60);
 /// Longest pause between two attempts in that time.

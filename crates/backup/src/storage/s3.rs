@@ -3,6 +3,8 @@
 //! The library falls back to the instance metadata service if it has no credentials. Here that is
 //! an error, unless the URL asks for it with `credentials=role`.
 
+mod transfer;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -15,7 +17,8 @@ use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::limits::{S3_CONNECT_TIMEOUT, S3_REQUEST_TIMEOUT};
+use crate::limits::{S3_CONNECT_TIMEOUT, S3_STALL_MAX};
+use transfer::S3Transfers;
 
 /// Variables with access keys.
 const ACCESS_KEY_VARIABLES: [&str; 3] =
@@ -229,7 +232,6 @@ impl S3Settings {
             .tls_backend_preconfigured(tls)
             .user_agent(concat!("kiva/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(S3_CONNECT_TIMEOUT)
-            .timeout(S3_REQUEST_TIMEOUT)
             // A redirect would carry data and session token to another server.
             .redirect(reqwest::redirect::Policy::none())
             .build()
@@ -259,7 +261,7 @@ struct S3Connector(reqwest::Client);
 
 impl HttpConnector for S3Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+        Ok(HttpClient::new(S3Transfers { client: self.0.clone(), stall_max: S3_STALL_MAX }))
     }
 }
 
