@@ -1,7 +1,7 @@
 //! `kiva ctl import`: writes the rows of a file as keys and values.
 //!
-//! Rows are written in file order, one batch after another. So the number of written rows is exact
-//! after an error, and the last row of a key wins. An import can be repeated without harm.
+//! Rows are written in file order, one batch after another. So all rows before an error are
+//! written, and the last row of a key wins. An import can be repeated without harm.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -158,19 +158,24 @@ fn open(file: &str) -> Result<(Box<dyn Read>, Option<u64>), CliError> {
     Ok((Box::new(opened), Some(size)))
 }
 
-/// Adds the number of rows before the error.
+/// Adds the number of rows before the error, and what to do next.
 fn explain(failure: CliError, written: u64, is_check: bool) -> CliError {
+    // Only a refusal is certain. Otherwise any part of the failed batch may be written.
+    let is_refused = failure.status == ExitStatus::Refused;
     let rows = match written {
         0 => None,
         1 => Some("the row before it is".to_owned()),
         rows => Some(format!("the {} rows before it are", thousands(rows))),
     };
-    let before = match (rows, is_check) {
-        (Some(rows), true) => format!("{rows} valid; nothing was written"),
-        (Some(rows), false) => format!("{rows} written"),
-        (None, _) => "nothing was written".to_owned(),
+    let before = match rows {
+        Some(rows) if is_check => format!("{rows} valid; nothing was written"),
+        Some(rows) if is_refused => format!("{rows} written"),
+        Some(rows) => format!("{rows} written, and some of these lines may be"),
+        None if is_refused => "nothing was written".to_owned(),
+        None => "some of these lines may be written".to_owned(),
     };
     let advice = match failure.hint.as_deref() {
+        _ if failure.status == ExitStatus::Unknown => format!("{before}; import the file again"),
         Some(advice) => format!("{before}; {advice}"),
         None if is_check || written == 0 => before,
         None => {
@@ -305,4 +310,22 @@ async fn write(batch: RowBatch, sink: &ImportSink, written: &mut u64) -> Result<
 
 fn pair(row: &Row) -> (u64, KvPair) {
     (row.ttl, KvPair { key: Key(row.key.clone()), value: row.value.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use kiva_client::rpc::CallError;
+
+    use super::*;
+
+    #[test]
+    fn a_batch_that_failed_in_part_is_not_reported_as_unwritten() {
+        let lost = Box::new(RawError::Unknown { last: CallError::Lost("reset".into()) });
+        let partial = RawError::Partial { done: 2, total: 6, source: lost };
+        let hint = |written| explain(partial.clone().into(), written, false).hint.unwrap();
+        assert_eq!(hint(0), "some of these lines may be written; import the file again");
+        assert!(hint(6).starts_with("the 6 rows before it are written, and some of these lines"));
+        let malformed = explain(CliError::refused("line 1: no key"), 0, false);
+        assert_eq!(malformed.hint.unwrap(), "nothing was written");
+    }
 }
