@@ -1,8 +1,9 @@
 //! Requests to the scheduler's HTTP API, for what its gRPC services do not offer.
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request, StatusCode};
+use futures_util::TryStreamExt;
 use kiva_client::{ProbeResult, probe_address_over};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
@@ -62,13 +63,17 @@ impl<'a> JsonClient<'a> {
                 .uri(path)
                 .header(CONTENT_TYPE, "application/json");
             let request = request.body(tonic::body::Body::new(body)).map_err(root_cause)?;
-            let (head, body) = channel.oneshot(request).await.map_err(root_cause)?.into_parts();
-            let body = to_bytes(Body::new(body), STATUS_SIZE_MAX).await.map_err(root_cause)?;
-            Ok((head.status, serde_json::from_slice::<Value>(&body).unwrap_or_default()))
+            let sending = async { channel.oneshot(request).await.map_err(root_cause) };
+            let (head, body) = self.in_time(sending).await?.into_parts();
+            let body = self.read_body(Body::new(body)).await?;
+            Ok::<_, String>((
+                head.status,
+                serde_json::from_slice::<Value>(&body).unwrap_or_default(),
+            ))
         };
         // A change that was sent may have been made.
         let failed = if body.is_some() { ExitStatus::Unknown } else { ExitStatus::Unreachable };
-        let (status, json) = match self.in_time(exchange).await {
+        let (status, json) = match exchange.await {
             Ok(answer) => answer,
             // The error of HTTP/2 does not tell that the server is of another kind, or needs TLS.
             Err(why) => match probe_address_over(&self.dialer, address).await {
@@ -85,6 +90,19 @@ impl<'a> JsonClient<'a> {
             }
             (_, reason) => Err(error(failed, reason.unwrap_or(&status.to_string()))),
         }
+    }
+
+    /// Reads a response. Each of its chunks has the whole timeout.
+    async fn read_body(&self, body: Body) -> Result<Vec<u8>, String> {
+        let mut chunks = body.into_data_stream().map_err(root_cause);
+        let mut bytes = Vec::new();
+        while let Some(chunk) = self.in_time(chunks.try_next()).await? {
+            if bytes.len() + chunk.len() > STATUS_SIZE_MAX {
+                return Err(format!("the answer exceeds {STATUS_SIZE_MAX} bytes"));
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
     }
 
     async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
