@@ -11,7 +11,9 @@ use std::{fs, thread};
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
+use crate::ports::free_address;
 use crate::process::{Process, ProcessLog, READY, START_TIMEOUT, output};
+use crate::proxy::Proxy;
 
 /// Name of a node. Stores are killed first, because they log the loss of their scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,7 @@ pub struct ProcessCluster {
     /// True to print the nodes' warnings instead of keeping their logs.
     pub shows_warnings: bool,
     nodes: BTreeMap<LaunchedNode, NodeSlot>,
+    proxies: BTreeMap<LaunchedNode, Proxy>,
     directory: TempDir,
 }
 
@@ -62,6 +65,7 @@ impl ProcessCluster {
             start_timeout: START_TIMEOUT,
             shows_warnings: false,
             nodes: BTreeMap::new(),
+            proxies: BTreeMap::new(),
             directory: TempDir::with_prefix_in("kiva-cluster-", parent)?,
         })
     }
@@ -101,6 +105,20 @@ impl ProcessCluster {
         (1..5).fold(start(), |outcome, _| outcome.or_else(|_| start()))
     }
 
+    /// Starts a new store or member that advertises a proxy as its address for clients and stores.
+    pub fn start_behind_proxy(&mut self, node: LaunchedNode) -> Result<()> {
+        let address = free_address();
+        self.proxies.insert(node, Proxy::start(&address)?);
+        let log = ProcessLog::new(&format!("{node:?}"));
+        self.nodes.insert(node, NodeSlot { process: None, address: Some(address), log });
+        self.start(node)
+    }
+
+    /// Returns the nodes' proxies.
+    pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
+        self.proxies.values()
+    }
+
     /// Starts a node on `host`. The command `prefix` may select a network namespace.
     pub fn start_on(&mut self, node: LaunchedNode, host: &str, prefix: &[String]) -> Result<()> {
         let free = format!("{host}:0");
@@ -124,6 +142,9 @@ impl ProcessCluster {
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(subcommand).args(flags.split(' '));
         command.arg("--data-dir").arg(self.data_dir(node));
+        if let Some(proxy) = self.proxies.get(&node) {
+            command.args(["--advertise-addr", proxy.address()]);
+        }
         if let LaunchedNode::Member(1..) = node {
             command.args(["--join", self.address(LaunchedNode::Member(0)).context("no member 0")?]);
         }

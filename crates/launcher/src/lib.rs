@@ -8,9 +8,11 @@ mod cluster;
 mod playground;
 mod ports;
 mod process;
+mod proxy;
 
 pub use cluster::{LaunchedNode, ProcessCluster};
 pub use playground::{Playground, PlaygroundApi};
 pub use ports::{PortBlock, free_address};
 pub use process::{Process, ProcessLog, READY, START_TIMEOUT, output};
+pub use proxy::{Proxy, ProxyLink};
 pub use rustix::process::Signal;
