@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use kiva_launcher::LaunchedNode::{Member, Store};
-use kiva_launcher::{Process, ProcessCluster, free_address};
+use kiva_launcher::{LaunchedNode, Process, ProcessCluster, free_address};
 use serde_json::Value;
 
 /// Attempts to find something that was started, with [`PAUSE`] in between.
@@ -39,8 +39,19 @@ pub(crate) fn cluster(
     cluster.start_timeout = Duration::MAX;
     cluster.configure("scheduler", config)?;
     cluster.configure("store", config)?;
-    cluster.start(Member(0))?;
-    (0..stores).try_for_each(|index| cluster.start(Store(index)))?;
+    start_nodes(cluster, stores, ProcessCluster::start)
+}
+
+/// Starts a scheduler and stores, and waits until every region has a replica on each store.
+pub(crate) fn start_nodes(
+    mut cluster: ProcessCluster,
+    stores: usize,
+    start: fn(&mut ProcessCluster, LaunchedNode) -> Result<()>,
+) -> Result<ProcessCluster> {
+    start(&mut cluster, Member(0))?;
+    for index in 0..stores {
+        start(&mut cluster, Store(index))?;
+    }
     for _ in attempts() {
         if is_replicated(&cluster)? {
             return Ok(cluster);
@@ -91,8 +102,9 @@ pub(crate) fn etcd(
     bail!("{} does not listen:\n{logs}", binary.display())
 }
 
+/// Yields after each pause, until it is time to give up.
 #[expect(clippy::disallowed_methods, reason = "polls real processes")]
-fn attempts() -> impl Iterator<Item = usize> {
+pub(crate) fn attempts() -> impl Iterator<Item = usize> {
     (0..ATTEMPTS).inspect(|_| thread::sleep(PAUSE))
 }
 
