@@ -7,28 +7,30 @@ import (
 	"time"
 )
 
-// A whole run takes seconds. A run that exceeds this is aborted.
-const timeout = 2 * time.Minute
+// Timeout aborts the run. Most runs take seconds; a longer one resets it.
+var Timeout = time.AfterFunc(2*time.Minute, func() {
+	fmt.Printf("timed out after %d passed, %d failed\n", passed, failed)
+	os.Exit(1)
+})
 
 var passed, failed int
 
 // failure ends a check.
 type failure struct{ error }
 
-func init() {
-	time.AfterFunc(timeout, func() {
-		fmt.Printf("timed out after %d passed, %d failed\n", passed, failed)
-		os.Exit(1)
+// Check runs a check and prints its result.
+func Check(name string, check func()) {
+	Measure(name, func() string {
+		check()
+		return ""
 	})
 }
 
-// Check runs a check and prints its result.
-func Check(name string, check func()) {
+// Measure runs a check that returns a figure, prints its result, and returns whether it passed.
+func Measure(name string, check func() string) bool {
 	defer func() {
 		switch problem := recover().(type) {
 		case nil:
-			passed++
-			fmt.Println("  ok    ", name)
 		case failure:
 			failed++
 			fmt.Println("  FAILED", name+":", problem)
@@ -36,7 +38,19 @@ func Check(name string, check func()) {
 			panic(problem)
 		}
 	}()
-	check()
+	if figure := check(); figure != "" {
+		name += ": " + figure
+	}
+	passed++
+	fmt.Println("  ok    ", name)
+	return true
+}
+
+// Expect fails the check with this message unless the condition holds.
+func Expect(condition bool, format string, arguments ...any) {
+	if !condition {
+		panic(failure{fmt.Errorf(format, arguments...)})
+	}
 }
 
 // Must fails the check if err is not nil.
