@@ -21,6 +21,7 @@ mod scale;
 mod servers;
 mod sustained;
 mod tidy;
+mod workloads;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -58,6 +59,8 @@ enum Task {
     Flood(flood::Plan),
     /// Exceed every limit under a memory cap, and print the refusals (Linux)
     Limits(limits::Plan),
+    /// Run the work of TiDB, YCSB, JuiceFS and etcd's clients at real size, also over slow links
+    Workloads(workloads::Plan),
     /// Write and verify much data through the official client while stores die and regions move
     Endure(endure::Plan),
     /// Back up and restore under load while processes are killed, and compare every key
@@ -86,6 +89,7 @@ impl Task {
             Self::Sustained(plan) => sustained::run(root, &plan),
             Self::Flood(plan) => flood::run(root, &plan),
             Self::Limits(plan) => limits::run(root, &plan),
+            Self::Workloads(plan) => workloads::run(root, &plan),
             Self::Endure(plan) => endure::run(root, &plan),
             Self::Backup(plan) => backup::run(root, &plan),
             Self::Failover(plan) => failover::run(root, &plan),
@@ -137,6 +141,7 @@ mod tests {
             ("flood", "--memory-mib", "256", "much"),
             ("scale", "--regions", "10,20", "many"),
             ("scale", "--busy", "", "many"),
+            ("workloads", "--only", "plans,ycsb-etcd", "plan"),
         ] {
             let error = |words: &[&str]| Task::from_words(words).err().map(|it| it.to_string());
             assert_eq!(error(&[task, flag, good]), None);

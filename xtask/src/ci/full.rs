@@ -12,7 +12,7 @@ use super::cargo;
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
-pub(super) const STEPS: [&str; 11] = [
+pub(super) const STEPS: [&str; 12] = [
     "doc",
     "features",
     "packages",
@@ -20,6 +20,7 @@ pub(super) const STEPS: [&str; 11] = [
     "upgrade",
     "drills",
     "limits",
+    "workloads",
     "counts",
     "failover",
     "simulations",
@@ -56,6 +57,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
         "drills" => drills(root),
         "limits" | "counts" => run_task(&[step]),
+        "workloads" => Ok(check_ycsb(root)? && run_task(&[step])?),
         "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
         "simulations" => {
             // With the features of the next step, so that both share a build.
@@ -72,6 +74,13 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         }),
         other => bail!("no step is called `{other}`"),
     }
+}
+
+/// Lints and tests the program around go-ycsb, whose dependencies `.ci/run` does not build.
+fn check_ycsb(root: &Path) -> Result<bool> {
+    all(["vet", "test"], |verb| {
+        passes(Command::new("go").arg(verb).current_dir(root.join("compat/ycsb")))
+    })
 }
 
 fn drills(root: &Path) -> Result<bool> {
