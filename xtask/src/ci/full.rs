@@ -28,7 +28,7 @@ pub(super) const STEPS: [&str; 12] = [
 ];
 
 /// Commits from which a cluster can be upgraded, the oldest first.
-const RELEASES: [&str; 2] = ["797f41b", "c654ccd2"];
+const RELEASES: [&str; 3] = ["797f41b", "c654ccd2", "fc6f21b1"];
 
 /// Arguments of `cargo test` that search for seeded bugs.
 const SEEDED_BUGS: [&str; 4] = [
