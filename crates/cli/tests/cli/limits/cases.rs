@@ -105,7 +105,10 @@ cases! {
             client.waiting(Scheduler, 22, request, cut_message(3_000_000)).await
         };
     "share of requests, JSON", "300 unfinished bodies of 3 MB", Plain, "wait",
-        |client| client.waiting(Scheduler, 16, |it| post("/v3/kv/put", it), vec![b' '; 3_000_000]).await;
+        |client| {
+            let request = |body| post("/v3/kv/put", body);
+            client.waiting(Scheduler, 16, request, vec![b' '; 3_000_000]).await
+        };
     "requests of nodes", "300 unfinished of 3 MB to the members' port", Plain, "wait",
         |client| {
             let request = |body| grpc("/kivapb.Meeting/Introduce", body);
