@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use kiva_http2::Keepalive;
+use kiva_http2::{Http2Settings, Keepalive};
 use tonic::transport::{Endpoint, Error};
 
 /// Limits on how long a connection waits for a silent server.
@@ -70,6 +70,8 @@ impl ConnectionDeadlines {
     pub fn endpoint(self, url: String) -> Result<Endpoint, Error> {
         Ok(Endpoint::from_shared(url)?
             .connect_timeout(self.connect)
+            // With the default, three streams that a proxied client does not read stop all others.
+            .initial_connection_window_size(Http2Settings::CLIENT.connection_window)
             .http2_keep_alive_interval(self.ping_interval)
             .keep_alive_timeout(self.ping_timeout)
             .keep_alive_while_idle(self.pings_while_idle))

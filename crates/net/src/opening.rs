@@ -119,8 +119,8 @@ pub(crate) async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(lookup_host(address).await?.collect())
 }
 
-/// Opens a socket that sends small writes at once, to the first of `targets` that accepts it. The
-/// next one is tried as soon as one fails, or has had its head start.
+/// Opens a socket to the first of `targets` that accepts it. The next one is tried as soon as one
+/// fails, or has had its head start.
 pub(crate) async fn connect_tcp(targets: &[SocketAddr]) -> io::Result<ByteStream> {
     let mut untried = targets.iter().copied();
     let mut attempts = FuturesUnordered::new();
@@ -133,7 +133,7 @@ pub(crate) async fn connect_tcp(targets: &[SocketAddr]) -> io::Result<ByteStream
         };
         match outcome {
             Some(Ok(socket)) => {
-                socket.set_nodelay(true)?;
+                crate::socket::configure(&socket)?;
                 return Ok(ByteStream::Tcp(socket));
             }
             Some(Err(error)) => last_error = error,

@@ -9,7 +9,8 @@ use crate::limits::{
     STORE_WORKING_BYTES,
 };
 
-/// Approximate memory of an incoming snapshot: its stream window, chunks and table buffers.
+/// Approximate memory of an incoming snapshot: its stream window, chunks and table buffers. On a
+/// distant link the window grows, but it fills only while the disk is behind.
 const SNAPSHOT_BUFFER_BYTES: u64 = 8 << 20;
 
 /// Memory limits of a store's parts, in bytes. The remainder is for regions and connections, which
