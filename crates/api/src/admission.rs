@@ -122,26 +122,9 @@ impl Admission {
         Self { shared: Arc::new(Shared { classes, rejected: AtomicU64::new(0) }) }
     }
 
-    /// Admits a command with this many bytes. A command above the limit is admitted if the class is
-    /// not full.
-    pub fn admit(
-        &self,
-        class: AdmissionClass,
-        bytes: usize,
-    ) -> Result<AdmissionPermit, RegionError> {
-        let mut permit = self.admit_without_memory(class)?;
-        if permit.is_class_full() {
-            return Err(permit.reject());
-        }
-        permit.add(bytes);
-        Ok(permit)
-    }
-
-    /// Admits a command whatever the memory of its class.
-    pub fn admit_without_memory(
-        &self,
-        class: AdmissionClass,
-    ) -> Result<AdmissionPermit, RegionError> {
+    /// Admits a command, unless too many of its class are in flight. The caller then waits for
+    /// memory if the class is full.
+    pub fn admit(&self, class: AdmissionClass) -> Result<AdmissionPermit, RegionError> {
         let permit = self.permit(class, true);
         let before = permit.usage().commands.fetch_add(1, Ordering::Relaxed);
         let usage = permit.usage();
@@ -268,10 +251,9 @@ mod tests {
     #[test]
     fn a_full_class_does_not_block_the_others() {
         let admission = Admission::new(100, 100);
-        let all: Vec<_> =
-            (0..WRITES_MAX).map(|_| admission.admit(AdmissionClass::Write, 0)).collect();
+        let all: Vec<_> = (0..WRITES_MAX).map(|_| admission.admit(AdmissionClass::Write)).collect();
         assert!(all.iter().all(Result::is_ok));
-        let refused = admission.admit(AdmissionClass::Write, 0).err().expect("there is no room");
+        let refused = admission.admit(AdmissionClass::Write).err().expect("there is no room");
         assert_eq!(refused.to_string(), "server is busy: 32768 writes are in flight");
         for class in [
             AdmissionClass::PointRead,
@@ -279,12 +261,12 @@ mod tests {
             AdmissionClass::TxnControl,
             AdmissionClass::LockWait,
         ] {
-            assert!(admission.admit(class, 0).is_ok(), "{class:?}");
+            assert!(admission.admit(class).is_ok(), "{class:?}");
         }
         assert_eq!((admission.in_flight(), admission.refused()), (WRITES_MAX, 1));
         drop(all);
         assert_eq!(admission.in_flight(), 0);
-        assert!(admission.admit(AdmissionClass::Write, 0).is_ok());
+        assert!(admission.admit(AdmissionClass::Write).is_ok());
     }
 
     #[test]
@@ -296,27 +278,26 @@ mod tests {
             (AdmissionClass::TxnControl, TXN_CONTROL_MAX),
             (AdmissionClass::LockWait, LOCK_WAITS_MAX),
         ] {
-            let all: Vec<_> = (0..most).map(|_| admission.admit(class, 0)).collect();
+            let all: Vec<_> = (0..most).map(|_| admission.admit(class)).collect();
             assert!(all.iter().all(Result::is_ok), "{class:?}");
-            assert!(admission.admit(class, 0).is_err(), "{class:?}");
+            assert!(admission.admit(class).is_err(), "{class:?}");
         }
     }
 
     #[test]
     fn bytes_are_counted_until_the_response() {
         let admission = Admission::new(100, 100);
-        // Above the limit, but the first of its class.
-        let large = admission.admit(AdmissionClass::Write, 1_000).expect("no other command");
-        let refused = admission.admit(AdmissionClass::Write, 1).err().expect("there is no room");
-        assert_eq!(refused.to_string(), "server is busy: writes take 1000 bytes");
+        let [mut large, next] =
+            [(); 2].map(|()| admission.admit(AdmissionClass::Write).expect("room"));
+        large.add(1_000);
+        assert!(next.is_class_full());
+        assert_eq!(next.reject().to_string(), "server is busy: writes take 1000 bytes");
         drop(large);
-        assert!(admission.admit(AdmissionClass::Write, 1).is_ok());
+        assert!(!next.is_class_full());
 
-        let mut reads =
-            [(); 2].map(|()| admission.admit(AdmissionClass::LongRead, 0).expect("room"));
+        let mut reads = [(); 2].map(|()| admission.admit(AdmissionClass::LongRead).expect("room"));
         reads[0].add(100);
         assert!(reads[1].is_class_full());
-        assert!(admission.admit(AdmissionClass::LongRead, 0).is_err());
         let [first, second] = reads;
         drop(first);
         assert!(!second.is_class_full());
@@ -327,7 +308,7 @@ mod tests {
         const CLASS: AdmissionClass = AdmissionClass::Write;
         let admission = Admission::new(100, 100);
         let running = admission.track(CLASS, 100);
-        let mut permits = [(); 3].map(|()| admission.admit_without_memory(CLASS).expect("room"));
+        let mut permits = [(); 3].map(|()| admission.admit(CLASS).expect("room"));
         let [paused, cancelled, mut last] =
             permits.each_mut().map(|permit| permit.wait_for_memory(30).expect("room to wait"));
         let mut context = Context::from_waker(Waker::noop());

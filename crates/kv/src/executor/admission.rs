@@ -16,7 +16,7 @@ impl Shared {
         class: AdmissionClass,
         bytes: usize,
     ) -> Result<AdmissionPermit, RegionError> {
-        let mut permit = self.admission.admit_without_memory(class)?;
+        let mut permit = self.admission.admit(class)?;
         if permit.is_class_full() {
             Box::pin(self.wait_for_memory(ctx, &mut permit, bytes)).await?;
         } else {

@@ -99,7 +99,7 @@ impl Executor {
                 Ok(waiting) => handle.insert(waiting),
                 Err(deadlock) => return Ok(Err(KeyError::Deadlock(Box::new(deadlock)))),
             };
-            let _admitted = self.shared.admission.admit(AdmissionClass::LockWait, 0)?;
+            let _admitted = self.shared.admission.admit(AdmissionClass::LockWait)?;
             timer.enter_stage(CommandStage::LockWait);
             match select(pin!(waiting.woken()), self.clock().sleep(left)).await {
                 // It waited for another waiter with priority, and now tries again.

@@ -116,7 +116,7 @@ impl Executor {
         RawSnapshotCall { id, step }: RawSnapshotCall,
         spawn: impl FnOnce(BoxFuture<'static, ()>),
     ) -> Result<RawSnapshotReply, Error> {
-        let _admitted = self.shared.admission.admit(AdmissionClass::LongRead, 0)?;
+        let _admitted = self.shared.admission.admit(AdmissionClass::LongRead)?;
         let (snapshots, now) = (&self.shared.raw_snapshots, self.clock().now());
         let soon =
             CommandContext { deadline: Some(now + RAW_SNAPSHOT_PAUSE_MAX), ..<_>::default() };
