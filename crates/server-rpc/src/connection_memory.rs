@@ -16,6 +16,7 @@
 
 mod requests;
 mod responses;
+mod uploads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -29,6 +30,7 @@ use crate::memory_queue::{MemoryQueue, QueuePermit, WaiterCount};
 use crate::port_memory::{BackpressureCounts, ClientLimits, ConnectionKind, PortMemory};
 
 pub use requests::{QueuedBytes, RequestPart};
+use uploads::Uploads;
 
 /// Memory that the calls of one connection take.
 pub struct ConnectionMemory {
@@ -40,6 +42,7 @@ pub struct ConnectionMemory {
     small: AtomicUsize,
     /// Shares of the limits for requests, by [`RequestPart`].
     requests: [MemoryQueue; 4],
+    pub(crate) uploads: Uploads,
     /// Bytes that count towards the other limits of the port.
     queued: AtomicUsize,
     point_reads: AtomicUsize,
@@ -85,6 +88,7 @@ impl ConnectionMemory {
         Arc::new(Self {
             kind,
             requests: queues.map(|queue| queue.share()),
+            uploads: Uploads::default(),
             port: limits,
             counts: port.counts.clone(),
             clock: port.clock.clone(),

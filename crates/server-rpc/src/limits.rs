@@ -72,7 +72,8 @@ pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 pub const CONTENDED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The same for an unread stream while other streams of its connection wait: behind a proxy they
-/// belong to other clients. It also holds for a connection that fills a limit of its port alone.
+/// belong to other clients. It also holds for a connection that fills a limit of its port alone,
+/// and for waiting requests that may be blocking the admitted ones.
 pub const PAUSED_STREAM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Bytes that end a silence, so that a trickle cannot hold memory: the slowest link has more.

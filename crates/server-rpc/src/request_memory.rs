@@ -130,6 +130,9 @@ impl<B: ArrivingBody> CountedRequest<B> {
     }
 
     fn on_chunk(&mut self, chunk: &[u8]) -> Result<MemoryNeed, Status> {
+        if self.meter.left > 0 || self.http_size > 0 {
+            self.call.connection.uploads.count(chunk.len());
+        }
         if let Some(wait) = &mut self.wait {
             wait.received += chunk.len();
             let is_last = self.call.is_grpc && chunk.len() >= self.meter.left;
@@ -202,6 +205,9 @@ impl<B: ArrivingBody> CountedRequest<B> {
         });
         loop {
             ready!(wait.next_check.as_mut().poll(context));
+            if is_unfinished {
+                connection.uploads.check(connection.clock().now());
+            }
             wait.next_check = check_later();
             wait.silence += TRANSFER_CHECK_INTERVAL;
             // An idle stream keeps a buffer, which mostly is not worth its end.

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use axum::http::HeaderValue;
 use flate2::write::GzEncoder;
+use futures_util::future::select_all;
 use kiva_proto::kvrpcpb::RawPutResponse;
 use prost::Message;
 
@@ -74,6 +75,35 @@ async fn a_burst_waits_by_flow_control_while_small_calls_pass() {
     for response in join_all(burst).await {
         assert!(is_ok(&status_of(response).await));
     }
+}
+
+/// Behind a proxy with one window for all streams, the admitted request continues only after the
+/// waiting ones.
+#[tokio::test]
+async fn waiting_requests_are_read_once_the_admitted_ones_are_silent() {
+    let port = TestPort::start();
+    let proxy = port.connect().await;
+    let mut admitted = start(&proxy, grpc(UNARY, stalled(header(400_000)))).await;
+    port.until_requests(|bytes| bytes == 400_000).await;
+    assert!(is_ok(&port.time_of(call(&proxy, UNARY, message(200_000))).await.0));
+    // The clock stands still from here on.
+    let burst = join_all((0..20).map(|_| call(&proxy, UNARY, message(400_000))));
+    assert!(burst.await.iter().all(is_ok));
+    assert!((&mut admitted).now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn waiting_requests_that_block_the_admitted_ones_and_do_not_fit_are_refused() {
+    let port = TestPort::start();
+    let proxy = port.connect().await;
+    let mut burst = Vec::new();
+    for _ in 0..=QUEUED_MEMORY_MIN / 2 / 400_000 {
+        burst.push(start(&proxy, grpc(UNARY, stalled(header(400_000)))).await);
+    }
+    port.until_waits(burst.len() as u64 - 1).await;
+    let ((first, ..), _) = port.time_of(select_all(burst)).await;
+    let status = status_of(first).await;
+    assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
 }
 
 #[tokio::test]
