@@ -70,7 +70,7 @@ async fn a_watch_crosses_an_election_a_snapshot_and_a_restart() {
     // Neither of these processes has sent the snapshots with which the cluster was founded.
     let id = members.client(watched).await.status().await.header.unwrap().member_id;
     let logs = [leader, other].map(|at| members.take(at).signal(Signal::KILL).stderr).concat();
-    assert!(logs.contains(&format!("sent a snapshot region_id=1 store={id}")), "{logs}");
+    assert!(logs.contains(&format!("sent a snapshot region_id=1 member={id}")), "{logs}");
 }
 
 /// Covers ETCD-31 and ETCD-32.
