@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, ClientRequestBuilder, WebSocket};
@@ -105,6 +106,32 @@ fn only_pages_of_the_named_origins_use_the_gateway() {
         let answer = receive(&mut websocket(&address, "/v3/kv/range", origin, key));
         assert_eq!(answer.is_some_and(|it| it["header"].is_object()), is_named);
     }
+}
+
+#[test]
+fn the_flags_for_streams_and_keepalive_take_effect() {
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const SEVEN_STREAMS: [u8; 6] = [0, 3, 0, 0, 0, 7];
+    let flags = "--max-concurrent-streams 7 --grpc-keepalive-interval 50ms \
+                 --grpc-keepalive-timeout 50ms";
+    let members = Members::start(1, flags);
+    let mut socket = TcpStream::connect(members.address(0)).unwrap();
+    // Less than the default interval.
+    socket.set_read_timeout(Some(Duration::from_secs(50))).unwrap();
+    socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    let mut received = Vec::new();
+    socket.read_to_end(&mut received).expect("the server closes a connection that does not answer");
+
+    let (mut frames, mut rest) = (Vec::new(), &received[..]);
+    while let Some((header, after)) = rest.split_first_chunk::<9>() {
+        let payload;
+        (payload, rest) = after.split_at(header[2].into());
+        frames.push((header[3], payload));
+    }
+    assert_eq!(frames[0].0, SETTINGS);
+    assert!(frames[0].1.chunks(6).any(|setting| setting == SEVEN_STREAMS), "{frames:?}");
+    assert!(frames.iter().any(|(kind, _)| *kind == PING), "{frames:?}");
 }
 
 #[test]
