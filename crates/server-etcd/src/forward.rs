@@ -40,14 +40,14 @@ impl Forwarding for ForwardingService {
 }
 
 /// Connection to the leader, kept until it fails or the leader changes.
-type LeaderConnection = Mutex<Option<(StoreId, Http2Channel)>>;
+type LeaderChannel = Mutex<Option<(StoreId, Http2Channel)>>;
 
 /// Connections to the leader.
 pub(crate) struct GrpcLeaderPort {
     place: EtcdPlace,
-    commands: LeaderConnection,
+    commands: LeaderChannel,
     /// On a shared one, renewals would follow megabytes of puts through the socket's buffers.
-    renewals: LeaderConnection,
+    renewals: LeaderChannel,
 }
 
 impl GrpcLeaderPort {
@@ -55,16 +55,12 @@ impl GrpcLeaderPort {
         Self { place, commands: Mutex::default(), renewals: Mutex::default() }
     }
 
-    fn connection_for(&self, commands: &[Command]) -> &LeaderConnection {
+    fn connection_for(&self, commands: &[Command]) -> &LeaderChannel {
         let are_renewals = commands.iter().all(|it| matches!(it.op, Some(Op::LeaseKeepAlive(_))));
         if are_renewals { &self.renewals } else { &self.commands }
     }
 
-    async fn channel(
-        &self,
-        connection: &LeaderConnection,
-        leader: StoreId,
-    ) -> Option<Http2Channel> {
+    async fn channel(&self, connection: &LeaderChannel, leader: StoreId) -> Option<Http2Channel> {
         let mut connection = connection.lock().await;
         if connection.as_ref().is_none_or(|(known, _)| *known != leader) {
             let address = self.place.addresses.find(leader).await.ok()?;

@@ -14,13 +14,13 @@ use tonic::Status;
 use crate::limits::CALL_TIMEOUT_MAX;
 
 /// End of a call.
-pub(crate) struct CallDeadline {
+pub(crate) struct GrpcDeadline {
     at: Moment,
     /// Started by the first wait: most calls have none.
     timer: Option<BoxFuture<'static, ()>>,
 }
 
-impl CallDeadline {
+impl GrpcDeadline {
     /// Returns the deadline of a request that has just arrived.
     pub(crate) fn after(timeout: Duration, clock: &dyn Clock) -> Self {
         Self { at: clock.now() + timeout, timer: None }

@@ -26,7 +26,7 @@ use kiva_base::{Clock, RegionError};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use crate::limits::CONNECTION_ALLOWANCE;
-use crate::memory_queue::{MemoryQueue, QueuePermit, WaiterCount};
+use crate::memory_queue::{ConnectionQueue, QueuePermit, WaiterCount};
 use crate::port_memory::{BackpressureCounts, ClientLimits, ConnectionKind, PortMemory};
 
 pub use requests::{QueuedBytes, RequestPart};
@@ -41,7 +41,7 @@ pub struct ConnectionMemory {
     /// Used part of the allowance.
     small: AtomicUsize,
     /// Shares of the limits for requests, by [`RequestPart`].
-    requests: [MemoryQueue; 4],
+    requests: [ConnectionQueue; 4],
     pub(crate) uploads: Uploads,
     /// Bytes that count towards the other limits of the port.
     queued: AtomicUsize,

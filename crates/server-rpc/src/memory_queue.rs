@@ -17,7 +17,7 @@ pub(crate) struct PortQueue {
 }
 
 /// Share of one connection in a limit.
-pub(crate) struct MemoryQueue {
+pub(crate) struct ConnectionQueue {
     share: Arc<Semaphore>,
     port: Arc<PortQueue>,
 }
@@ -40,13 +40,13 @@ impl PortQueue {
     }
 
     /// Opens the share of a connection.
-    pub(crate) fn share(self: &Arc<Self>) -> MemoryQueue {
+    pub(crate) fn share(self: &Arc<Self>) -> ConnectionQueue {
         let share = Arc::new(Semaphore::new(self.share_size as usize));
-        MemoryQueue { share, port: self.clone() }
+        ConnectionQueue { share, port: self.clone() }
     }
 }
 
-impl MemoryQueue {
+impl ConnectionQueue {
     /// Takes memory if it is free and nobody waits for it.
     pub(crate) fn try_take(&self, size: usize) -> Option<QueuePermit> {
         let permits = self.permits(size);

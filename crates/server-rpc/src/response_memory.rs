@@ -30,7 +30,7 @@ use kiva_api::commands::COMMANDS;
 use kiva_base::RegionError;
 use tonic::Status;
 
-use crate::call_deadline::CallDeadline;
+use crate::call_deadline::GrpcDeadline;
 use crate::call_memory::CallMemory;
 use crate::grpc::gateway::error_line;
 use crate::grpc::{MethodInfo, busy_response};
@@ -44,7 +44,7 @@ const STREAMED: AdmissionClass = AdmissionClass::LongRead;
 pub(crate) struct CountedResponse {
     body: Body,
     call: Arc<CallMemory>,
-    deadline: Option<CallDeadline>,
+    deadline: Option<GrpcDeadline>,
     /// Size of the latest chunk; `None` before the first.
     chunk_size: Option<usize>,
     /// Wait of a stream for its client.
@@ -53,7 +53,7 @@ pub(crate) struct CountedResponse {
 
 impl CountedResponse {
     /// Adds accounting to a body.
-    pub(crate) fn new(body: Body, call: Arc<CallMemory>, deadline: Option<CallDeadline>) -> Self {
+    pub(crate) fn new(body: Body, call: Arc<CallMemory>, deadline: Option<GrpcDeadline>) -> Self {
         Self { body, call, deadline, chunk_size: None, pause: None }
     }
 

@@ -30,7 +30,7 @@ use super::progress::{self, CountedSocket};
 use super::security::{self, RequestGuard, SecuredConnection};
 use super::{AcceptedConnection, PortLimits, PortService, Shutdown, cors, websocket};
 use crate::access::AccessDenied;
-use crate::call_deadline::CallDeadline;
+use crate::call_deadline::GrpcDeadline;
 use crate::call_memory::CallMemory;
 use crate::connection_memory::ConnectionMemory;
 use crate::limits::{
@@ -261,7 +261,7 @@ impl OpenConnection {
     ) -> impl Future<Output = Result<Response<CountedResponse>, Infallible>> + Send + use<B> {
         self.has_request.store(true, Ordering::Relaxed);
         let call = CallMemory::open(self.memory.clone(), &mut request);
-        let mut deadline = call.timeout.map(|it| CallDeadline::after(it, self.memory.clock()));
+        let mut deadline = call.timeout.map(|it| GrpcDeadline::after(it, self.memory.clock()));
         let mut request = CountedRequest::wrap(request, call.clone());
         let front = self.port_service.front.as_ref();
         let origin =

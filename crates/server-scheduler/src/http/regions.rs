@@ -24,7 +24,7 @@ use super::{HttpError, HttpResult, MIB, query};
 use crate::limits::{REGIONS_ENCODED_MAX, REGIONS_LISTED_MAX};
 use crate::service::scheduler::SchedulerService;
 
-type ListResult = Result<Response, HttpError>;
+type ListResponse = Result<Response, HttpError>;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
@@ -50,7 +50,7 @@ pub(super) fn routes() -> Router<SchedulerService> {
         .route("/hotspot/stores", get(stores))
 }
 
-async fn all(State(service): State<SchedulerService>) -> ListResult {
+async fn all(State(service): State<SchedulerService>) -> ListResponse {
     Ok(list(service.scheduler().regions(&KeyRange::ALL, usize::MAX)?))
 }
 
@@ -71,7 +71,7 @@ async fn on_store(
     State(service): State<SchedulerService>,
     Path(id): Path<u64>,
     uri: Uri,
-) -> ListResult {
+) -> ListResponse {
     let store = service.scheduler().store(id)?.store.id;
     let is_wanted: fn(&RegionHeartbeat, Peer) -> bool = match query::UrlQuery::of(&uri)?
         .text("type")
@@ -158,7 +158,7 @@ async fn by_key(State(service): State<SchedulerService>, uri: Uri) -> Result<Res
 }
 
 /// Regions from `key` to `end_key`, at most `limit`; 0 and -1 mean all.
-async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> ListResult {
+async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> ListResponse {
     let query = query::UrlQuery::of(&uri)?;
     let limit = match query.text("limit") {
         "0" | "-1" => usize::MAX,
@@ -169,7 +169,7 @@ async fn in_range(State(service): State<SchedulerService>, uri: Uri) -> ListResu
 }
 
 /// Regions before and after another one.
-async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) -> ListResult {
+async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) -> ListResponse {
     let scheduler = service.scheduler();
     let Some(report) = scheduler.region_by_id(id)? else { return Ok(list(Vec::new())) };
     let range = &report.region.range;
@@ -179,7 +179,7 @@ async fn siblings(State(service): State<SchedulerService>, Path(id): Path<u64>) 
     Ok(list(Vec::from_iter(before.into_iter().chain(behind))))
 }
 
-async fn empty(State(service): State<SchedulerService>) -> ListResult {
+async fn empty(State(service): State<SchedulerService>) -> ListResponse {
     let mut all = service.scheduler().regions(&KeyRange::ALL, usize::MAX)?;
     all.retain(|report| is_empty(report));
     Ok(list(all))
