@@ -146,8 +146,8 @@ cases! {
     "100 header fields", "a call with that many", Plain, SERVED,
         |client| {
             let mut request = get(client);
-            // Beside the pseudo-fields, the content type, the timeout and the user agent.
-            for _ in 0..93 {
+            // Beside the pseudo-fields, content type and length, timeout and user agent.
+            for _ in 0..92 {
                 request.headers_mut().append("x-baggage", "some=value".parse().unwrap());
             }
             client.call(Store, request).await
