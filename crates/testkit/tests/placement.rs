@@ -84,7 +84,9 @@ fn outlier_ticks(seed: u64, sync_ms: [u64; 3]) -> [u64; 2] {
         cluster.inject(&Fault::Disk(host, DiskFault::Slow(Duration::from_millis(ms))), &mut sim);
     }
     let workload = Append::new(Options { clients: 9, ..Options::default() });
-    let (profile, recovery) = (FaultProfile::none(Duration::from_secs(8)), Duration::from_secs(40));
+    // A store that happens to lead the regions of only two clients gathers its score slowly.
+    let (profile, recovery) =
+        (FaultProfile::none(Duration::from_secs(14)), Duration::from_secs(40));
     let run = run_workload(&mut cluster, &mut sim, &workload, &profile, recovery).unwrap();
     ["leading outlier ticks", "evicted ticks"].map(|it| run.faults.get(it).copied().unwrap_or(0))
 }
