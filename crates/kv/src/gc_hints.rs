@@ -1,4 +1,4 @@
-//! What the requests of clients mean for garbage collection, until the store's next report.
+//! Hints for garbage collection from the requests of clients, kept until the store's next report.
 //!
 //! Most clients announce no snapshot: they only send reads with its timestamp. The oldest such
 //! timestamp lets the scheduler hold the safe point. Nothing here is needed for safety, because a

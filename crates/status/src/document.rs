@@ -335,7 +335,7 @@ pub struct GcSummary {
     pub collector: String,
     /// Age of the safe point in seconds.
     pub safe_point_age_s: u64,
-    /// What holds the safe point; `None` if collection is up to date or switched off.
+    /// Holder of the safe point; `None` if collection is up to date or switched off.
     pub held_by: Option<GcHolder>,
     /// Seconds for which it has been held in one place.
     pub held_for_s: u64,

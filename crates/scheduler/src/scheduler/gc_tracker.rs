@@ -23,7 +23,7 @@ pub(super) struct GcTracker {
     oldest_read: Option<Timestamp>,
     /// Highest safe point that a collecting client has requested through a store.
     requested_safe_point: Timestamp,
-    /// What has held the last round back.
+    /// Obstacle that held the last round back.
     obstacle: Option<GcObstacle>,
     /// Safe point at the last maintenance.
     safe_point: Timestamp,
