@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use kiva_base::Moment;
 use tracing::warn;
 
 use super::{POISONED, Scheduler};
 use crate::cluster_time::{ClockVote, ClusterTime, advanced, agree, offset_ms};
-use crate::limits::{CLOCK_VOTE_WAIT_MAX, LEADERSHIP_POLL_INTERVAL, NODE_REPORT_AGE_MAX};
+use crate::limits::{
+    CLOCK_VOTE_WAIT_MAX, CLUSTER_TIME_DELAY_MAX, LEADERSHIP_POLL_INTERVAL, NODE_REPORT_AGE_MAX,
+    VERSION_REPORT_INTERVAL,
+};
 use crate::node_report::{NodeCondition, NodeReport};
 use crate::store::StoreState;
 use crate::tso::TimestampOracle;
@@ -27,8 +31,33 @@ pub(super) struct Timekeeper {
     waiting_since: Option<Moment>,
 }
 
-/// Last report of each node, with the moment of its arrival.
-pub(super) type NodeReports = BTreeMap<ClusterNode, (NodeReport, Moment)>;
+/// Last report of each node.
+pub(super) type NodeReports = BTreeMap<ClusterNode, ReceivedReport>;
+
+/// Report of a node, with the moment of its arrival.
+pub(super) struct ReceivedReport {
+    report: NodeReport,
+    at: Moment,
+    /// True if its clock seems to be behind, but the report may just have been delayed.
+    is_doubtful: bool,
+}
+
+impl ReceivedReport {
+    /// Returns what the node's clock shows now, unless that is in doubt.
+    fn clock_ms(&self, now: Moment) -> Option<u64> {
+        let wall_ms = self.report.wall_ms.filter(|_| !self.is_doubtful)?;
+        Some(advanced(wall_ms, self.at, now))
+    }
+
+    /// Returns true if a later reading has the same offset. Reports that were held up arrive
+    /// together, and each with another delay.
+    fn confirms(&self, reading_ms: u64, now: Moment) -> bool {
+        let Some(wall_ms) = self.report.wall_ms else { return false };
+        let difference = Duration::from_millis(advanced(wall_ms, self.at, now).abs_diff(reading_ms));
+        let is_separate = now.since(self.at) >= VERSION_REPORT_INTERVAL / 2;
+        difference < CLUSTER_TIME_DELAY_MAX && (is_separate || !self.is_doubtful)
+    }
+}
 
 impl Timekeeper {
     pub(super) fn new(window_end_ms: u64, time: ClusterTime, now: Moment, wall_ms: u64) -> Self {
@@ -45,7 +74,19 @@ impl Scheduler {
     pub fn on_node_report(&self, node: ClusterNode, report: NodeReport) -> Option<u64> {
         // First, because a round takes the hints of all reports for known.
         self.on_gc_hints(&report);
-        self.node_reports().insert(node, (report, self.shared.clock.now()));
+        let now = self.shared.clock.now();
+        let time_ms = self.is_time_settled().then(|| self.time_ms());
+        // A report that has waited for the end of a partition looks like a clock that is behind.
+        let is_behind = |reading_ms: &u64| {
+            time_ms.is_some_and(|time_ms| *reading_ms < time_ms && !agree(*reading_ms, time_ms))
+        };
+        let behind_ms = report.wall_ms.filter(|it| !report.is_leader && is_behind(it));
+        let mut reports = self.node_reports();
+        let is_doubtful = behind_ms.is_some_and(|reading_ms| {
+            reports.get(&node).is_none_or(|previous| !previous.confirms(reading_ms, now))
+        });
+        reports.insert(node, ReceivedReport { report, at: now, is_doubtful });
+        drop(reports);
         self.vote_on_time();
         self.is_time_settled().then(|| self.time_ms())
     }
@@ -53,8 +94,9 @@ impl Scheduler {
     /// Returns the conditions of the nodes that have reported in the last seconds.
     pub fn node_conditions(&self) -> BTreeMap<ClusterNode, NodeCondition> {
         let (now, time_ms) = (self.shared.clock.now(), self.time_ms());
-        let condition = |(node, (report, at)): (&ClusterNode, &(NodeReport, Moment))| {
-            let clock_ms = report.wall_ms.map(|wall_ms| advanced(wall_ms, *at, now));
+        let condition = |(node, received): (&ClusterNode, &ReceivedReport)| {
+            let ReceivedReport { report, at, .. } = received;
+            let clock_ms = received.clock_ms(now);
             let clock_skew_ms =
                 clock_ms.filter(|it| !agree(*it, time_ms)).map(|it| offset_ms(it, time_ms));
             (*node, NodeCondition { report: report.clone(), age: now.since(*at), clock_skew_ms })
@@ -133,10 +175,8 @@ impl Scheduler {
         let voters = self.clock_voters();
         let reports = self.node_reports();
         let (now, own_ms) = (self.shared.clock.now(), self.shared.clock.wall_ms());
-        let reading = |node: &ClusterNode| {
-            let (report, at) = reports.get(node).filter(|(report, _)| !report.is_leader)?;
-            Some(advanced(report.wall_ms?, *at, now))
-        };
+        let reading =
+            |node: &ClusterNode| reports.get(node).filter(|it| !it.report.is_leader)?.clock_ms(now);
         let others_ms = Vec::from_iter(voters.iter().filter_map(reading));
         let silent = voters.len().saturating_sub(others_ms.len() + 1);
         (ClockVote { own_ms, others_ms, silent }, now)
@@ -160,7 +200,7 @@ impl Scheduler {
     fn node_reports(&self) -> MutexGuard<'_, NodeReports> {
         let now = self.shared.clock.now();
         let mut reports = self.shared.node_reports.lock().expect(POISONED);
-        reports.retain(|_, (_, at)| now.since(*at) < NODE_REPORT_AGE_MAX);
+        reports.retain(|_, received| now.since(received.at) < NODE_REPORT_AGE_MAX);
         reports
     }
 }

@@ -210,3 +210,29 @@ fn an_advance_of_the_timestamps_changes_neither_barriers_nor_the_cluster_time() 
     done(test.scheduler.advance_timestamp(Timestamp::new(test.reading(HOUR_MS), 0))).unwrap();
     assert_eq!((test.barrier_ttl(), test.scheduler.time_ms()), (Some(600), test.reading(0)));
 }
+
+#[test]
+fn reports_that_a_partition_has_delayed_neither_raise_an_alarm_nor_set_the_time_back() {
+    let test = cluster(3, 0);
+    for (pause_ms, delay_ms) in [(20_000, 14_000), (0, 13_800), (700, 10_000), (300, 0)] {
+        test.clock.advance(Duration::from_millis(pause_ms));
+        test.clock.set_wall_ms(test.reading(0));
+        test.report(member(1), 0);
+        test.report(member(2), -delay_ms);
+        test.report(member(3), -delay_ms);
+        assert_eq!(test.skewed(), [], "after {delay_ms} ms");
+        assert_eq!(test.scheduler.time_ms(), test.reading(0));
+    }
+}
+
+#[test]
+fn a_clock_that_is_behind_is_named_from_its_second_report_on() {
+    let test = cluster(3, 0);
+    test.report(member(2), -HOUR_MS);
+    for pause in [SECOND, Duration::ZERO, SECOND] {
+        test.clock.advance(pause);
+        test.clock.set_wall_ms(test.reading(0));
+        test.report(member(2), -HOUR_MS);
+        assert_eq!(test.skewed(), [(member(2), -HOUR_MS)]);
+    }
+}
