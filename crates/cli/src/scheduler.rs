@@ -126,6 +126,10 @@ impl ServerHandle for RunningScheduler {
         Self::failed(self).boxed()
     }
 
+    fn outcome(&self) -> Option<Result<(), CliError>> {
+        Self::outcome(self).map(|ended| ended.as_ref().copied().map_err(CliError::refused))
+    }
+
     fn join(self) -> Result<(), CliError> {
         Ok(Self::join(self)?)
     }

@@ -32,6 +32,10 @@ pub(crate) trait ServerHandle: Send + 'static {
     fn reload(&self) {}
     /// Resolves after a fatal error, such as a failed disk.
     fn failed(&self) -> BoxFuture<'static, ()>;
+    /// Returns the result of the command after [`Self::failed`], if the server knows its reason.
+    fn outcome(&self) -> Option<Result<(), CliError>> {
+        None
+    }
     /// Waits for the requested shutdown to finish.
     fn join(self) -> Result<(), CliError>;
 }
@@ -74,8 +78,10 @@ pub(crate) fn until_signal<R: ServerHandle>(
             () = signals.stop_requested(|| started.reload()) => Ok(()),
             failure = serving => Err(failure),
             // Synced data is safe, and a supervisor can restart the process.
-            () = &mut failed => Err(CliError::refused("the server has failed; see the log above")
-                .with_hint("acknowledged writes are on disk: fix the cause and restart")),
+            () = &mut failed => started.outcome().unwrap_or_else(|| {
+                Err(CliError::refused("the server has failed; see the log above")
+                    .with_hint("acknowledged writes are on disk: fix the cause and restart"))
+            }),
         };
         info!("shutting down after requests in flight");
         systemd::notify("STOPPING=1");

@@ -59,6 +59,23 @@ pub const ETCD_LEADERLESS_MAX: Duration = Duration::from_secs(3);
 /// wait for a leader: a lost one is replaced within a second.
 pub const MEMBER_TICK: Duration = Duration::from_millis(30);
 
+/// Interval at which a member saves and registers the next generation of its directory. A copy from
+/// the last interval goes unnoticed. Each costs every member two syncs, a flush and a record.
+pub const GENERATION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which members tell each other what they know about their directories.
+pub const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Wait of a starting member for these answers. A machine that is down delays each start by it.
+pub const MEMBER_CHECK_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Wait of a lone member, before it creates a cluster, for the members of an earlier one.
+pub const FOUNDING_WAIT: Duration = MEMBER_CHECK_INTERVAL.saturating_mul(2);
+
+/// Time after that in which the nodes of an earlier cluster still stop it: enough for their
+/// machines to boot. Later, a forgotten node must not stop a cluster that is in use.
+pub const FOUNDING_DOUBT_MAX: Duration = Duration::from_secs(600);
+
 /// Time between two surveys of a recovery: enough for an election and a split.
 pub(crate) const RECOVERY_SETTLE_TIME: Duration = Duration::from_secs(2);
 

@@ -2,14 +2,17 @@
 //!
 //! [`MemberBootstrap`] gives it an identity. Then the [`MemberAgent`] leads or reports to the
 //! leader, and [`MemberGroups`] keeps the peers of both Raft groups in line with the member list.
+//! All the while, [`MemberDirectory`] checks that it runs on the right directory.
 
 mod agent;
 mod bootstrap;
+mod directory;
 mod founder;
 mod groups;
 mod port;
 
 pub use agent::{FileSettings, MemberAgent};
 pub use bootstrap::{BootstrapMode, Bootstrapped, MemberBootstrap, MemberConfig, MemberError};
+pub use directory::{MemberDirectory, MemberLogFacts};
 pub use groups::MemberGroups;
-pub use port::{EnrolError, Enrolled, Introduction, MemberCalls};
+pub use port::{ClaimAnswer, EnrolError, Enrolled, Introduction, MemberCalls, MemberClaim};

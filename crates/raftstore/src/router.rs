@@ -105,6 +105,11 @@ impl Router {
         &self.shared.engine
     }
 
+    /// Returns the Raft log of all regions.
+    pub fn log(&self) -> &Log {
+        &self.shared.log
+    }
+
     /// Returns the results of the consistency checks led by this store.
     pub fn consistency_results(&self) -> &ConsistencyStats {
         &self.shared.regions.tally

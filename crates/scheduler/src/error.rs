@@ -196,6 +196,13 @@ pub enum RequestError {
          directory"
     )]
     MemberNotFound(u64),
+    /// The member has registered a later generation than its directory has.
+    #[error(
+        "the directory is an older copy of that of member {0}, and lacks votes and writes: start \
+         on the latest directory, or replace the member with an empty one. If no majority is \
+         left, see `kiva ctl recover member`"
+    )]
+    OlderCopy(StoreId),
     /// An active member already has this name.
     #[error("member {other} is called {name} and is active: stop it first, or choose another name")]
     MemberNameTaken {

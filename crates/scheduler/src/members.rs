@@ -45,6 +45,9 @@ pub struct Member {
     pub attributes: MemberAttributes,
     /// Token of a cluster of `kiva etcd`, on its founder; otherwise empty.
     pub cluster_token: String,
+    /// Last generation of its directory that it has registered. A directory with an earlier one is
+    /// an older copy.
+    pub generation: u64,
 }
 
 /// Decisions of an administrator about a member.
@@ -69,6 +72,7 @@ impl Member {
             is_removed: false,
             attributes,
             cluster_token,
+            generation: 0,
         }
     }
 
@@ -99,6 +103,8 @@ pub struct JoinRequest {
     pub attributes: Option<MemberAttributes>,
     /// Token of a member that may join only if it was added, as in etcd. Empty matches any.
     pub cluster_token: Option<String>,
+    /// Generation of the directory with that id; `None` keeps the known one.
+    pub generation: Option<u64>,
 }
 
 /// All members by id, including removed ones.
@@ -139,8 +145,15 @@ impl Members {
         progress: Option<&MemberProgress>,
     ) -> Result<(Member, Vec<Member>), RequestError> {
         let is_active = |id| progress.is_none_or(|progress| progress.active.contains(&id));
-        let JoinRequest { id, name, peer_address, client_address, attributes, cluster_token } =
-            request;
+        let JoinRequest {
+            id,
+            name,
+            peer_address,
+            client_address,
+            attributes,
+            cluster_token,
+            generation,
+        } = request;
         let same_name = self.present().find(|member| member.name == name);
         // etcd's clients announce a member without a name, for which its address stands in.
         let is_announced = |it: &&Member| {
@@ -166,7 +179,11 @@ impl Members {
             if let Some(other) = same_name.filter(|other| other.id != id) {
                 return Err(RequestError::MemberNameTaken { name, other: other.id });
             }
-            let member = become_member(id, Some(known));
+            let generation = generation.unwrap_or(known.generation);
+            if generation < known.generation {
+                return Err(RequestError::OlderCopy(id));
+            }
+            let member = Member { generation, ..become_member(id, Some(known)) };
             let changes = if member == *known { Vec::new() } else { vec![member.clone()] };
             return Ok((member, changes));
         }
@@ -388,6 +405,20 @@ mod tests {
         assert_eq!(members.get(id(2)).unwrap().client_address, "127.0.0.1:40");
         let taken = join(&mut members, request(Some(2), "a", 40), &[]).unwrap_err();
         assert_eq!(taken, RequestError::MemberNameTaken { name: "a".to_owned(), other: id(1) });
+    }
+
+    #[test]
+    fn the_generation_of_a_member_never_goes_back() {
+        let mut members = three();
+        let mut register = |id, generation| {
+            join(&mut members, JoinRequest { generation, ..request(id, "b", 20) }, &[1])
+        };
+        assert_eq!(register(Some(2), Some(5)), Ok(vec![2]));
+        assert_eq!(register(Some(2), Some(5)), Ok(vec![]));
+        assert_eq!(register(Some(2), None), Ok(vec![]), "an older binary, or an administrator");
+        assert_eq!(register(Some(2), Some(4)), Err(RequestError::OlderCopy(id(2))));
+        assert_eq!(register(None, Some(0)), Ok(vec![-2, 4]));
+        assert_eq!(register(Some(4), Some(0)), Ok(vec![]), "its successor starts anew");
     }
 
     #[test]

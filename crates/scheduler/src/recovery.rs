@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kiva_base::{ClusterVersion, StoreId, Timestamp};
-use kiva_engine::WriteBatch;
+use kiva_engine::{Cf, WriteBatch};
 
 use crate::config::ScheduleConfig;
 use crate::limits::{RECOVERY_ID_GAP, RECOVERY_TIMESTAMP_GAP};
@@ -14,6 +14,10 @@ use crate::members::Member;
 use crate::replica::create_cluster;
 use crate::state::{ClusterMeta, State, StateCommand, bootstrapped_record};
 use crate::upgrade::VersionRecord;
+
+/// Key of the cluster whose nodes have shown that a member's directory is the wrong one. Only a
+/// recovery makes it the right one.
+pub const REFUSED_BY: (Cf, &[u8]) = (Cf::Local, b"c");
 
 /// Facts about a lost scheduler, from the directory of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,9 +38,11 @@ pub struct StoreEvidence {
 pub fn records_of_last_member(state: &State, survivor: StoreId, wall_ms: u64) -> WriteBatch {
     let mut batch = skip_allocations(state.ids_end(), state.window_end_ms().max(wall_ms));
     for member in state.members().all() {
-        let member = Member { is_removed: member.id != survivor, ..member.clone() };
+        // The survivor may be an older copy, and is the right directory from now on.
+        let member = Member { is_removed: member.id != survivor, generation: 0, ..member.clone() };
         batch.append(&StateCommand::PutMember(member).records());
     }
+    batch.delete(REFUSED_BY.0, REFUSED_BY.1);
     batch
 }
 

@@ -25,7 +25,7 @@ mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use futures_util::lock::{Mutex as WaitingMutex, MutexGuard as WaitingGuard};
@@ -86,6 +86,8 @@ struct Shared {
     clock: Arc<dyn Clock>,
     storage: Arc<dyn RecordStorage>,
     is_closed: AtomicBool,
+    /// Other cluster whose nodes report to this scheduler.
+    foreign_cluster: OnceLock<ClusterId>,
     /// Serializes changes: each is decided, saved and applied before the next one starts.
     writer: WaitingMutex<StateWriter>,
     /// Held from the allocation of a range change's end until it is saved. Otherwise a reader could
@@ -183,6 +185,7 @@ impl Scheduler {
                 quotas: Mutex::default(),
                 timekeeper: Mutex::new(timekeeper),
                 node_reports: Mutex::default(),
+                foreign_cluster: OnceLock::new(),
                 gc_tracker: Mutex::default(),
                 ids: Mutex::new(IdAllocator::new(state.ids_end())),
                 state: RwLock::new(state),

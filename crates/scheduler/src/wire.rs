@@ -336,6 +336,7 @@ pub fn member_to_wire(member: &Member) -> kivapb::Member {
         is_gone: member.is_removed,
         attributes: Some(member.attributes.clone().into()).filter(|it| *it != Default::default()),
         cluster_token: member.cluster_token.clone(),
+        generation: member.generation,
     }
 }
 
@@ -361,6 +362,7 @@ pub fn member_from_wire(member: kivapb::Member) -> Result<Member, WireError> {
         is_gone,
         attributes,
         cluster_token,
+        generation,
     } = member;
     let attributes = attributes.unwrap_or_default().into();
     let id = StoreId::new(id).ok_or(invalid("member.id", ZERO))?;
@@ -372,6 +374,7 @@ pub fn member_from_wire(member: kivapb::Member) -> Result<Member, WireError> {
         is_removed: is_gone,
         attributes,
         cluster_token,
+        generation,
     })
 }
 

@@ -1,6 +1,7 @@
 //! Background work of a member: its URLs, the group's peers, the lack of a leader, compaction,
 //! disk space.
 
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join, join5};
@@ -8,6 +9,7 @@ use kiva_control::limits::ETCD_LEADERLESS_MAX;
 use kiva_engine::{Engine, EngineError};
 use kiva_etcd::limits::TICK;
 use kiva_server_rpc::runtime::blocking;
+use kiva_server_transport::replicas::LOG_FOLDER;
 use tokio::time::sleep;
 
 use crate::host::{EtcdGroup, EtcdHost};
@@ -60,11 +62,14 @@ impl EtcdGroup {
         quota.unwrap_or_else(|| size.saturating_add_unsigned(self.free_bytes()))
     }
 
-    /// Returns the free space of the member's disk.
+    /// Returns the free space of the disk with the member's data.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let disk = rustix::fs::statvfs(&self.place.path);
-        disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+        free_bytes_at(&self.place.path)
     }
+}
+
+fn free_bytes_at(path: &Path) -> u64 {
+    rustix::fs::statvfs(path).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
 }
 
 /// Switches the engine to its new format, and allows large values, at their cluster version.
@@ -102,7 +107,9 @@ async fn reclaim_space(group: &EtcdGroup) {
     let mut peak = 0;
     loop {
         sleep(10 * TICK).await;
-        group.member.set_free_bytes(group.free_bytes());
+        // The log may have a disk of its own.
+        let for_log = free_bytes_at(&group.place.path.join(LOG_FOLDER));
+        group.member.set_free_bytes(group.free_bytes().min(for_log));
         let Ok(state) = group.member.local_view().map(|view| view.state) else { continue };
         peak = state.size.max(peak);
         if peak - state.size >= ETCD_RECLAIM_BYTES_MIN.max(peak / 3)

@@ -55,6 +55,9 @@ pub struct EtcdConfig {
     /// Running etcd that a new cluster copies until its takeover.
     #[serde(skip)]
     pub follow: Option<FollowConfig>,
+    /// Directory for the Raft logs of both groups, instead of the data directory.
+    #[serde(skip)]
+    pub wal_dir: Option<PathBuf>,
     /// Backup with the initial data of a new cluster.
     #[serde(skip)]
     pub restore_from: Option<PathBuf>,
@@ -90,6 +93,7 @@ impl Default for EtcdConfig {
             cors_origins: Vec::new(),
             learners_max: None,
             follow: None,
+            wal_dir: None,
             restore_from: None,
             skips_hash_check: false,
             has_jwt_tokens: false,

@@ -15,8 +15,7 @@ use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_etcd::{EtcdMember, backup};
 use kiva_net::Listener;
-use kiva_raftlog::disk::FileDisk;
-use kiva_raftlog::{Log, LogOpenError};
+use kiva_raftlog::{Log, LogOpenError, OpenedLog};
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_raftstore::open;
@@ -34,11 +33,10 @@ use kiva_server_rpc::runtime::{
     spawn_guarded,
 };
 use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_transport::log_folder::open_log_folder;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{
-    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas,
-};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, ReplicaPorts, RunningReplicas};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -107,8 +105,13 @@ impl EtcdHost {
         host
     }
 
-    /// Opens the replica in the background, and runs it until the member stops.
-    pub fn start(self: &Arc<Self>, place: EtcdPlace) -> Result<RunningEtcd, EtcdStartError> {
+    /// Opens the replica in the background, and runs it until the member stops. `log` is its log,
+    /// if it has one from an earlier start.
+    pub fn start(
+        self: &Arc<Self>,
+        place: EtcdPlace,
+        log: Option<OpenedLog>,
+    ) -> Result<RunningEtcd, EtcdStartError> {
         let router = place.scheduler.clone();
         self.groups
             .get_or_init(|| MemberGroups::new(router, Arc::new(SystemClock), SchedulerFlaws::NONE));
@@ -120,7 +123,7 @@ impl EtcdHost {
         runtime.spawn(self.stop.supervisor().task(
             "the background work of etcd's API",
             async move {
-                let ended = host.run(place).await;
+                let ended = host.run(place, log).await;
                 let _ = sender.send(
                     ended.inspect_err(|error| tracing::error!(%error, "cannot serve etcd's API")),
                 );
@@ -176,7 +179,7 @@ impl EtcdHost {
         }
     }
 
-    async fn run(&self, place: EtcdPlace) -> Result<(), EtcdStartError> {
+    async fn run(&self, place: EtcdPlace, log: Option<OpenedLog>) -> Result<(), EtcdStartError> {
         let mut stop = self.stop.clone();
         let engine = async {
             self.enabled(&place).await?;
@@ -187,7 +190,8 @@ impl EtcdHost {
             engine = engine => engine?,
             () = stop.requested() => return Ok(()),
         };
-        let (member, replicas) = place.open(&self.config, engine.clone())?;
+        let log = log.map_or_else(|| self.config.open_log(&place.path), Ok)?;
+        let (member, replicas) = place.open(&self.config, engine.clone(), log)?;
         if place.allows_new_format() {
             member.allow_large_values();
         }
@@ -227,6 +231,13 @@ impl EtcdHost {
 }
 
 impl EtcdConfig {
+    /// Opens or creates the Raft log of the group, whose directory is at `path`.
+    pub fn open_log(&self, path: &Path) -> Result<OpenedLog, EtcdStartError> {
+        let disk = open_log_folder(path, self.wal_dir.as_deref())
+            .map_err(io_error("open the log of", path.display()))?;
+        Ok(Log::open(disk, kiva_raftlog::Options { segment_size: ETCD_SEGMENT_BYTES })?)
+    }
+
     /// Returns the revision of the backup to restore; 0 without one. A member that has a cluster
     /// still reports it, for those that have yet to join, but does not depend on the file.
     pub fn initial_revision(&self, data_dir: &Path) -> Result<i64, EtcdStartError> {
@@ -266,6 +277,7 @@ impl EtcdPlace {
         &self,
         config: &EtcdConfig,
         engine: Arc<dyn Engine>,
+        log: OpenedLog,
     ) -> Result<(Arc<EtcdMember>, RunningReplicas), EtcdStartError> {
         let StoreIdent { cluster, store, .. } = self.ident;
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -280,10 +292,6 @@ impl EtcdPlace {
             consistency_check_ticks: NEVER_TICKS,
             ..Options::single_region(Duration::from_millis(settings.tick_ms.into()), random_seed())
         };
-        let path = self.path.join(LOG_FOLDER);
-        let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
-        let log =
-            Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: ETCD_SEGMENT_BYTES })?;
         let mut opened =
             open::open(store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
         let member = EtcdMember::open(

@@ -2,7 +2,7 @@
 //!
 //! Start-up order:
 //!
-//! 1. open the engine, load the member's id, and answer probes and members that discover this one
+//! 1. open engine and logs, load the member's id, and answer probes and other members
 //! 2. without an id, join or bootstrap a cluster (`kiva_control::member`)
 //! 3. open the replica of the scheduler's region, and take part in its Raft group
 //! 4. serve requests while this member leads, otherwise forward them to the leader
@@ -48,6 +48,7 @@ use kiva_server_transport::replicas::RunningReplicas;
 use tokio::time::sleep;
 
 use crate::config::SchedulerConfig;
+use background::MemberEnd;
 use member_port::MemberPort;
 use start::MemberStart;
 
@@ -102,6 +103,9 @@ pub enum SchedulerStartError {
     /// Failure of the running member.
     #[error(transparent)]
     Failed(#[from] ServerFailure),
+    /// The directory is that of a removed member, an older copy, or a second cluster.
+    #[error(transparent)]
+    WrongDirectory(MemberError),
     /// The existing members refuse this one.
     #[error("cannot join the scheduler: {reason}")]
     JoinRefused {
@@ -118,6 +122,9 @@ impl From<MemberError> for SchedulerStartError {
             MemberError::Records(error) => error.into(),
             MemberError::Settings(error) => error.into(),
             MemberError::Refused(reason) => Self::JoinRefused { reason },
+            MemberError::Removed | MemberError::OlderCopy(_) | MemberError::SecondCluster(_) => {
+                Self::WrongDirectory(error)
+            }
         }
     }
 }
@@ -149,6 +156,7 @@ pub struct RunningScheduler {
     /// Ends the background work of the member.
     background_end: ShutdownTrigger,
     failures: [Shutdown; 3],
+    outcome: MemberEnd,
     etcd: RunningEtcd,
     replicas: RunningReplicas,
 }
@@ -166,7 +174,8 @@ pub fn run(
     let peer_listener = peer_listener.into();
     let address = local_addr(&listener)?;
     let peer_address = local_addr(&peer_listener)?;
-    let start = MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
+    let (start, logs) =
+        MemberStart::new(config, peer_listener.dialer(), address, peer_address, stop)?;
     let meeting = start.serve_members(peer_listener)?;
     let (serving, route, proxy) = start.serve_clients(listener)?;
     let mut background = BackgroundRuntime::start("leadership")
@@ -177,11 +186,12 @@ pub fn run(
     start.monitor.set_starting("the member opens its data");
     let ident = bootstrapped.ident;
     let services = Arc::new(proxy.clone().into_port_service());
-    let (replicas, etcd) = start.start_replicas(bootstrapped, &services)?;
+    let (replicas, etcd) = start.start_replicas(bootstrapped, logs, &services)?;
     let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
+    let outcome = MemberEnd::default();
     let (background_end, ended) =
-        start.start_background(&mut background, ident, port.clone(), peer_route);
+        start.start_background(&mut background, ident, port.clone(), peer_route, outcome.clone());
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
     etcd.handle.monitor.set_started();
     Ok(RunningScheduler {
@@ -192,6 +202,7 @@ pub fn run(
         background,
         background_end,
         failures,
+        outcome,
         etcd,
         replicas,
     })
@@ -263,6 +274,11 @@ impl RunningScheduler {
             .map(|mut failure| async move { failure.requested().await }.boxed());
         let panicked = self.monitor().supervisor().failed().boxed();
         select_all(failures.into_iter().chain([panicked])).map(|_| ())
+    }
+
+    /// Returns why the member has ended, unless by a failure of its machine. `Ok` is its removal.
+    pub fn outcome(&self) -> Option<&Result<(), MemberError>> {
+        self.outcome.get()
     }
 
     /// Waits until the member has stopped after a requested shutdown: requests answered, region

@@ -3,6 +3,7 @@
 
 pub mod engine_metrics;
 pub mod limits;
+pub mod log_folder;
 pub mod network;
 pub mod private_dir;
 pub mod replicas;

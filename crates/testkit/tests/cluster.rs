@@ -290,10 +290,16 @@ fn the_cluster_survives_its_administrator() {
 }
 
 /// Members that never start, die as learners, lose their directories or are switched off after
-/// their removal never cost a group its majority, and no second cluster appears.
+/// their removal never cost a group its majority, and no second cluster appears. An older
+/// copy and a lone start without a disk are refused, and the right directory never is.
 #[test]
 fn the_members_survive_their_operator() {
-    pass(0..seeds().div_ceil(5), WorkloadKind::Members);
+    let runs = pass(0..seeds().div_ceil(5), WorkloadKind::Members);
+    if runs.len() >= 10 {
+        for mistake in ["starts an older copy", "starts alone without a disk"] {
+            assert!(fault_count(&runs, mistake) > 0, "nobody {mistake}");
+        }
+    }
 }
 
 /// Flushes, compactions and garbage collection interleave with snapshots, splits and crashes.

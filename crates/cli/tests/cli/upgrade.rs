@@ -43,6 +43,9 @@ fn member_of_version_1(dir: &Path) {
     // Afterwards the log has no entry left that would found etcd's group again.
     wait_until_ready(&server.address);
     assert!(server.signal(Signal::TERM).status.success());
+    // Resets the generation, by which the member would miss its folder `etcd`.
+    let path = dir.to_str().expect("UTF-8 paths");
+    kiva(&["ctl", "recover", "member", "--data-dir", path, "--yes"]).done();
     let engine = TreeEngine::open(dir.join("data"), Options::default()).expect("a stopped member");
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Default, b"s/version");

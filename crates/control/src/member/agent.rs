@@ -1,26 +1,28 @@
 //! Background work of a member: leading, registration, and reports of its versions, clock and disk.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{FutureExt, select_biased};
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, ClusterVersion, StoreId};
+use kiva_base::{Clock, ClusterId, ClusterVersion, StoreId};
 use kiva_kv::BlockingPool;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
-use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, VERSION_REPORT_INTERVAL};
+use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL};
 use kiva_scheduler::machine_monitor::MachineMonitor;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::{load_members, load_version};
-use kiva_scheduler::{Instruction, ScheduleConfig, Scheduler};
+use kiva_scheduler::{Error, Instruction, RequestError, ScheduleConfig, Scheduler};
 
 use super::bootstrap::{MemberBootstrap, MemberError};
 use super::groups::MemberGroups;
 use super::port::EnrolError;
 use crate::cluster_version;
+use crate::limits::{FOUNDING_DOUBT_MAX, GENERATION_INTERVAL, MEMBER_CHECK_INTERVAL};
 use crate::signal::Signal;
 
 /// Cluster-wide settings in the configuration file of this member.
@@ -55,30 +57,47 @@ struct LeaderWatch<'a> {
     services: &'a dyn LeaderObserver,
     groups: &'a MemberGroups,
     leader: Mutex<SchedulerLeader>,
-    registration: Signal,
+    /// True once any leader was known.
+    has_had_leader: AtomicBool,
+    settings: Signal,
     reports: Signal,
 }
 
 impl MemberAgent {
-    /// Runs until the member is removed or has to stop, and tells `services` who leads.
+    /// Runs until the member is removed or has to stop, and tells `services` who leads. A removal
+    /// is an error only if it has happened before this start.
     pub async fn run(&self, services: &dyn LeaderObserver) -> Result<(), MemberError> {
         let watch = LeaderWatch {
             services,
             groups: &self.groups,
             leader: Mutex::new(SchedulerLeader::Unknown),
-            registration: Signal::default(),
+            has_had_leader: false.into(),
+            settings: Signal::default(),
             reports: Signal::default(),
         };
         let leading = async {
             self.leader_loop().run(&watch).await?;
-            self.groups.leave().await;
-            Ok(())
+            Err(MemberError::Removed)
         };
-        select_biased! {
+        let Err(end) = select_biased! {
             ended = leading.fuse() => ended,
-            failed = self.register(&watch).fuse() => failed.map(drop),
-            failed = self.report(&watch).fuse() => failed.map(drop),
+            failed = self.register(&watch).fuse() => failed,
+            failed = self.check_directory(&watch).fuse() => failed,
+            failed = self.report(&watch).fuse() => failed,
+            never = self.keep_file_settings(&watch).fuse() => Ok(never),
+        };
+        match end {
+            MemberError::Removed => {
+                self.groups.leave().await;
+                if watch.has_had_leader.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+            }
+            MemberError::OlderCopy(_) => self.member.directory.save_refusal(self.ident.cluster)?,
+            MemberError::SecondCluster(rival) => self.member.directory.save_refusal(rival)?,
+            _ => {}
         }
+        Err(end)
     }
 
     /// Hands the leadership over, so that a shutdown costs no election timeout.
@@ -91,41 +110,94 @@ impl MemberAgent {
             .with_flaws(self.member.config.flaws)
     }
 
-    /// Registers the current addresses of this member, and applies its settings while it leads.
+    /// Registers the current addresses of this member, and then each generation of its directory.
+    /// The only task to do so: a request that a later generation overtakes would be refused.
     async fn register(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
-        let mut is_known = false;
-        loop {
-            match watch.leader() {
-                // Once per term: another leader may have applied other settings.
-                SchedulerLeader::Local(own) => is_known = self.apply_file_settings(&own).await,
-                leader if !is_known => is_known = self.register_with(&leader).await?,
-                _ => {}
-            }
-            if is_known {
-                watch.registration.notified().await;
-            } else {
-                self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
-            }
+        let clock = &self.member.clock;
+        self.register_once(watch).await?;
+        if self.member.config.cluster_token.is_some()
+            && !self.other_members(&watch.leader())?.is_empty()
+        {
+            // Scripts for etcd take these words for the proof that this is still a member.
+            tracing::info!("established TCP streaming connection with remote peer");
         }
+        let logs = self.groups.logs().await;
+        loop {
+            self.member.directory.advance(logs.clone(), &*self.pool).await;
+            self.register_once(watch).await?;
+            clock.sleep(GENERATION_INTERVAL).await;
+        }
+    }
+
+    async fn register_once(&self, watch: &LeaderWatch<'_>) -> Result<(), MemberError> {
+        while !self.register_with(&watch.leader()).await? {
+            self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Registers this member; false when no leader was reached.
     async fn register_with(&self, leader: &SchedulerLeader) -> Result<bool, MemberError> {
+        let me = self.member.join_request(Some(self.ident.store));
+        if let SchedulerLeader::Local(own) = leader {
+            return match own.join_member(me).await {
+                Err(Error::Rejected(refusal @ RequestError::OlderCopy(_))) => {
+                    Err(MemberError::OlderCopy(refusal))
+                }
+                // A leader that was removed still has to hand over.
+                joined => Ok(joined.is_ok()),
+            };
+        }
         for address in self.other_members(leader)? {
-            let me = self.member.config.join_request(Some(self.ident.store));
-            match self.member.calls.enrol(&address, Some(self.ident.cluster), me).await {
+            match self.member.calls.enrol(&address, Some(self.ident.cluster), me.clone()).await {
                 Ok(_) => return Ok(true),
-                Err(EnrolError::Refused(reason)) => return Err(MemberError::Refused(reason)),
+                Err(EnrolError::Refused(reason)) => {
+                    let known = MemberError::from_final_refusal(&reason, self.ident.store);
+                    return Err(known.unwrap_or(MemberError::Refused(reason)));
+                }
                 Err(error) => tracing::debug!(%error, address, "not registered yet"),
             }
         }
         Ok(false)
     }
 
-    /// Registers this member and applies the settings of its file, as the leader; true when both
-    /// succeeded.
+    /// Fails once other nodes show that this member runs on the wrong directory.
+    async fn check_directory(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
+        let MemberBootstrap { directory, calls, clock, .. } = &self.member;
+        loop {
+            directory.exchange_claims(self.ident, &**calls, &**clock, SCHEDULER_TIMEOUT).await?;
+            if let Some(rival) = self.rival(watch) {
+                return Err(MemberError::SecondCluster(rival));
+            }
+            clock.sleep(MEMBER_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the cluster that claims this address, if this member has just created its own alone,
+    /// and no other node has joined that.
+    fn rival(&self, watch: &LeaderWatch<'_>) -> Option<ClusterId> {
+        let age = self.member.clock.now().since(*self.member.founded_alone.get()?);
+        let SchedulerLeader::Local(own) = watch.leader() else { return None };
+        if age > FOUNDING_DOUBT_MAX || own.is_bootstrapped() || own.members().len() > 1 {
+            return None;
+        }
+        self.member.directory.rival().or(own.foreign_cluster())
+    }
+
+    /// Applies the settings of the file once per term: another leader may have applied others.
+    async fn keep_file_settings(&self, watch: &LeaderWatch<'_>) -> Infallible {
+        loop {
+            match watch.leader() {
+                SchedulerLeader::Local(own) if !self.apply_file_settings(&own).await => {
+                    self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
+                }
+                _ => watch.settings.notified().await,
+            }
+        }
+    }
+
+    /// Applies the settings of the file as the leader; true on success.
     async fn apply_file_settings(&self, scheduler: &Scheduler) -> bool {
-        let me = self.member.config.join_request(Some(self.ident.store));
         // Settings that an administrator has changed take precedence over the file.
         let by_file = |policy: &mut ScheduleConfig| {
             if let Some(ms) = self.settings.store_down_ms
@@ -139,7 +211,7 @@ impl MemberAgent {
                 policy.location_labels = labels.clone().into();
             }
         };
-        scheduler.join_member(me).await.is_ok() && scheduler.update_config(by_file).await.is_ok()
+        scheduler.update_config(by_file).await.is_ok()
     }
 
     /// Follows the cluster version and time. The leader also finishes an upgrade that is due.
@@ -206,8 +278,10 @@ impl LeaderWatch<'_> {
 impl LeaderObserver for LeaderWatch<'_> {
     fn on_leader_change(&self, leader: SchedulerLeader) {
         self.services.on_leader_change(leader.clone());
+        self.has_had_leader
+            .fetch_or(!matches!(leader, SchedulerLeader::Unknown), Ordering::Relaxed);
         *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
-        self.registration.notify();
+        self.settings.notify();
         self.reports.notify();
     }
 

@@ -13,20 +13,26 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_base::{Clock, ClusterId, Moment, StoreId};
 use kiva_engine::{Engine, EngineError, WriteBatch};
 use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
+use kiva_scheduler::recovery::REFUSED_BY;
 use kiva_scheduler::replica::create_cluster;
 use kiva_scheduler::settings::SettingsMismatch;
 use kiva_scheduler::state::{self, ClusterMeta, StateCommand};
-use kiva_scheduler::{ClusterSettings, JoinRequest, Member, RequestedSettings, SchedulerOpenError};
+use kiva_scheduler::{
+    ClusterSettings, JoinRequest, Member, RequestError, RequestedSettings, SchedulerOpenError,
+};
 
+use super::directory::{MemberDirectory, MemberLogFacts};
 use super::founder::{InitialStep, next_step};
 use super::port::{EnrolError, Enrolled, MemberCalls};
+use crate::limits::FOUNDING_WAIT;
 
 /// Reasons why a member cannot start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +52,37 @@ pub enum MemberError {
     /// The existing members refuse this one.
     #[error("{0}")]
     Refused(String),
+    /// The directory is that of a removed member. Scripts for etcd look for the first words.
+    #[error(
+        "the member has been permanently removed from the cluster: to use this machine again, add \
+         it as a new member with an empty directory"
+    )]
+    Removed,
+    /// The directory has lost votes and entries.
+    #[error(transparent)]
+    OlderCopy(RequestError),
+    /// The member has begun alone on an empty directory, at the address of another cluster.
+    #[error(
+        "nodes of cluster {0} expect one of its members at this address, but the directory was \
+         empty, and would start a second cluster. Mount the member's disk. If that is lost, empty \
+         the directory and join the other members (--join, --initial-cluster), or without any see \
+         `kiva ctl recover scheduler`. For a new cluster, stop those nodes and empty the directory"
+    )]
+    SecondCluster(ClusterId),
+}
+
+impl MemberError {
+    pub(super) fn older_copy(member: StoreId) -> Self {
+        Self::OlderCopy(RequestError::OlderCopy(member))
+    }
+
+    /// Recognises the final refusals of a member with an id, which arrive as text.
+    pub(super) fn from_final_refusal(reason: &str, member: StoreId) -> Option<Self> {
+        if reason == RequestError::MemberNotFound(member.get()).to_string() {
+            return Some(Self::Removed);
+        }
+        Some(Self::older_copy(member)).filter(|it| it.to_string() == reason)
+    }
 }
 
 /// Start of a scheduler member with an empty data directory.
@@ -87,9 +124,11 @@ impl MemberConfig {
         RequestedSettings { tick_ms, ..self.settings }.check(cluster)
     }
 
-    pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
-        let Self { name, peer_address, client_address, cluster_token, .. } = self.clone();
-        JoinRequest { id, name, peer_address, client_address, attributes: None, cluster_token }
+    /// Returns false if only this machine can reach the member.
+    fn has_public_address(&self) -> bool {
+        let address = kiva_base::address::parse(&self.peer_address).unwrap_or_default();
+        let is_loopback = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+        !is_loopback && !address.starts_with("localhost:")
     }
 }
 
@@ -109,7 +148,11 @@ pub struct MemberBootstrap {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calls: Arc<dyn MemberCalls>,
+    /// Checks of its directory.
+    pub directory: Arc<MemberDirectory>,
     cluster: Arc<OnceLock<ClusterId>>,
+    /// Set if this process has created a cluster without other initial members.
+    pub(super) founded_alone: Arc<OnceLock<Moment>>,
 }
 
 impl MemberBootstrap {
@@ -117,6 +160,7 @@ impl MemberBootstrap {
     pub fn new(
         config: MemberConfig,
         engine: Arc<dyn Engine>,
+        logs: MemberLogFacts,
         clock: Arc<dyn Clock>,
         calls: Arc<dyn MemberCalls>,
     ) -> Result<Self, MetaError> {
@@ -125,7 +169,24 @@ impl MemberBootstrap {
         let ident = load_ident(&*engine.snapshot())?
             .filter(|_| !config.flaws.has(SchedulerFlaw::DiscoveryBeforeIdentity));
         let cluster = Arc::new(ident.map_or_else(OnceLock::new, |it| it.cluster.into()));
-        Ok(Self { config, engine, clock, calls, cluster })
+        let directory = Arc::new(MemberDirectory::new(config.name.clone(), engine.clone(), logs));
+        Ok(Self { config, engine, clock, calls, directory, cluster, founded_alone: Arc::default() })
+    }
+
+    pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
+        let MemberConfig { name, peer_address, client_address, cluster_token, .. } =
+            self.config.clone();
+        let generation = Some(self.directory.generation());
+        let attributes = None;
+        JoinRequest {
+            id,
+            name,
+            peer_address,
+            client_address,
+            attributes,
+            cluster_token,
+            generation,
+        }
     }
 
     /// Returns the cluster to name when other members ask. It is set once this one has joined.
@@ -146,11 +207,15 @@ impl MemberBootstrap {
             Some(ident) => Some(ident),
             None => self.migrate_ident()?,
         };
+        if let Some(ident) = ident {
+            self.directory.check(ident)?;
+        }
         // A member that has joined may still lack the records of the scheduler.
         if let Some(ident) = ident
             && let Some(cluster_meta) = state::load_cluster_meta(&*self.engine.snapshot())?
         {
             self.config.check_settings(cluster_meta.settings)?;
+            self.directory.verify(ident, &*self.calls, &*self.clock).await?;
             return Ok(Bootstrapped { ident, members: Vec::new() });
         }
         let addresses = match self.config.bootstrap_mode.clone() {
@@ -172,8 +237,31 @@ impl MemberBootstrap {
                  removed or has not finished joining: name a running member with --join or \
                  --initial-cluster"
             ))),
-            (None, None) => self.bootstrap_cluster(new),
+            (None, None) => {
+                self.check_lone_founder().await?;
+                self.bootstrap_cluster(new)
+            }
         }
+    }
+
+    /// Listens for the members of an earlier cluster, if there are no initial members to ask.
+    async fn check_lone_founder(&self) -> Result<(), MemberError> {
+        if let BootstrapMode::InitialCluster(others) = &self.config.bootstrap_mode
+            && !others.is_empty()
+        {
+            return Ok(());
+        }
+        self.directory.check_not_refused(None)?;
+        // Local servers for development and tests start at once. They are stopped afterwards.
+        if self.config.has_public_address() {
+            self.clock.sleep(FOUNDING_WAIT).await;
+        }
+        if let Some(rival) = self.directory.rival() {
+            self.directory.save_refusal(rival)?;
+            return Err(MemberError::SecondCluster(rival));
+        }
+        self.founded_alone.get_or_init(|| self.clock.now());
+        Ok(())
     }
 
     /// Converts the records of a directory from before the scheduler had members.
@@ -219,7 +307,7 @@ impl MemberBootstrap {
         }
         let api = cluster_meta.settings.api_version;
         let ident = StoreIdent { cluster: cluster_meta.cluster, store: first.id, api };
-        save_ident(&ident, &mut batch);
+        save_identity(&ident, &mut batch);
         create_cluster(cluster_meta, &first, &mut batch);
         self.engine.write(&batch)?;
         self.engine.flush()?;
@@ -279,7 +367,7 @@ impl MemberBootstrap {
         addresses: &[String],
     ) -> Result<Bootstrapped, MemberError> {
         let give_up = self.clock.now() + JOIN_TIMEOUT;
-        let request = self.config.join_request(ident.map(|it| it.store));
+        let request = self.join_request(ident.map(|it| it.store));
         let mut refusal = None;
         let answer = loop {
             let mut last = "no address was given".to_owned();
@@ -291,6 +379,11 @@ impl MemberBootstrap {
                         break;
                     }
                     Err(error) => {
+                        if let (EnrolError::Refused(reason), Some(ident)) = (&error, ident)
+                            && let Some(end) = MemberError::from_final_refusal(reason, ident.store)
+                        {
+                            return Err(end);
+                        }
                         let failure = format!("{address}: {error}");
                         if matches!(error, EnrolError::Refused(_))
                             && refusal.as_ref() != Some(&error.to_string())
@@ -319,7 +412,7 @@ impl MemberBootstrap {
         self.config.check_settings(settings)?;
         let ident = StoreIdent { cluster, store: member, api: settings.api_version };
         let mut batch = WriteBatch::new();
-        save_ident(&ident, &mut batch);
+        save_identity(&ident, &mut batch);
         self.engine.write(&batch)?;
         self.engine.flush()?;
         tracing::info!(cluster = cluster.get(), member = member.get(), "joined the scheduler");
@@ -330,4 +423,10 @@ impl MemberBootstrap {
         }
         Ok(Bootstrapped { ident, members })
     }
+}
+
+/// Adds the identity to `batch`. The directory may have been refused as that of a lone founder.
+fn save_identity(ident: &StoreIdent, batch: &mut WriteBatch) {
+    save_ident(ident, batch);
+    batch.delete(REFUSED_BY.0, REFUSED_BY.1);
 }

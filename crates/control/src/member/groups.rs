@@ -22,6 +22,7 @@ use kiva_etcd::auth::INTERNAL;
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RETRY_INTERVAL, TICK};
 use kiva_etcd::pb::{self, Op};
 use kiva_etcd::{EtcdError, EtcdMember, EtcdResult, REGION, local_replica};
+use kiva_raftlog::Log;
 use kiva_raftstore::meta::save_initial_region;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
@@ -180,6 +181,16 @@ impl MemberGroups {
     /// Sets the etcd replica, once it is open.
     pub fn attach(&self, etcd: Arc<EtcdMember>) {
         self.etcd.get_or_init(|| etcd);
+    }
+
+    /// Waits until both replicas are open, and returns their logs.
+    pub(super) async fn logs(&self) -> [Log; 2] {
+        loop {
+            if let Some(etcd) = self.etcd.get() {
+                return [self.scheduler.log().clone(), etcd.router().log().clone()];
+            }
+            self.clock.sleep(TICK).await;
+        }
     }
 
     fn id(&self) -> StoreId {

@@ -43,11 +43,38 @@ pub struct Introduction {
     pub initial_revision: Option<i64>,
 }
 
+/// Entry of one member in the list of another, which is the sender.
+#[derive(Clone, Debug)]
+pub struct MemberClaim {
+    /// Cluster of the sender.
+    pub cluster: ClusterId,
+    /// Id of the sender.
+    pub sender: StoreId,
+    /// Id of the listed member.
+    pub member: StoreId,
+    /// Name of the listed member.
+    pub name: String,
+    /// Last generation that it has registered.
+    pub generation: u64,
+}
+
+/// Answer of a member to a claim about it.
+#[derive(Default)]
+pub struct ClaimAnswer {
+    /// Its claim about the caller, if that is a member of its cluster.
+    pub claim: Option<MemberClaim>,
+    /// True if its directory is older than claimed.
+    pub is_older_copy: bool,
+}
+
 /// Connections to the other members. Every call ends in bounded time.
 #[async_trait]
 pub trait MemberCalls: Send + Sync {
     /// Asks the member at a peer address about itself.
     async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError>;
+
+    /// Sends a claim to the member at a peer address. `None` without an answer.
+    async fn check_member(&self, address: &str, claim: MemberClaim) -> Option<ClaimAnswer>;
 
     /// Asks the leader, through any client address, to add or update a member.
     async fn enrol(

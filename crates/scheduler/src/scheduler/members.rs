@@ -1,6 +1,6 @@
 //! Members of the scheduler.
 
-use kiva_base::{Region, StoreId};
+use kiva_base::{ClusterId, Region, StoreId};
 use kiva_raftstore::message::AdminCommand;
 use tracing::info;
 
@@ -34,6 +34,11 @@ impl Scheduler {
             state.members().join(request, state.member_progress())?
         };
         for change in &changes {
+            // A new generation alone is routine.
+            let known = self.member(change.id.get());
+            if known.is_ok_and(|it| Member { generation: change.generation, ..it } == *change) {
+                continue;
+            }
             let (member, name) = (change.id.get(), &change.name);
             info!(
                 member,
@@ -68,6 +73,16 @@ impl Scheduler {
         let mut state = self.shared.state_mut();
         state.on_member_progress(progress.clone());
         state.members().next_change(region, progress)
+    }
+
+    /// Notes that a node of another cluster takes this scheduler for its own.
+    pub fn on_foreign_node(&self, cluster: ClusterId) {
+        self.shared.foreign_cluster.get_or_init(|| cluster);
+    }
+
+    /// Returns the cluster of the first such node in this term.
+    pub fn foreign_cluster(&self) -> Option<ClusterId> {
+        self.shared.foreign_cluster.get().copied()
     }
 
     /// Returns the member with this id unless it was removed.

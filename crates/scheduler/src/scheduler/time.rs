@@ -53,7 +53,8 @@ impl ReceivedReport {
     /// together, and each with another delay.
     fn confirms(&self, reading_ms: u64, now: Moment) -> bool {
         let Some(wall_ms) = self.report.wall_ms else { return false };
-        let difference = Duration::from_millis(advanced(wall_ms, self.at, now).abs_diff(reading_ms));
+        let difference =
+            Duration::from_millis(advanced(wall_ms, self.at, now).abs_diff(reading_ms));
         let is_separate = now.since(self.at) >= VERSION_REPORT_INTERVAL / 2;
         difference < CLUSTER_TIME_DELAY_MAX && (is_separate || !self.is_doubtful)
     }

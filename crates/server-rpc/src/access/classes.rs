@@ -84,7 +84,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
     ("kivapb.Replicas", Operate, "Digest"),
     ("kivapb.Recovery", Operate, "ListReplicas Rebuild"),
     ("kivapb.Peers", Node, "Frames SendSnapshot"),
-    ("kivapb.Meeting", Node, "Introduce"),
+    ("kivapb.Meeting", Node, "Introduce CheckMember"),
     ("kivaetcdpb.Forwarding", Node, "Forward"),
     (
         "tinykvpb.TinyKv",

@@ -1,6 +1,7 @@
 //! Background work of a member: leading, registration, garbage collection.
 
 use std::future::pending;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::select_all;
 use kiva_base::clock::BoxFuture;
@@ -14,12 +15,16 @@ use super::member_port::MemberPort;
 use super::{gc, migration};
 use crate::leader_proxy::LeaderRoute;
 
+/// Result of the member's agent, once that has ended by itself.
+pub(super) type MemberEnd = Arc<OnceLock<Result<(), MemberError>>>;
+
 /// Background work of a member.
 pub(super) struct MemberTask {
     pub(super) agent: MemberAgent,
     pub(super) dialer: Dialer,
     pub(super) port: MemberPort,
     pub(super) etcd: EtcdHandle,
+    pub(super) outcome: MemberEnd,
     /// Keeps the port for other members open until the work ends.
     pub(super) peer_route: watch::Sender<LeaderRoute>,
 }
@@ -29,16 +34,12 @@ impl MemberTask {
     pub(super) async fn run(self, mut stop: Shutdown, mut end: Shutdown, alive: ShutdownTrigger) {
         let _alive = alive;
         let leading = async {
-            match self.agent.run(&self.port).await {
-                Ok(()) => tracing::error!("member was removed from the scheduler: stopping"),
-                Err(MemberError::Refused(reason)) => {
-                    tracing::error!(reason, "removed from the scheduler group: stopping");
-                }
-                Err(MemberError::Meta(error)) => {
-                    tracing::error!(%error, "cannot follow the cluster version: stopping");
-                }
-                Err(error) => tracing::error!(%error, "cannot read scheduler records: stopping"),
+            let outcome = self.agent.run(&self.port).await;
+            match &outcome {
+                Ok(()) => tracing::warn!("{}", MemberError::Removed),
+                Err(error) => tracing::error!(%error, "the member stops"),
             }
+            self.outcome.get_or_init(|| outcome);
         };
         let stopping = async {
             stop.requested().await;

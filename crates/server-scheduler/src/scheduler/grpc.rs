@@ -1,12 +1,18 @@
 //! gRPC calls between members of the scheduler, before and after they form a cluster.
 
+use std::collections::BTreeMap;
+
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::{ClusterId, ClusterVersion, Moment, StoreId};
-use kiva_control::member::{EnrolError, Enrolled, Introduction, MemberCalls};
+use kiva_control::member::{
+    ClaimAnswer, EnrolError, Enrolled, Introduction, MemberCalls, MemberClaim,
+};
 use kiva_net::Dialer;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
-use kiva_proto::kivapb::{EnrolRequest, EnrolResponse, IntroduceRequest, ReportVersionRequest};
+use kiva_proto::kivapb::{
+    CheckMemberRequest, EnrolRequest, EnrolResponse, IntroduceRequest, ReportVersionRequest,
+};
 use kiva_proto::pdpb::RequestHeader;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_scheduler::JoinRequest;
@@ -16,8 +22,14 @@ use kiva_server_rpc::endpoint_probe::{EndpointProbe, probe};
 use kiva_server_rpc::grpc::connect;
 use kiva_server_rpc::reachability::warn_if_unreachable;
 use tokio::sync::Mutex;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::service::discovery::{claim_from_wire, claim_to_wire};
+
+/// Description of an address of `--initial-cluster` at which etcd runs.
+const IS_ETCD: &str = "is a server of etcd, and the two cannot form one cluster: undo a `member \
+    add`. To migrate, start a new cluster with --follow, or stop all members of etcd first";
 
 /// Connections of a member to the others.
 pub(super) struct GrpcMemberCalls {
@@ -27,12 +39,14 @@ pub(super) struct GrpcMemberCalls {
     probe: Option<Mutex<EndpointProbe>>,
     /// Address of the leader, and the connection for reports to it.
     leader: Mutex<Option<(String, Channel)>>,
+    /// Connections on which the last claim was answered, by peer address.
+    peers: Mutex<BTreeMap<String, Channel>>,
 }
 
 impl GrpcMemberCalls {
     pub(super) fn new(dialer: Dialer, name: String, is_standalone: bool) -> Self {
         let probe = (!is_standalone).then(|| EndpointProbe::new(dialer.clone()).into());
-        Self { dialer, name, probe, leader: Mutex::default() }
+        Self { dialer, name, probe, leader: Mutex::default(), peers: Mutex::default() }
     }
 }
 
@@ -56,12 +70,35 @@ impl MemberCalls for GrpcMemberCalls {
         })
     }
 
+    async fn check_member(&self, address: &str, claim: MemberClaim) -> Option<ClaimAnswer> {
+        let known = self.peers.lock().await.remove(address);
+        let channel = match known {
+            Some(channel) => channel,
+            None => connect(&self.dialer, address).await.ok()?,
+        };
+        let request = CheckMemberRequest { claim: Some(claim_to_wire(claim)) };
+        let answer = MeetingClient::new(channel.clone()).check_member(request).await;
+        let answer = match answer {
+            Ok(answer) => answer.into_inner(),
+            // An older binary knows nothing, and needs no new connection each time.
+            Err(status) if status.code() == Code::Unimplemented => Default::default(),
+            Err(_) => return None,
+        };
+        self.peers.lock().await.insert(address.to_owned(), channel);
+        let claim = answer.claim.and_then(claim_from_wire);
+        Some(ClaimAnswer { claim, is_older_copy: answer.is_older_copy })
+    }
+
     async fn enrol(
         &self,
         address: &str,
         cluster: Option<ClusterId>,
         request: JoinRequest,
     ) -> Result<Enrolled, EnrolError> {
+        // etcd would leave the call unanswered for many seconds.
+        if cluster.is_none() && self.probe.is_none() && self.describe(address).await == IS_ETCD {
+            return Err(EnrolError::Failed(IS_ETCD.into()));
+        }
         let request = EnrolRequest {
             header: cluster.map(header),
             member_id: request.id.map_or(0, StoreId::get),
@@ -70,6 +107,7 @@ impl MemberCalls for GrpcMemberCalls {
             client_address: request.client_address,
             attributes: request.attributes.map(Into::into),
             cluster_token: request.cluster_token,
+            generation: request.generation,
             binary_version: ClusterVersion::CURRENT.0,
         };
         let mut client = ClusterClient::new(connect(&self.dialer, address).await.map_err(failed)?);
@@ -120,7 +158,12 @@ impl MemberCalls for GrpcMemberCalls {
     }
 
     async fn describe(&self, address: &str) -> String {
-        probe(&self.dialer, address).await.description().to_string()
+        match probe(&self.dialer, address).await.description() {
+            found if self.probe.is_none() && found.starts_with("is an etcd server") => {
+                IS_ETCD.into()
+            }
+            found => found.into(),
+        }
     }
 
     async fn check_reachable(&self, own: &str, others: &[String]) {
@@ -133,6 +176,14 @@ impl MemberCalls for GrpcMemberCalls {
         last: &str,
         now: Moment,
     ) -> Option<String> {
-        self.probe.as_ref()?.lock().await.permanent_failure(addresses, last, now).await
+        if let Some(probe) = &self.probe {
+            return probe.lock().await.permanent_failure(addresses, last, now).await;
+        }
+        for address in addresses {
+            if self.describe(address).await == IS_ETCD {
+                return Some(format!("{address} {IS_ETCD}"));
+            }
+        }
+        None
     }
 }

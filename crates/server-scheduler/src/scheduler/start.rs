@@ -11,13 +11,12 @@ use futures_util::future::{Either, select};
 use kiva_base::{Clock, ClusterId};
 use kiva_control::limits::MEMBER_TICK;
 use kiva_control::member::{
-    Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig,
+    Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig, MemberLogFacts,
 };
 use kiva_engine::Engine;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_net::{Dialer, Listener};
-use kiva_raftlog::Log;
-use kiva_raftlog::disk::FileDisk;
+use kiva_raftlog::{Log, OpenedLog};
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_regions};
 use kiva_raftstore::open;
@@ -37,17 +36,16 @@ use kiva_server_rpc::runtime::{
     blocking, cores, random_seed, serve, shutdown, spawn,
 };
 use kiva_server_rpc::start_error::io_error;
+use kiva_server_transport::log_folder::{check_no_stray_log, has_log, open_log_folder};
 use kiva_server_transport::network::{LocalStore, RemoteRole, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{
-    ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas,
-};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, ReplicaPorts, RunningReplicas};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
 use super::SchedulerStartError;
 use super::addresses::MemberAddressResolver;
-use super::background::MemberTask;
+use super::background::{MemberEnd, MemberTask};
 use super::grpc::GrpcMemberCalls;
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
@@ -80,15 +78,22 @@ pub(super) struct MemberMeeting {
     discovery: DiscoveryService,
 }
 
+/// Raft logs of both groups, until their replicas start.
+pub(super) struct MemberLogs {
+    scheduler: OpenedLog,
+    /// `None` before the member's first start in that group.
+    etcd: Option<OpenedLog>,
+}
+
 impl<'a> MemberStart<'a> {
-    /// Checks the settings and opens the engine.
+    /// Checks the settings, and opens the engine and the logs.
     pub(super) fn new(
         config: &'a SchedulerConfig,
         dialer: Dialer,
         address: SocketAddr,
         peer_address: SocketAddr,
         stop: Shutdown,
-    ) -> Result<Self, SchedulerStartError> {
+    ) -> Result<(Self, MemberLogs), SchedulerStartError> {
         config.validate()?;
         let peer_address = advertised_address(
             config.advertise_peer_addr.as_deref(),
@@ -130,9 +135,12 @@ impl<'a> MemberStart<'a> {
         let monitor = etcd.monitor.clone();
         let calls =
             GrpcMemberCalls::new(dialer.clone(), config.name.clone(), config.etcd.is_standalone());
+        let logs = open_logs(config)?;
+        let facts = MemberLogFacts::read(&logs.scheduler, logs.etcd.as_ref());
+        let calls = Arc::new(calls);
         let member =
-            MemberBootstrap::new(member_config, engine.clone(), clock.clone(), Arc::new(calls))?;
-        Ok(Self { config, etcd, member, dialer, clock, engine, users, stop, monitor })
+            MemberBootstrap::new(member_config, engine.clone(), facts, clock.clone(), calls)?;
+        Ok((Self { config, etcd, member, dialer, clock, engine, users, stop, monitor }, logs))
     }
 
     /// Answers other members that discover this one.
@@ -140,7 +148,7 @@ impl<'a> MemberStart<'a> {
         &self,
         listener: Listener,
     ) -> Result<MemberMeeting, SchedulerStartError> {
-        let discovery = DiscoveryService::new(self.member.config.clone(), self.member.cluster());
+        let discovery = DiscoveryService::new(&self.member);
         let routes = Routes::new(discovery.clone().into_server());
         let route = LeaderRoute::Local(PortService::new(routes, HttpRouter::new()));
         let route = watch::Sender::new(route);
@@ -204,6 +212,7 @@ impl<'a> MemberStart<'a> {
     pub(super) fn start_replicas(
         &self,
         bootstrapped: Bootstrapped,
+        logs: MemberLogs,
         services: &Arc<PortService>,
     ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
@@ -211,11 +220,7 @@ impl<'a> MemberStart<'a> {
         let quorum_reads = self.config.quorum_reads;
         let options =
             Options { quorum_reads, ..Options::single_region(MEMBER_TICK, random_seed()) };
-        let log = {
-            let path = self.config.data_dir.join(LOG_FOLDER);
-            let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
-            Log::open(Arc::new(disk), kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?
-        };
+        let MemberLogs { scheduler: log, etcd: etcd_log } = logs;
         let opened =
             open::open(ident.store, &options, &engine, log, clock.clone(), 1, &LostPeers::NONE)?;
         let configured = match self.config.bootstrap_mode()? {
@@ -249,7 +254,7 @@ impl<'a> MemberStart<'a> {
             transport,
             quorum_reads,
         };
-        Ok((replicas, self.etcd.start(place)?))
+        Ok((replicas, self.etcd.start(place, etcd_log)?))
     }
 
     /// Accepts Raft messages of the other members.
@@ -343,6 +348,7 @@ impl<'a> MemberStart<'a> {
         ident: StoreIdent,
         port: MemberPort,
         peer_route: watch::Sender<LeaderRoute>,
+        outcome: MemberEnd,
     ) -> (ShutdownTrigger, Shutdown) {
         let (background_end, end) = shutdown();
         let (alive, ended) = shutdown();
@@ -364,6 +370,7 @@ impl<'a> MemberStart<'a> {
             port,
             peer_route,
             etcd: self.etcd,
+            outcome,
         };
         let work = task.run(self.stop, end, alive);
         background.spawn(self.monitor.supervisor().task("the background work of the member", work));
@@ -400,6 +407,19 @@ fn open_engine(config: &SchedulerConfig) -> Result<Arc<TreeEngine>, SchedulerSta
         ..tree::Options::default()
     };
     Ok(Arc::new(TreeEngine::open(path, options)?))
+}
+
+fn open_logs(config: &SchedulerConfig) -> Result<MemberLogs, SchedulerStartError> {
+    let path = &config.data_dir;
+    let wal_dir = config.etcd.wal_dir.as_deref();
+    let disk = wal_dir
+        .map_or(Ok(()), |wal_dir| check_no_stray_log(path, wal_dir))
+        .and_then(|()| open_log_folder(path, wal_dir))
+        .map_err(io_error("open the log of", path.display()))?;
+    let scheduler = Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?;
+    let path = path.join(ETCD_FOLDER);
+    let etcd = has_log(&path).then(|| config.etcd.open_log(&path)).transpose()?;
+    Ok(MemberLogs { scheduler, etcd })
 }
 
 /// Blocking threads of the current runtime.

@@ -123,14 +123,22 @@ impl Cluster for SchedulerService {
             binary_version,
             attributes,
             cluster_token,
+            generation,
         } = request.into_inner();
         // A caller without a header does not know the cluster's id yet.
         if header.is_some() {
             self.check(&header)?;
         }
         let (id, attributes) = (StoreId::new(member_id), attributes.map(Into::into));
-        let newcomer =
-            JoinRequest { id, name, peer_address, client_address, attributes, cluster_token };
+        let newcomer = JoinRequest {
+            id,
+            name,
+            peer_address,
+            client_address,
+            attributes,
+            cluster_token,
+            generation,
+        };
         let binary = ClusterVersion::new(binary_version);
         let joining = self.etcd.groups().enrol(&self.scheduler, newcomer, binary);
         let (header, member) = self.respond(joining.await)?;

@@ -2,10 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kiva_base::ClusterId;
-use kiva_control::member::MemberConfig;
+use kiva_base::{ClusterId, StoreId};
+use kiva_control::member::{MemberBootstrap, MemberClaim, MemberConfig, MemberDirectory};
 use kiva_proto::kivapb::meeting_server::{Meeting as Service, MeetingServer};
-use kiva_proto::kivapb::{IntroduceRequest, IntroduceResponse};
+use kiva_proto::kivapb::{
+    self, CheckMemberRequest, CheckMemberResponse, IntroduceRequest, IntroduceResponse,
+};
 use tonic::{Request, Response, Status};
 
 /// Description of this member for others. Clones share it.
@@ -13,11 +15,16 @@ use tonic::{Request, Response, Status};
 pub(crate) struct DiscoveryService {
     member: Arc<MemberConfig>,
     cluster: Arc<OnceLock<ClusterId>>,
+    directory: Arc<MemberDirectory>,
 }
 
 impl DiscoveryService {
-    pub(crate) fn new(member: MemberConfig, cluster: Arc<OnceLock<ClusterId>>) -> Self {
-        Self { member: member.into(), cluster }
+    pub(crate) fn new(member: &MemberBootstrap) -> Self {
+        Self {
+            member: member.config.clone().into(),
+            cluster: member.cluster(),
+            directory: member.directory.clone(),
+        }
     }
 
     pub(crate) fn into_server(self) -> MeetingServer<Self> {
@@ -27,6 +34,20 @@ impl DiscoveryService {
 
 #[tonic::async_trait]
 impl Service for DiscoveryService {
+    async fn check_member(
+        &self,
+        request: Request<CheckMemberRequest>,
+    ) -> Result<Response<CheckMemberResponse>, Status> {
+        let claim = request.into_inner().claim.and_then(claim_from_wire);
+        let claim = claim.ok_or_else(|| Status::invalid_argument("the claim lacks an id"))?;
+        let answer = self.directory.on_claim(&claim);
+        let answer = answer.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(CheckMemberResponse {
+            claim: answer.claim.map(claim_to_wire),
+            is_older_copy: answer.is_older_copy,
+        }))
+    }
+
     async fn introduce(
         &self,
         request: Request<IntroduceRequest>,
@@ -39,4 +60,25 @@ impl Service for DiscoveryService {
             initial_revision: Some(self.member.initial_revision),
         }))
     }
+}
+
+pub(crate) fn claim_to_wire(claim: MemberClaim) -> kivapb::MemberClaim {
+    kivapb::MemberClaim {
+        cluster_id: claim.cluster.get(),
+        sender_id: claim.sender.get(),
+        member_id: claim.member.get(),
+        name: claim.name,
+        generation: claim.generation,
+    }
+}
+
+/// Returns `None` if an id is zero.
+pub(crate) fn claim_from_wire(claim: kivapb::MemberClaim) -> Option<MemberClaim> {
+    Some(MemberClaim {
+        cluster: ClusterId::new(claim.cluster_id)?,
+        sender: StoreId::new(claim.sender_id)?,
+        member: StoreId::new(claim.member_id)?,
+        name: claim.name,
+        generation: claim.generation,
+    })
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kiva_api::placement::{ClusterNode, UpgradeAction, VersionReport};
+use kiva_base::ClusterId;
 use kiva_base::codec::DecodeError;
 use kiva_proto::kivapb::{
     ChangeUpgradeRequest, DescribeStoreResponse, DrainStoreRequest, ReportVersionRequest,
@@ -18,6 +19,11 @@ impl SchedulerService {
         &self,
         request: ReportVersionRequest,
     ) -> Result<ReportVersionResponse, Status> {
+        // Only nodes make this call. A client of an earlier cluster shows nothing.
+        let named = request.header.as_ref().and_then(|it| ClusterId::new(it.cluster_id));
+        if let Some(other) = named.filter(|it| *it != self.scheduler.cluster_id()) {
+            self.scheduler.on_foreign_node(other);
+        }
         self.check(&request.header)?;
         let machine = wire::node_report_from_wire(&request);
         let node = ClusterNode::decode(request.node).map_err(malformed)?;

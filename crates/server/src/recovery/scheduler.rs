@@ -2,7 +2,6 @@
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::{fs, io};
 
 use kiva_base::{Clock, KeyRange, PeerRole, Region, RegionId, Timestamp};
@@ -10,7 +9,6 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::tree::TreeEngine;
 use kiva_engine::{Cf, Engine, EngineError, Order, WriteBatch};
 use kiva_raft::EntryId;
-use kiva_raftlog::disk::FileDisk;
 use kiva_raftlog::{Log, LogOpenError};
 use kiva_raftstore::meta::{self, MetaError, StoreIdent};
 use kiva_raftstore::recovery::{ForceVoterError, force_single_voter, replay};
@@ -22,8 +20,9 @@ use kiva_scheduler::{ClusterSettings, Member, SchedulerOpenError};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::limits::SCHEDULER_TIMEOUT;
 use kiva_server_scheduler::limits::MEMBER_SEGMENT_BYTES;
+use kiva_server_transport::log_folder::open_last_log_folder;
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER};
+use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER};
 
 use crate::inspect::{InspectError, open_engine};
 
@@ -229,7 +228,7 @@ impl SurvivingStore {
 }
 
 fn open_log(path: &Path) -> Result<Log> {
-    let disk = Arc::new(FileDisk::open(&path.join(LOG_FOLDER))?);
+    let disk = open_last_log_folder(path)?;
     Ok(Log::open(disk, kiva_raftlog::Options { segment_size: MEMBER_SEGMENT_BYTES })?.log)
 }
 

@@ -304,8 +304,8 @@ async fn a_member_that_lost_its_disk_gets_a_new_id() {
             process.running.failed().await;
             cluster.members.insert("c", process);
         }
-        Err(SchedulerStartError::JoinRefused { reason }) => {
-            assert!(reason.contains(&format!("has no member {}", before["c"])), "{reason}");
+        Err(SchedulerStartError::WrongDirectory(reason)) => {
+            assert!(reason.to_string().contains("permanently removed"), "{reason}");
         }
         Err(error) => panic!("{error}"),
     }

@@ -53,6 +53,7 @@ fn cluster(members: u64, stores: u64) -> TestScheduler {
             is_removed: false,
             attributes: Default::default(),
             cluster_token: String::new(),
+            generation: 0,
         };
         test.engine.write(&StateCommand::PutMember(member).records()).unwrap();
     }

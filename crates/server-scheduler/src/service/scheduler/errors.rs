@@ -24,6 +24,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::StoreReplaced(_)
         | RequestError::StoreNotSilent(_)
         | RequestError::MemberNotFound(_)
+        | RequestError::OlderCopy(_)
         | RequestError::MemberRequired { .. }
         | RequestError::VoterDown { .. }
         | RequestError::MemberNotAdded(_)

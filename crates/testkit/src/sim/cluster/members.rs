@@ -36,6 +36,8 @@ pub(super) struct MemberCluster {
     handle: ClusterHandle<Self>,
     /// Id of the first cluster that was created.
     id: Option<ClusterId>,
+    /// Machine that the operator has given a wrong directory, and the refusals of that so far.
+    wrong_directory: Option<(Host, usize)>,
     /// The operator's current step; `None` after the last.
     activity: Option<String>,
 }
@@ -80,6 +82,7 @@ impl MemberCluster {
             processes: BTreeMap::new(),
             handle: ClusterHandle::new(),
             id: None,
+            wrong_directory: None,
             activity: Some("starts".into()),
         };
         let network = cluster.network(Host::Simulator);

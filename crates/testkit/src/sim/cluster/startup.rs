@@ -107,6 +107,11 @@ impl SimCluster {
         self.check_last_copy();
     }
 
+    /// Opens the log of a member whose replica does not run yet.
+    pub(super) fn open_member_log(&mut self, host: Host) -> Result<OpenedLog, StartError> {
+        Ok(self.open_log(host)?.opened)
+    }
+
     /// Opens the replica of a scheduler member, which has no store agent.
     pub(super) fn open_member_replica(
         &mut self,

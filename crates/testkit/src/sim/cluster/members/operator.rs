@@ -6,18 +6,23 @@ use std::future::ready;
 use std::time::Duration;
 
 use kiva_base::{Clock, StoreId, Timestamp};
+use kiva_control::limits::GENERATION_INTERVAL;
 use kiva_control::member::{BootstrapMode, MemberCalls};
 use kiva_etcd::pb::{Caller, PutRequest};
 use kiva_scheduler::members::MemberAttributes;
 use kiva_scheduler::{Error, JoinRequest, RequestError};
 
 use super::process::{MemberNetwork, name};
-use super::{MACHINES, SCHEDULER_GROUP};
+use super::{ETCD_GROUP, MACHINES, SCHEDULER_GROUP};
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
 /// Procedures in one run.
 const PROCEDURES: usize = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Starts on a wrong directory, all of which have to be refused.
+const REFUSALS: usize = 3;
+/// Time in which a member opens its replicas.
+const START_TIME: Duration = Duration::from_secs(3);
 /// Error of a wrong clock. Timestamps may be ahead by a hundredth of it.
 const CLOCK_ERROR_MS: i64 = 3 * 3_600_000;
 
@@ -48,11 +53,14 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) 
     for _ in 0..PROCEDURES {
         operator.rng.shuffle(&mut operator.voters);
         let spare = (1..=MACHINES).map(Host::store).find(|it| !operator.voters.contains(it));
-        match (operator.rng.index(6), operator.voters.len(), spare) {
+        match (operator.rng.index(8), operator.voters.len(), spare) {
             (0, 3.., _) => operator.lose_power().await,
             // A leader that hears no other clock in time goes on with its own.
             (1, 3.., _) if is_calm => operator.elect_wrong_clock().await,
-            (0..4, _, Some(host)) => operator.add(host).await,
+            // A wrong directory that hears no other member in time goes on, too.
+            (6, 2.., _) if is_calm => operator.start_older_copy().await,
+            (7, 2.., _) if is_calm => operator.start_alone_without_disk().await,
+            (0..4 | 6, _, Some(host)) => operator.add(host).await,
             _ => operator.remove_voter().await,
         }
         operator.check_service().await;
@@ -168,6 +176,73 @@ impl MemberOperator {
         self.voters.push(host);
     }
 
+    /// Starts a member on an older copy of one group's directory, or of both.
+    async fn start_older_copy(&mut self) {
+        let host = self.voters[0];
+        self.begin("starts an older copy", host);
+        let groups: &[usize] =
+            [&[SCHEDULER_GROUP][..], &[ETCD_GROUP], &[SCHEDULER_GROUP, ETCD_GROUP]]
+                [self.rng.index(3)];
+        self.switch_off(host).await;
+        let copy = self.network.handle.run(move |it, _| {
+            Vec::from_iter(groups.iter().map(|&at| (at, it.groups[at].machine(host).dir.copy())))
+        });
+        let copies = copy.await;
+        self.switch_on(host).await;
+        self.check_service().await;
+        // The others flush what they know with their own next generation.
+        self.network.clock.sleep(2 * GENERATION_INTERVAL).await;
+        self.switch_off(host).await;
+        self.network.handle.post(move |it, _| {
+            for (at, copy) in copies {
+                it.groups[at].machine(host).mount(copy);
+            }
+        });
+        self.expect_refusal(self.initial_cluster(host)).await;
+    }
+
+    /// Starts a member whose disk is not mounted, with the flags of a lone founder.
+    async fn start_alone_without_disk(&mut self) {
+        let host = self.voters[0];
+        self.begin("starts alone without a disk", host);
+        self.switch_off(host).await;
+        self.network.handle.post(move |it, _| {
+            for machine in it.groups.iter_mut().map(|group| group.machine(host)) {
+                machine.mount(machine.empty_directory());
+            }
+        });
+        self.expect_refusal(BootstrapMode::NewCluster).await;
+    }
+
+    /// Lets the service manager start the first voter on its wrong directory a few times, perhaps
+    /// after a power failure of the others. Then mounts the right one.
+    async fn expect_refusal(&mut self, mode: BootstrapMode) {
+        let host = self.voters[0];
+        if self.toss() {
+            for &other in &self.voters[1..] {
+                self.switch_off(other).await;
+                self.switch_on(other).await;
+            }
+            self.network.clock.sleep(START_TIME).await;
+        }
+        self.network.handle.post(move |it, _| it.wrong_directory = Some((host, 0)));
+        self.switch_on_with(host, mode).await;
+        let is_refused = async || {
+            self.network.handle.run(|it, _| it.wrong_directory.filter(|it| it.1 >= REFUSALS)).await
+        };
+        self.retry(is_refused).await;
+        self.switch_off(host).await;
+        self.network.handle.post(move |it, _| {
+            it.wrong_directory = None;
+            for machine in it.groups.iter_mut().map(|group| group.machine(host)) {
+                if let Some(right) = machine.shelved.take() {
+                    machine.dir = right;
+                }
+            }
+        });
+        self.switch_on(host).await;
+    }
+
     async fn elect_wrong_clock(&mut self) {
         let host = self.voters[0];
         self.begin("sets a wrong clock", host);
@@ -214,9 +289,15 @@ impl MemberOperator {
 
     /// Starts a member with the other voters as its `--initial-cluster`.
     async fn switch_on(&self, host: Host) {
+        self.switch_on_with(host, self.initial_cluster(host)).await;
+    }
+
+    fn initial_cluster(&self, host: Host) -> BootstrapMode {
         let others = self.voters.iter().filter(|it| **it != host);
-        let mode =
-            BootstrapMode::InitialCluster(others.map(|it| (name(*it), it.to_string())).collect());
+        BootstrapMode::InitialCluster(others.map(|it| (name(*it), it.to_string())).collect())
+    }
+
+    async fn switch_on_with(&self, host: Host, mode: BootstrapMode) {
         let start = self.network.handle.run(move |it, sim| {
             it.services.insert(host, mode);
             it.start(host, sim);

@@ -12,8 +12,9 @@ use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, ClusterVersion};
 use kiva_control::member::{
-    EnrolError, Enrolled, FileSettings, Introduction, MemberAgent, MemberBootstrap, MemberCalls,
-    MemberConfig, MemberGroups,
+    ClaimAnswer, EnrolError, Enrolled, FileSettings, Introduction, MemberAgent, MemberBootstrap,
+    MemberCalls, MemberClaim, MemberConfig, MemberDirectory, MemberError, MemberGroups,
+    MemberLogFacts,
 };
 use kiva_engine::WriteBatch;
 use kiva_etcd::EtcdMember;
@@ -35,9 +36,10 @@ use crate::sim::{Fault, Host, LocalClock, SimContext, StopMode, SystemUnderTest}
 const RETENTION_MS: u64 = 5_000;
 
 /// Services of a process, which appear in the course of its start.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct MemberProcess {
     cluster: Arc<OnceLock<ClusterId>>,
+    directory: Arc<MemberDirectory>,
     pub(super) scheduler: MemberScheduler,
     pub(super) groups: Option<Arc<MemberGroups>>,
     /// etcd's API, once the member is ready.
@@ -58,6 +60,9 @@ impl MemberCluster {
         let mode = self.services.get(&host).filter(|_| !self.processes.contains_key(&host));
         let Some(bootstrap_mode) = mode.cloned() else { return };
         let network = self.network(host);
+        let logs =
+            self.groups.each_mut().map(|it| it.open_member_log(host).expect("no disk fails"));
+        let facts = MemberLogFacts::read(&logs[SCHEDULER_GROUP], Some(&logs[ETCD_GROUP]));
         let group = &mut self.groups[SCHEDULER_GROUP];
         let flaws = group.config.scheduler_flaws;
         let config = MemberConfig {
@@ -74,9 +79,16 @@ impl MemberCluster {
         let delay = Duration::from_millis(group.rng.number(0..500));
         let clock = Arc::new(group.machine(host).clock.clone());
         let engine = group.machine(host).dir.engine.port();
-        let member = MemberBootstrap::new(config, engine, clock.clone(), Arc::new(network.clone()))
-            .expect("the memory engine does not fail");
-        let process = MemberProcess { cluster: member.cluster(), ..Default::default() };
+        let member =
+            MemberBootstrap::new(config, engine, facts, clock.clone(), Arc::new(network.clone()))
+                .expect("the memory engine does not fail");
+        let process = MemberProcess {
+            cluster: member.cluster(),
+            directory: member.directory.clone(),
+            scheduler: Default::default(),
+            groups: None,
+            etcd: None,
+        };
         self.processes.insert(host, process.clone());
         let handle = network.handle.clone();
         let life = async move {
@@ -114,6 +126,15 @@ impl MemberCluster {
 
     fn on_exit(&mut self, host: Host, ended: Result<(), StartError>, sim: &mut SimContext) {
         sim.trace.record(sim.time.now(), host, format_args!("exits: {ended:?}"));
+        if let Err(error) = &ended
+            && let Some(MemberError::OlderCopy(_) | MemberError::SecondCluster(_)) =
+                error.downcast_ref()
+        {
+            let wrong = self.wrong_directory.as_mut().filter(|(wrong, _)| *wrong == host);
+            let (_, refusals) =
+                wrong.unwrap_or_else(|| panic!("{host} has its own directory: {error}"));
+            *refusals += 1;
+        }
         self.inject(&Fault::StopProcess(host, StopMode::Graceful), sim);
         self.start(host, sim);
     }
@@ -223,6 +244,10 @@ impl MemberCalls for MemberNetwork {
             self.call(host, move |it| ready(Some(it.cluster.get().map(|_| host.to_string()))));
         let client_address = answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))?;
         Ok(Introduction { client_address, initial_revision: Some(0) })
+    }
+
+    async fn check_member(&self, address: &str, claim: MemberClaim) -> Option<ClaimAnswer> {
+        self.call(host_at(address)?, move |it| ready(it.directory.on_claim(&claim).ok())).await
     }
 
     async fn enrol(
