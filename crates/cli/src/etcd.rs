@@ -8,13 +8,13 @@ mod tls;
 
 use std::io::Write;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf, absolute};
 
 use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_server::config::{ConnectionConfig, EtcdConfig, SchedulerConfig};
+use kiva_server::config::{ConnectionConfig, EtcdConfig, SchedulerConfig, ServerConfigError};
 use kiva_server::etcd::ETCD_VERSION;
 use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
@@ -73,7 +73,9 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     if let Some(database) = recovery::prepare(&mut flags, &data_dir)? {
         (api.restore_from, api.skips_hash_check) = (Some(database.path), !database.has_checksum);
     }
+    api.wal_dir = wal_dir(&flags, &data_dir)?;
     let mut config = settings(&flags, data_dir, api)?;
+    config.validate().map_err(with_flag_name)?;
     config.etcd.follow = follow::source(&flags, &config)?;
     let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);
     let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
@@ -111,10 +113,42 @@ fn start_log(flags: &EtcdFlags, mut log: LogArgs) -> Result<(), CliError> {
     if let ignored @ [_, ..] = &flags.ignored()[..] {
         tracing::info!(flags = ignored.join(", "), "ignoring flags without a meaning in Kiva");
     }
-    if !flags.text("wal-dir").is_empty() {
-        tracing::warn!("--wal-dir is only read for a takeover: Kiva's log is in --data-dir");
-    }
     Ok(())
+}
+
+/// Returns the directory for the Raft logs, if they have one of their own.
+fn wal_dir(flags: &EtcdFlags, data_dir: &Path) -> Result<Option<PathBuf>, CliError> {
+    let path = match flags.text("wal-dir") {
+        "" => return Ok(None),
+        path => absolute(path)?,
+    };
+    // That folder is etcd's: it is never changed, and may be removed after the import.
+    if path.starts_with(absolute(data_dir.join("member"))?) {
+        tracing::warn!("--wal-dir is in etcd's folder `member`: Kiva's logs are in --data-dir");
+        return Ok(None);
+    }
+    Ok(Some(path))
+}
+
+/// Names the flag of a wrong setting, instead of its field in the scheduler's configuration.
+fn with_flag_name(error: ServerConfigError) -> CliError {
+    let ServerConfigError::Field { field, reason } = error else { return error.into() };
+    let flag = match field.rsplit('.').next().unwrap_or(field) {
+        "peer-addr" => "initial-advertise-peer-urls",
+        "join" => "initial-cluster",
+        "log-entries-max" => "snapshot-catchup-entries",
+        same => same,
+    };
+    CliError::usage(format!("--{flag} {reason}"))
+}
+
+/// Replaces a wildcard host by this machine, which is where etcd dials it.
+fn without_wildcard(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some(("0.0.0.0" | "", port)) => format!("127.0.0.1:{port}"),
+        Some(("[::]", port)) => format!("[::1]:{port}"),
+        _ => address.to_owned(),
+    }
 }
 
 fn settings(
@@ -156,9 +190,11 @@ fn settings(
         etcd.cluster_token = flags.text("initial-cluster-token").to_owned();
     }
     // As in etcd, a member on all interfaces is alone unless it says where the others find it.
-    let advertised = advertised
-        .or_else(|| peer_addr.strip_prefix("0.0.0.0").map(|port| format!("127.0.0.1{port}")))
-        .or_else(|| peer_addr.strip_prefix("[::]").map(|port| format!("[::1]{port}")));
+    let advertised = match advertised {
+        Some(address) => Some(without_wildcard(&address)),
+        None => Some(without_wildcard(&peer_addr)).filter(|it| *it != peer_addr),
+    };
+    let members = Vec::from_iter(members.iter().map(|(name, at)| (*name, without_wildcard(at))));
     let mut config = SchedulerConfig {
         name,
         data_dir,
@@ -172,7 +208,7 @@ fn settings(
     match flags.text("initial-cluster-state") {
         "existing" if !has_cluster(&config.data_dir) => {
             let others =
-                Vec::from_iter(members.iter().filter(|it| it.0 != config.name).map(|it| it.1));
+                Vec::from_iter(members.iter().filter(|it| it.0 != config.name).map(|it| &*it.1));
             if others.is_empty() {
                 return Err(CliError::usage("--initial-cluster names no other member to join"));
             }
@@ -300,6 +336,10 @@ impl ServerHandle for EtcdServers {
 
     fn failed(&self) -> BoxFuture<'static, ()> {
         self.member.failed().boxed()
+    }
+
+    fn outcome(&self) -> Option<Result<(), CliError>> {
+        ServerHandle::outcome(&self.member)
     }
 
     fn join(self) -> Result<(), CliError> {

@@ -13,6 +13,7 @@ const SWITCH: &str = "BOOL";
 const FLAGS: &[(&str, &str, &str, &str)] = &[
     ("name", "NAME", "default", "Name of this member"),
     ("data-dir", "DIR", "", "Data directory [default: NAME.etcd]"),
+    ("wal-dir", "DIR", "", "Directory for the Raft logs of a new member [default: --data-dir]"),
     ("listen-client-urls", "URLS", "http://localhost:2379", "Ports or unix://PATH for clients"),
     (
         "advertise-client-urls",
@@ -104,7 +105,7 @@ const IGNORED: &str = "\
     proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout \
     raft-read-timeout raft-write-timeout self-signed-cert-validity \
     snapshot-count socket-reuse-address socket-reuse-port strict-reconfig-check tls-max-version \
-    unsafe-no-fsync v2-deprecation wal-dir warning-apply-duration \
+    unsafe-no-fsync v2-deprecation warning-apply-duration \
     warning-unary-request-duration enable-grpc-gateway client-cert-file client-key-file \
     peer-skip-client-san-verification";
 

@@ -7,6 +7,7 @@
 mod auth;
 mod backup;
 mod client;
+mod directories;
 mod failover;
 mod follow;
 mod http;
@@ -16,6 +17,7 @@ mod maintenance;
 mod members;
 mod membership;
 mod recover;
+mod wal_dir;
 mod watch;
 
 pub(crate) use client::eventually;

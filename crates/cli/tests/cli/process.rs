@@ -28,6 +28,16 @@ impl Server {
         Self::spawn(command(args), args, mark)
     }
 
+    /// Starts `kiva`, and waits until its log has these words, whether it gets ready or not.
+    pub(crate) fn start_until_log(args: &[&str], words: &str) -> Self {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo started; exec "$@""#, "sh", env!("CARGO_BIN_EXE_kiva")]);
+        shell.args(args).env_remove("RUST_LOG");
+        let server = Self::spawn(shell, args, "started");
+        server.wait_for_log(words);
+        server
+    }
+
     /// Starts `kiva`, or the binary in `KIVA_BIN`, after commands of a shell that set its limits.
     pub(crate) fn start_after(script: &str, args: &[&str]) -> Self {
         let binary = std::env::var_os("KIVA_BIN").unwrap_or(env!("CARGO_BIN_EXE_kiva").into());

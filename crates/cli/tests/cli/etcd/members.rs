@@ -1,6 +1,7 @@
 //! Processes of a cluster.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
@@ -8,7 +9,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::client::{Etcd, eventually};
-use crate::process::Server;
+use crate::process::{Server, StoppedServer};
 
 /// Members with fixed addresses, so that they can restart.
 pub(super) struct Members {
@@ -110,6 +111,23 @@ impl Members {
     pub(super) fn start_one(&mut self, at: usize) {
         let words: Vec<_> = self.commands[at].split_whitespace().collect();
         self.servers[at] = Some(Server::start(&words));
+    }
+
+    /// Starts a member that is down, and waits until its log has these words.
+    pub(super) fn start_until_log(&self, at: usize, words: &str) -> Server {
+        Server::start_until_log(&Vec::from_iter(self.commands[at].split_whitespace()), words)
+    }
+
+    /// Starts a member that is down, and checks that it ends with this reason.
+    pub(super) fn assert_refused(&self, at: usize, reason: &str) -> StoppedServer {
+        let stopped = self.start_until_log(at, reason).wait();
+        assert_eq!(stopped.status.code(), Some(1), "{}", stopped.stderr);
+        stopped
+    }
+
+    /// Returns a path in the directory of the test. A member's is named by its position.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
     }
 
     pub(super) fn take(&mut self, at: usize) -> Server {
