@@ -109,6 +109,7 @@ impl CopiedFiles {
 
 impl BackupJob<'_> {
     /// Returns the latest checkpoint that `fits`, is recent, and still has its files and versions.
+    /// One from before a recovery is of no use.
     pub(crate) async fn find_checkpoint(
         &self,
         catalog: &BackupCatalog,
@@ -131,9 +132,13 @@ impl BackupJob<'_> {
                 && !catalog.backups.iter().any(is_later)
                 && self.has_files(&found).await?
             {
-                return match self.hold_for_resume(summary).await {
-                    Err(BackupError::Collected(_)) => Ok(None),
-                    held => held.map(|()| Some(found)),
+                let usable = async {
+                    self.hold_for_resume(summary).await?;
+                    self.check_no_gap(Timestamp(summary.timestamp)).await
+                };
+                return match usable.await {
+                    Err(BackupError::Collected(_) | BackupError::JournalGap(_)) => Ok(None),
+                    usable => usable.map(|()| Some(found)),
                 };
             }
         }

@@ -13,6 +13,7 @@ use crate::checkpoint::CopiedFiles;
 use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
 use crate::job::{Attempts, BackupJob};
+use crate::journal_gap::check_complete;
 use crate::limits::SNAPSHOT_RENEW_INTERVAL;
 use crate::manifest::{BackupKind, BackupManifest, BackupSummary, FORMAT};
 use crate::read::{PairReader, ScanTask};
@@ -43,6 +44,7 @@ impl BackupJob<'_> {
         if order.kind != BackupKind::Full {
             for (journal, set) in journals.iter_mut().zip(&sets) {
                 *journal = self.range_changes(set, window).await?;
+                check_complete(journal.as_deref().unwrap_or_default(), window.after)?;
             }
         }
         let start = order.checkpoint.clone().unwrap_or_else(|| {
@@ -59,7 +61,12 @@ impl BackupJob<'_> {
         let copied = self.copy_sets(order, start, &sets, has_journal).await?;
         for (position, (set, ended)) in sets.iter().zip(journals).enumerate() {
             let changed = self.copy_changed_ranges(&folder, set, window, ended.unwrap_or_default());
-            copied.set_changed(position, changed.await?);
+            let changed = changed.await?;
+            // A copy that has waited for a region without a majority has read the recovered one.
+            if let Some(changed) = changed.as_ref().filter(|_| order.kind != BackupKind::Full) {
+                check_complete(&changed.running, window.after)?;
+            }
+            copied.set_changed(position, changed);
         }
         Ok(copied.manifest())
     }
@@ -168,6 +175,7 @@ impl BackupJob<'_> {
             kind: order.kind,
             series: self.series(order.scope),
             is_partial: *order.scope != BackupScope::default(),
+            is_journaled: false,
             cluster_id: self.cluster_id,
             api_version: self.api_version,
             kiva_version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -75,9 +75,14 @@ impl BackupJob<'_> {
                 if !self.has_versions(&scope) {
                     return Err(BackupError::NoVersions);
                 }
+                self.check_base(&summary).await?;
                 (BackupKind::Incremental, scope, Timestamp(summary.timestamp))
             }
         };
+        let is_journaled = self.has_versions(&scope) && self.has_journal().await?;
+        if is_journaled && kind == BackupKind::Full {
+            self.await_end_of_gap().await?;
+        }
         let series = self.series(&scope);
         self.warn_of_location(&catalog, &series).await;
         let skips_snapshot = scope.kinds == ScopeKinds::Txn || request.skips_raw_snapshot;
@@ -129,7 +134,9 @@ impl BackupJob<'_> {
                 // Files that stay behind expire like those of a killed backup.
                 let _ = self.location.delete(&backup_name(until)).await;
             }
-            let manifest = self.commit(copied?).await?;
+            let mut manifest = copied?;
+            manifest.summary.is_journaled = is_journaled;
+            let manifest = self.commit(manifest).await?;
             if !inexact_ranges([&manifest], until).is_empty() {
                 self.progress.note(INEXACT_WARNING);
             }

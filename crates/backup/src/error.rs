@@ -124,6 +124,13 @@ pub enum BackupError {
     /// Versions below the GC safe point.
     #[error("versions as of {} may be garbage-collected", format_time(*.0))]
     Collected(Timestamp),
+    /// Changes since a moment after which the range journal is not complete.
+    #[error(
+        "the cluster cannot tell which keys have changed since {}: it was recovered or upgraded \
+         after that",
+        format_time(*.0)
+    )]
+    JournalGap(Timestamp),
     /// Keyspace that the cluster or the backup does not have.
     #[error("there is no keyspace {0:?}")]
     UnknownKeyspace(String),

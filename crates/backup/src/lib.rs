@@ -19,7 +19,8 @@
 //! | `create`, `log`, `restore`, `verify`, `retention` | the operations |
 //! | `job`, `read`, `copy` | access to the cluster: retries, rate limit, scans into files |
 //! | `checkpoint`, `registry` | resuming a backup; its record for the status page |
-//! | `range_changes`, `metadata` | imports and range deletions; users, rules and settings |
+//! | `range_changes`, `journal_gap` | imports and range deletions; times without a record of them |
+//! | `metadata` | users, rules and settings |
 //! | `catalog` | contents of a location, and the choice of backups for a moment |
 //! | `manifest`, `data_file`, `record`, `crypto` | formats |
 //! | `storage` | folders and S3 |
@@ -34,6 +35,7 @@ mod crypto;
 mod data_file;
 mod error;
 mod job;
+mod journal_gap;
 pub mod limits;
 mod log;
 mod manifest;

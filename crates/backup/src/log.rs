@@ -58,6 +58,9 @@ impl BackupJob<'_> {
         if raw_interval.is_none() && summary.has_unversioned_keys {
             self.progress.note("the log leaves out raw keys: --raw-interval includes them");
         }
+        if self.has_versions(&scope) {
+            self.check_base(&summary).await?;
+        }
         self.register(&summary.series, checkpoint, Some(interval.as_secs())).await;
         Ok(LogBackup {
             job: self,

@@ -45,6 +45,10 @@ pub struct BackupSummary {
     /// True if flags have selected some of the keys. Earlier versions do not tell.
     #[serde(default)]
     pub is_partial: bool,
+    /// True for a backup that began while its cluster had a range journal. Earlier versions do not
+    /// tell.
+    #[serde(default)]
+    pub is_journaled: bool,
     /// Id of the cluster.
     pub cluster_id: u64,
     /// API version of the cluster.
@@ -325,6 +329,7 @@ pub(crate) mod tests {
             kind: if after == 0 { BackupKind::Full } else { BackupKind::Incremental },
             series: "s".into(),
             is_partial: false,
+            is_journaled: true,
             cluster_id: 1,
             api_version: ApiVersion::V1Ttl,
             kiva_version: "0".into(),

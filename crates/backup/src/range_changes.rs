@@ -126,5 +126,74 @@ pub(crate) fn ranges_in<'a>(
 }
 
 /// Warning for a backup or a moment with inexact ranges.
-pub(crate) const INEXACT_WARNING: &str = "an import or a range deletion ran during the last copy, \
-    so its keys may be incomplete: the next backup or copy of the log after its end has them";
+pub(crate) const INEXACT_WARNING: &str = "an import, a range deletion, a recovery or an upgrade \
+    ran during the last copy, so its keys may be incomplete: the next backup or copy of the log \
+    after its end has them";
+
+#[cfg(test)]
+mod tests {
+    use kiva_base::KeyRange;
+
+    use super::*;
+    use crate::manifest::DataSetFiles;
+    use crate::manifest::tests::summary;
+
+    /// Returns a change of the keys with this prefix; a deletion if `commit_ts` is zero.
+    fn change(prefix: &'static str, commit_ts: u64, begin_ts: u64, end_ts: u64) -> ChangedRange {
+        ChangedRange { range: KeyRange::prefix(prefix), commit_ts, begin_ts, end_ts }
+    }
+
+    /// Returns those of the keys `a`, `b` and `c` that are in the set.
+    fn letters(keys: &RangeSet) -> String {
+        "abc".chars().filter(|letter| keys.contains(&[*letter as u8])).collect()
+    }
+
+    #[test]
+    fn a_moment_takes_the_changes_before_it_and_is_inexact_in_those_around_it() {
+        let changed = ChangedRanges {
+            as_of: 10,
+            ended: vec![change("a", 13, 15, 17), change("b", 0, 15, 17)],
+            files: Vec::new(),
+            running: vec![change("c", 16, 19, 50)],
+        };
+        for (at, replaced, inexact) in [
+            (10, "", ""),
+            (12, "", "b"),
+            (13, "a", "b"),
+            (14, "a", "b"),
+            (15, "ab", "b"),
+            (16, "ab", "bc"),
+            (17, "ab", "c"),
+            (20, "ab", "c"),
+        ] {
+            let found = [changed.replaced(Timestamp(at)), changed.inexact(Timestamp(at))];
+            assert_eq!(found.each_ref().map(letters), [replaced, inexact], "at {at}");
+        }
+    }
+
+    #[test]
+    fn a_range_is_inexact_until_a_later_copy_replaces_it() {
+        let set = |name: &str| DataSet {
+            keyspace: Some(name.into()),
+            kind: DataKind::Txn,
+            range: KeyRange::ALL,
+        };
+        let step = |as_of, keyspace, ended, running| {
+            let changed = Some(ChangedRanges { as_of, ended, files: Vec::new(), running });
+            let data = vec![DataSetFiles { set: set(keyspace), files: Vec::new(), changed }];
+            let (scope, keyspaces, metadata) = Default::default();
+            BackupManifest { summary: summary(0, 1), scope, keyspaces, data, metadata }
+        };
+        let steps = [
+            step(0, "one", vec![], vec![change("a", 5, 8, 40)]),
+            step(0, "two", vec![], vec![change("b", 5, 8, 40)]),
+            step(10, "one", vec![change("a", 5, 8, 12)], vec![]),
+        ];
+        let inexact = |count| {
+            let found = inexact_ranges(&steps[..count], Timestamp(20));
+            Vec::from_iter(found.into_iter().map(|(set, keys)| (set, letters(&keys))))
+        };
+        assert_eq!(inexact(2), [(set("one"), "a".into()), (set("two"), "b".into())]);
+        assert_eq!(inexact(3), [(set("two"), "b".into())]);
+    }
+}

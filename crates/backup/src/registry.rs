@@ -49,6 +49,13 @@ impl BackupJob<'_> {
         serde_json::from_slice(&stored.ok()??).ok()
     }
 
+    /// Returns true if the cluster has a record of this location.
+    pub(crate) async fn has_record(&self, path: &str) -> Result<bool, BackupError> {
+        let scheduler = self.client().scheduler();
+        let name = self.location_hash();
+        Ok(self.retry(|| scheduler.global_config(path, &name)).await?.is_some())
+    }
+
     pub(crate) async fn set_record(
         &self,
         path: &str,

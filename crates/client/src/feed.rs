@@ -177,8 +177,9 @@ pub enum FeedEvent {
     /// All commits at or below this timestamp have been delivered, and none above it. A new feed
     /// can resume [after](FeedBuilder::after) it. The first one is the start timestamp.
     Resolved(Timestamp),
-    /// A bulk import or a range deletion has changed this range. The consumer removes its keys, and
-    /// gets the current ones as a snapshot. Sent only [on request](FeedBuilder::with_resets).
+    /// A bulk import, a range deletion or a recovery has changed this range. The consumer removes
+    /// its keys, and gets the current ones as a snapshot. Sent only
+    /// [on request](FeedBuilder::with_resets).
     Reset(KeyRange),
 }
 
@@ -230,6 +231,15 @@ pub enum FeedError {
         /// Position of the feed.
         after: Timestamp,
     },
+    /// Recovery or upgrade of the cluster, in a feed without [resets](FeedBuilder::with_resets).
+    #[error(
+        "the cluster was recovered or upgraded, and cannot tell if the keys that the feed has \
+         delivered up to {after} are still right: start again with resets, or with a snapshot"
+    )]
+    JournalGap {
+        /// Position of the feed.
+        after: Timestamp,
+    },
     /// Start in the future, or after the end.
     #[error("the feed cannot start at {after}: that is after its end or the present, {limit}")]
     InvalidStart {
@@ -258,7 +268,10 @@ impl FeedError {
             Self::Raw(RawSnapshotError::Lost { .. }) => true,
             Self::Raw(RawSnapshotError::Raw(RawError::Scheduler(error))) => error.is_retryable(),
             Self::Raw(RawSnapshotError::Raw(error)) => error.is_retryable(),
-            Self::TooOld { .. } | Self::InvalidStart { .. } | Self::RangeChanged { .. } => false,
+            Self::TooOld { .. }
+            | Self::InvalidStart { .. }
+            | Self::RangeChanged { .. }
+            | Self::JournalGap { .. } => false,
         }
     }
 }

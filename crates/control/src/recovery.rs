@@ -92,6 +92,8 @@ pub trait RecoveryPort: Send + Sync {
     async fn fence(&self, store: StoreId) -> Result<(), RecoveryCallError>;
     /// Keeps the peers of a store's displaced log excluded.
     async fn fence_log(&self, store: StoreId) -> Result<(), RecoveryCallError>;
+    /// Makes the range journal incomplete up to now.
+    async fn record_journal_gap(&self) -> Result<(), RecoveryCallError>;
 }
 
 /// Recovery of the regions of one cluster.
@@ -189,8 +191,9 @@ impl StoreRecovery {
         }))
     }
 
-    /// Bans the lost stores, and the later directories of stores that run on older copies. This
-    /// precedes all steps: after an interruption the next plan may not name these stores.
+    /// Bans the lost stores, and the later directories of stores that run on older copies, and
+    /// tells backups and feeds that writes may be gone. This precedes all steps: after an
+    /// interruption the next plan may not name these stores.
     pub async fn fence(&self, survey: &Survey) -> Result<(), StoreRecoveryError> {
         for store in &survey.lost {
             self.fence_store(*store).await?;
@@ -200,6 +203,11 @@ impl StoreRecovery {
         for store in BTreeSet::from_iter(copies) {
             let fenced = self.calls.fence_log(store).await;
             fenced.map_err(failed(format!("cannot fence the log of store {store}")))?;
+        }
+        // No read after the gap can succeed before its region is rebuilt, so the gap need not last.
+        if survey.plan.steps.iter().any(|step| !step.ranges.is_empty()) {
+            let recorded = self.calls.record_journal_gap().await;
+            recorded.map_err(failed("cannot write the range journal".into()))?;
         }
         Ok(())
     }

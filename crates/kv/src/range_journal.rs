@@ -31,22 +31,32 @@ impl Executor {
     ) -> Result<(), Error> {
         // Boxed, to keep the futures of all commands small.
         let work = Box::pin(work);
-        let is_enabled = self.cluster_version().allows(Feature::RangeJournal);
-        let range = range.filter(|range| is_enabled && !range.is_empty());
+        let is_enabled = || self.cluster_version().allows(Feature::RangeJournal);
+        let range = range.filter(|range| !range.is_empty());
         let Some((journal, range)) = self.range_journal().zip(range) else { return work.await };
         let (begin_ts, end_ts) = Default::default();
         let mut change = RangeChange { range, commit_ts, begin_ts, end_ts };
-        change.begin_ts = journal.record(change.clone(), false).await.map_err(|error| {
-            RegionError::ServerIsBusy { reason: format!("cannot write the range journal: {error}") }
-        })?;
-        let renewals = async {
-            loop {
-                self.clock().sleep(RangeChange::LEASE / 6).await;
-                // After a lapse the next renewal, or the end, makes readers copy the range again.
-                let _ = journal.record(change.clone(), false).await;
-            }
+        let result = if is_enabled() {
+            change.begin_ts = journal.record(change.clone(), false).await.map_err(|error| {
+                let reason = format!("cannot write the range journal: {error}");
+                RegionError::ServerIsBusy { reason }
+            })?;
+            let renewals = async {
+                loop {
+                    self.clock().sleep(RangeChange::LEASE / 6).await;
+                    // After a lapse the next renewal, or the end, makes readers copy the range
+                    // again.
+                    let _ = journal.record(change.clone(), false).await;
+                }
+            };
+            select(work, pin!(renewals)).await.factor_first().0
+        } else {
+            work.await
         };
-        let (result, _) = select(work, pin!(renewals)).await.factor_first();
+        // An upgrade may have begun the journal meanwhile, and its gap may be over.
+        if !is_enabled() {
+            return result;
+        }
         // A write with an unknown outcome may still be applied, so its lease has to run out.
         let is_finished = !matches!(result, Err(Error::Unknown));
         // The client repeats a change whose end may not be recorded.

@@ -18,6 +18,8 @@ pub enum SchedulerFlaw {
     UnjournaledImport,
     /// The range journal lacks deletions.
     UnjournaledDeletion,
+    /// A range journal that has lost entries counts as complete.
+    UnrecordedJournalGap,
     /// Outdated region heartbeats are accepted.
     AcceptedStaleReport,
     /// A silent store is banned for good when another one starts at its address.
@@ -40,13 +42,14 @@ pub type SchedulerFlaws = kiva_base::flaw::SeededFlaws<SchedulerFlaw>;
 #[cfg(feature = "seeded-bugs")]
 impl SchedulerFlaw {
     /// All bugs.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::UnsavedTimestampWindow,
         Self::UnsavedIdRange,
         Self::UncheckedLease,
         Self::UnsavedSafePoint,
         Self::UnjournaledImport,
         Self::UnjournaledDeletion,
+        Self::UnrecordedJournalGap,
         Self::AcceptedStaleReport,
         Self::AddressBansStore,
         Self::DiscoveryBeforeIdentity,

@@ -1,7 +1,8 @@
 //! Journal of bulk imports and range deletions, which tells feeds and backups what to read again.
 //!
 //! An entry may cover more keys and a later end than its change, never less: that only makes its
-//! readers copy more. Decision 23 has the design.
+//! readers copy more. The journal is complete after the end of its [gap](RangeChange::gap), or
+//! after the GC safe point if that is later. Decision 23 has the design.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ impl RangeJournal {
             // The entry may stand for merged ones as well.
             change = RangeChange { end_ts: change.end_ts, ..merged(known, &change) };
         } else if self.0.len() - patch.len() >= RANGE_JOURNAL_MAX {
-            let mut by_end = Vec::from_iter(self.since(safe_point));
+            // Merged with another entry, the gap would pass for a deletion.
+            let mut by_end = Vec::from_iter(self.since(safe_point).filter(|it| !it.is_gap()));
             by_end.sort_by_key(|it| it.end_ts);
             let both = merged(by_end[0], by_end[1]);
             patch.insert(by_end[0].begin_ts.min(by_end[1].begin_ts), None);
@@ -42,6 +44,12 @@ impl RangeJournal {
         }
         patch.insert(change.begin_ts, Some(change));
         patch
+    }
+
+    /// Returns the update that makes the journal incomplete up to `end_ts`. A gap never shrinks.
+    pub fn record_gap(&self, end_ts: Timestamp) -> JournalPatch {
+        let known = self.0.get(&Timestamp::ZERO).map_or(Timestamp::ZERO, |gap| gap.end_ts);
+        JournalPatch::from([(Timestamp::ZERO, Some(RangeChange::gap(end_ts.max(known))))])
     }
 
     /// Applies a saved update.
@@ -98,5 +106,18 @@ mod tests {
         }
         journal.apply(journal.record(import(last + 1), Timestamp(last)));
         assert_eq!(Vec::from_iter(journal.0.keys().map(|ts| ts.0)), [last, last + 1]);
+    }
+
+    #[test]
+    fn a_gap_never_shrinks_and_outlasts_the_merging_of_entries() {
+        let mut journal = RangeJournal::default();
+        for end in [3, 5, 4] {
+            journal.apply(journal.record_gap(Timestamp(end)));
+        }
+        for number in 6..RANGE_JOURNAL_MAX as u64 + 9 {
+            journal.apply(journal.record(import(number), Timestamp::ZERO));
+        }
+        let gap = |since| journal.since(Timestamp(since)).find(|it| it.is_gap()).cloned();
+        assert_eq!([gap(5), gap(6)], [Some(RangeChange::gap(Timestamp(5))), None]);
     }
 }

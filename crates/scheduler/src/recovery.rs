@@ -1,16 +1,18 @@
 //! Records for a scheduler that has lost its majority, or all of its members.
 //!
 //! The lost members may have allocated ids and timestamps that nobody else knows of. Both continue
-//! after a gap.
+//! after a gap. The range journal is complete only from there on: they may also have recorded
+//! imports and range deletions.
 
 use std::time::Duration;
 
-use kiva_base::{ClusterVersion, StoreId, Timestamp};
+use kiva_base::{ClusterVersion, Feature, StoreId, Timestamp};
 use kiva_engine::{Cf, WriteBatch};
 
 use crate::config::ScheduleConfig;
 use crate::limits::{RECOVERY_ID_GAP, RECOVERY_TIMESTAMP_GAP};
 use crate::members::Member;
+use crate::range_journal::RangeJournal;
 use crate::replica::create_cluster;
 use crate::state::{ClusterMeta, State, StateCommand, bootstrapped_record};
 use crate::upgrade::VersionRecord;
@@ -36,7 +38,8 @@ pub struct StoreEvidence {
 
 /// Returns the records that leave `survivor` as the only member of the scheduler with this state.
 pub fn records_of_last_member(state: &State, survivor: StoreId, wall_ms: u64) -> WriteBatch {
-    let mut batch = skip_allocations(state.ids_end(), state.window_end_ms().max(wall_ms));
+    let latest_ms = state.window_end_ms().max(wall_ms);
+    let mut batch = skip_lost_records(state.upgrade().record().version, state.ids_end(), latest_ms);
     for member in state.members().all() {
         // The survivor may be an older copy, and is the right directory from now on.
         let member = Member { is_removed: member.id != survivor, generation: 0, ..member.clone() };
@@ -54,7 +57,7 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
     let mut batch = WriteBatch::new();
     create_cluster(meta, first, &mut batch);
     batch.append(&bootstrapped_record());
-    batch.append(&skip_allocations(id_max, timestamp_max.physical_ms().max(wall_ms)));
+    batch.append(&skip_lost_records(version, id_max, timestamp_max.physical_ms().max(wall_ms)));
     let commands = [
         StateCommand::PutVersion(VersionRecord { version, is_held: false }),
         StateCommand::AdvanceSafePoint(safe_point),
@@ -64,9 +67,13 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
     batch
 }
 
-fn skip_allocations(id_max: u64, latest_ms: u64) -> WriteBatch {
+fn skip_lost_records(version: ClusterVersion, id_max: u64, latest_ms: u64) -> WriteBatch {
     let end_ms = latest_ms + RECOVERY_TIMESTAMP_GAP.as_secs() * 1_000;
     let mut batch = StateCommand::ReserveIds { end: id_max + RECOVERY_ID_GAP }.records();
     batch.append(&StateCommand::ExtendTimestampWindow { end_ms }.records());
+    if version.allows(Feature::RangeJournal) {
+        let gap = RangeJournal::default().record_gap(Timestamp::new(end_ms, 0).prev());
+        batch.append(&StateCommand::PatchRangeJournal(gap).records());
+    }
     batch
 }

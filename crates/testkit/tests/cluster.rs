@@ -202,6 +202,10 @@ fn restores_and_feeds_include_imports_and_range_deletions() {
         for name in ["exact", "resets"] {
             assert!(sum_of_verdicts(&runs, name) >= runs.len() as u64, "too few {name}");
         }
+        assert!(sum_of_verdicts(&runs, "gaps") > 0);
+    }
+    for run in runs.chunks(1).filter(|run| fault_count(run, "journal losses") == 0) {
+        assert_eq!(sum_of_verdicts(run, "gaps"), 0, "a full backup was demanded needlessly");
     }
 }
 

@@ -118,9 +118,9 @@ fn every_seeded_bug_of_the_scheduler_is_found() {
     find_bugs(&SchedulerFlaw::ALL, |flaw, seed| {
         let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
         let (workload, seconds) = match flaw {
-            SchedulerFlaw::UnjournaledImport | SchedulerFlaw::UnjournaledDeletion => {
-                (WorkloadKind::Backup, 6)
-            }
+            SchedulerFlaw::UnjournaledImport
+            | SchedulerFlaw::UnjournaledDeletion
+            | SchedulerFlaw::UnrecordedJournalGap => (WorkloadKind::Backup, 6),
             SchedulerFlaw::AddressBansStore => (WorkloadKind::Operations, 20),
             SchedulerFlaw::DiscoveryBeforeIdentity
             | SchedulerFlaw::UnstartedLearnerPromoted

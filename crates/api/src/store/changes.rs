@@ -98,6 +98,18 @@ pub struct RangeChange {
 impl RangeChange {
     /// Time after its last renewal at which the change of a crashed store counts as finished.
     pub const LEASE: Duration = Duration::from_secs(30);
+
+    /// Returns the entry of a journal that is complete only after `end_ts`. It has the form of a
+    /// deletion of all keys, so a reader that knows no gaps reads everything again.
+    pub const fn gap(end_ts: Timestamp) -> Self {
+        Self { range: KeyRange::ALL, commit_ts: Timestamp::ZERO, begin_ts: Timestamp::ZERO, end_ts }
+    }
+
+    /// Returns true for a [gap](Self::gap): a recovery or an upgrade has left any number of changes
+    /// before its end unrecorded.
+    pub fn is_gap(&self) -> bool {
+        self.begin_ts.is_zero()
+    }
 }
 
 /// Recent entries of the range journal.

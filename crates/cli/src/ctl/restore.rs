@@ -141,8 +141,8 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
     if !report.inexact.is_empty() {
         let ranges = Vec::from_iter(report.inexact.iter().map(describe)).join("\n  ");
         note(&format!(
-            "an import or a range deletion ran around that moment, so these may be incomplete and \
-             are not verified; --at chooses another moment:\n  {ranges}"
+            "an import, a range deletion, a recovery or an upgrade ran around that moment, so these \
+             may be incomplete and are not verified; --at chooses another moment:\n  {ranges}"
         ));
     }
     if report.is_partial {

@@ -27,7 +27,7 @@ impl Client {
 
     /// Returns the bulk imports and range deletions within `range` that end at or after `since`;
     /// `None` if the cluster is too old to record them. Data that was read before the end of such a
-    /// change has to be read again.
+    /// change has to be read again. One of them may be a [gap](RangeChange::is_gap).
     pub async fn range_changes(
         &self,
         range: &KeyRange,

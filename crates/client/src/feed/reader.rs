@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use kiva_api::store::ScanChanges;
+use kiva_api::store::{RangeChange, ScanChanges};
 use kiva_base::{KeyRange, Moment, RangeSet, Timestamp, successor};
 
 use super::buffer::ReorderBuffer;
@@ -154,6 +154,9 @@ impl FeedReader {
         // A calculated commit timestamp, and so the position, can be ahead.
         if now <= self.position {
             return Ok(FeedStage::Pause(Duration::ZERO));
+        }
+        if !with_resets && ended.iter().any(RangeChange::is_gap) {
+            return Err(FeedError::JournalGap { after: self.position });
         }
         if !with_resets && !ended.is_empty() {
             return Err(FeedError::RangeChanged { after: self.position });

@@ -75,8 +75,10 @@ impl From<FeedError> for CliError {
             FeedError::Read(error) => error.into(),
             FeedError::Scheduler(error) => error.into(),
             FeedError::InvalidStart { .. } => Self::usage(error),
-            FeedError::RangeChanged { after } => Self::refused(error)
-                .with_hint(format!("--resets --after {after} shows the changed ranges again")),
+            FeedError::RangeChanged { after } | FeedError::JournalGap { after } => {
+                Self::refused(error)
+                    .with_hint(format!("--resets --after {after} shows the changed ranges again"))
+            }
             FeedError::TooOld { .. } => Self::refused(error).with_hint(
                 "use --snapshot without --after; --hold NAME keeps the changes for the next time",
             ),
@@ -164,6 +166,10 @@ fn backup_hint(error: &BackupError) -> Option<String> {
         }
         BackupError::IsBaseOfLog(_) => {
             "create another backup first, or remove both with --with-log"
+        }
+        BackupError::JournalGap(_) => {
+            "create a full backup, and keep the earlier ones: they may have keys that a recovery \
+             has lost"
         }
         BackupError::NoBackup(_) => "check the location, or run `kiva ctl backup create` first",
         BackupError::OtherApiVersion { backup, .. } => {

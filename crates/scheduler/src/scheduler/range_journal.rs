@@ -5,7 +5,7 @@ use kiva_base::{Feature, Timestamp};
 
 use super::Scheduler;
 use crate::error::Error;
-use crate::flaw::SchedulerFlaw::{UnjournaledDeletion, UnjournaledImport};
+use crate::flaw::SchedulerFlaw::{UnjournaledDeletion, UnjournaledImport, UnrecordedJournalGap};
 use crate::state::StateCommand;
 
 impl Scheduler {
@@ -34,6 +34,24 @@ impl Scheduler {
         };
         self.save(&mut writer, StateCommand::PatchRangeJournal(patch)).await?;
         Ok(begin_ts)
+    }
+
+    /// Records that keys may have changed up to now in ways that the journal does not list. Saves.
+    /// `now` allocates a timestamp.
+    pub async fn record_journal_gap(
+        &self,
+        now: impl Future<Output = Result<Timestamp, Error>>,
+    ) -> Result<(), Error> {
+        let _turn = self.shared.journal_turn.lock().await;
+        let now = now.await?;
+        let mut writer = self.writer().await?;
+        // Without a journal, the upgrade that begins it records a later gap.
+        let is_enabled = self.cluster_version().allows(Feature::RangeJournal);
+        if !is_enabled || self.shared.flaws.has(UnrecordedJournalGap) {
+            return Ok(());
+        }
+        let patch = self.shared.state().range_journal().record_gap(now);
+        self.save(&mut writer, StateCommand::PatchRangeJournal(patch)).await
     }
 
     /// Returns the changes that end at or after `since`; `None` if stores do not record them yet.

@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
-use kiva_base::{ClusterVersion, StoreId};
+use kiva_base::{ClusterVersion, Feature, StoreId, Timestamp};
 use tracing::info;
 
 use super::{Scheduler, StateWriter};
 use crate::cluster::StoreHealth;
 use crate::error::{Error, RequestError};
-use crate::limits::{DRAIN_TIME_MAX, VERSION_1_TICK_MS};
+use crate::limits::{DRAIN_TIME_MAX, VERSION_1_TICK_MS, VERSION_REPORT_TTL};
 use crate::state::StateCommand;
 use crate::store::{StoreState, StoreView};
+use crate::tso::TimestampOracle;
 use crate::upgrade::{ClusterNode, UpgradeStatus, VersionRecord, VersionReport};
 
 impl Scheduler {
@@ -123,13 +124,14 @@ impl Scheduler {
 
     /// Raises the cluster version to that of this binary. Saves. Refused unless all nodes run it.
     pub async fn finish_upgrade(&self) -> Result<(), Error> {
+        self.wait_for_time().await;
         self.raise_version(&mut *self.writer().await?).await
     }
 
     /// Finishes the upgrade if it is not held, and all nodes have had the new binary for `delay` in
     /// this term. Called periodically.
     pub async fn finish_upgrade_after(&self, delay: Duration) -> Result<(), Error> {
-        if self.cluster_version() == ClusterVersion::CURRENT {
+        if self.cluster_version() == ClusterVersion::CURRENT || !self.is_time_settled() {
             return Ok(());
         }
         let mut writer = self.writer().await?;
@@ -141,6 +143,7 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Raises the version. The time must be settled, because the range journal may begin here.
     async fn raise_version(&self, writer: &mut StateWriter) -> Result<(), Error> {
         let status = self.upgrade_status();
         let (from, version) = (status.cluster_version, status.target_version);
@@ -150,6 +153,14 @@ impl Scheduler {
         let nodes: Vec<_> = status.outdated().map(|it| it.node).collect();
         if !nodes.is_empty() {
             return Err(RequestError::NodesNotUpgraded { nodes }.into());
+        }
+        if !from.allows(Feature::RangeJournal) {
+            // Stores record their changes only once they have heard of the version. The gap is
+            // saved first: without the version it has no effect.
+            let now_ms = self.with_oracle(TimestampOracle::now_ms);
+            let end_ts = Timestamp::new(now_ms + VERSION_REPORT_TTL.as_millis() as u64, 0);
+            let patch = self.shared.state().range_journal().record_gap(end_ts);
+            self.write(writer, StateCommand::PatchRangeJournal(patch)).await?;
         }
         let record = VersionRecord { version, is_held: status.is_held };
         self.save(writer, StateCommand::PutVersion(record)).await?;

@@ -3,6 +3,7 @@
 
 mod clocks;
 mod gc;
+mod range_journal;
 
 use std::sync::Arc;
 use std::time::Duration;

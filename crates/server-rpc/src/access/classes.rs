@@ -72,7 +72,8 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "kivapb.Cluster",
         Operate,
         "RemoveStore ChangeStore RemoveMember AddOperator CancelOperator ChangeWays AddKeyspace \
-         AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog ImportMetadata",
+         AdvanceTimestamp ChangeUpgrade DrainStore FenceStore FenceLog ImportMetadata \
+         RecordJournalGap",
     ),
     (
         "kivapb.Cluster",

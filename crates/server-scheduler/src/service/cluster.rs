@@ -370,6 +370,16 @@ impl Cluster for SchedulerService {
         Ok(Response::new(RecordRangeChangeResponse { header, begin_ts: begin_ts.unwrap_or(0) }))
     }
 
+    async fn record_journal_gap(
+        &self,
+        request: Request<RecordJournalGapRequest>,
+    ) -> Served<RecordJournalGapResponse> {
+        self.check(&request.into_inner().header)?;
+        let now = self.scheduler.timestamps(1);
+        let (header, _) = self.respond(self.scheduler.record_journal_gap(now).await)?;
+        Ok(Response::new(RecordJournalGapResponse { header }))
+    }
+
     async fn list_range_changes(
         &self,
         request: Request<ListRangeChangesRequest>,

@@ -11,7 +11,8 @@ use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::recovery_client::RecoveryClient;
 use kiva_proto::kivapb::{
-    DescribeStoreRequest, ListReplicasRequest, RebuildRequest, RecoveryTarget, SurvivingReplica,
+    DescribeStoreRequest, ListReplicasRequest, RebuildRequest, RecordJournalGapRequest,
+    RecoveryTarget, SurvivingReplica,
 };
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{AllocIdRequest, RequestHeader, ResponseHeader};
@@ -99,6 +100,15 @@ impl RecoveryPort for RecoveryCalls {
             .await
             .map_err(call_error)?;
         check(answer.into_inner().header)
+    }
+
+    async fn record_journal_gap(&self) -> Result<(), RecoveryCallError> {
+        let request = RecordJournalGapRequest { header: self.header() };
+        match ClusterClient::new(self.scheduler().await?).record_journal_gap(request).await {
+            // The cluster of an older scheduler has to be recovered all the same.
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(()),
+            answer => check(answer.map_err(call_error)?.into_inner().header),
+        }
     }
 }
 

@@ -30,6 +30,7 @@ mod facts;
 mod final_state;
 mod handle;
 mod invariants;
+mod journal_loss;
 mod key_coverage;
 mod large_txn;
 mod machine;
@@ -211,6 +212,10 @@ impl SimCluster {
         }
         cluster.hosts().into_iter().for_each(|host| cluster.start_process(host, sim));
         cluster.start_patrol();
+        if cluster.config.loses_range_journal {
+            let losses = journal_loss::run(ports.clone(), sim.rng.stream("journal losses"));
+            sim.executor.start(SCHEDULER, "journal losses", losses);
+        }
         let rounds = scheduler::collect_garbage(ports, cluster.config.scheduler_term);
         sim.executor.start(SCHEDULER, "GC rounds", rounds);
         cluster

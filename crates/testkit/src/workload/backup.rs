@@ -3,6 +3,8 @@
 //! One client changes the keys, and reads all of them after each change: that is the model. Another
 //! takes backups and runs the log, and is killed at random. A third restores random moments under
 //! new prefixes. The fourth keeps a copy through a feed.
+//!
+//! After a gap of the range journal the second one takes the full backup that is demanded.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use kiva_backup::{
     BackupBase, BackupError, BackupJob, BackupLocation, BackupProgress, BackupRequest, BackupScope,
-    PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
+    LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
 };
 use kiva_base::clock::with_timeout;
 use kiva_base::{Key, KeyRange, RangeSet, Timestamp};
@@ -61,6 +63,8 @@ struct BackupModel {
     /// Number of restores that were compared as a whole.
     exact: u64,
     resets: u64,
+    /// Number of times that a full backup was demanded.
+    gaps: u64,
     violation: Option<String>,
 }
 
@@ -106,6 +110,22 @@ async fn read(client: &WorkloadClient, under: &str) -> (Timestamp, Pairs) {
             return (ts, pairs.collect());
         }
     }
+}
+
+/// Creates a backup, unless a restore is running or this millisecond has one.
+async fn create(job: &BackupJob<'_>, base: BackupBase) -> Result<(), BackupError> {
+    let request =
+        BackupRequest { base, at: None, hold: HOLD, skips_raw_snapshot: true, resumes: false };
+    match job.create(&request).await {
+        Err(BackupError::Unfinished(_) | BackupError::Exists(_)) => Ok(()),
+        created => created.map(drop),
+    }
+}
+
+async fn create_full(job: &BackupJob<'_>) -> Result<(), BackupError> {
+    let scope =
+        BackupScope { kinds: ScopeKinds::Txn, keyspace: None, range: KeyRange::prefix(PREFIX) };
+    create(job, BackupBase::None(scope)).await
 }
 
 impl BackupWorkload {
@@ -180,34 +200,48 @@ impl BackupWorkload {
         Ok(true)
     }
 
+    /// Creates an incremental backup, unless a full one is demanded.
+    async fn create_incremental(&self, job: &BackupJob<'_>) -> Result<(), BackupError> {
+        match create(job, BackupBase::Latest).await {
+            Err(BackupError::JournalGap(_)) => {
+                self.lock().gaps += 1;
+                create_full(job).await
+            }
+            created => created,
+        }
+    }
+
+    /// Writes a segment. Returns false if the log was refused, and continues at a full backup.
+    async fn advance(
+        &self,
+        job: &BackupJob<'_>,
+        log: &mut LogBackup<'_>,
+    ) -> Result<bool, BackupError> {
+        match log.advance().await {
+            Err(BackupError::JournalGap(_)) => {
+                self.lock().gaps += 1;
+                if !log.skip_to_backup().await? {
+                    create_full(job).await?;
+                }
+                Ok(false)
+            }
+            advanced => advanced.map(|_| true),
+        }
+    }
+
     async fn back_up(&self, mut client: WorkloadClient) -> Result<(), BackupError> {
         let job = self.job(&client).await?;
-        let scope =
-            BackupScope { kinds: ScopeKinds::Txn, keyspace: None, range: KeyRange::prefix(PREFIX) };
-        let create = async |base| {
-            let request = BackupRequest {
-                base,
-                at: None,
-                hold: HOLD,
-                skips_raw_snapshot: true,
-                resumes: false,
-            };
-            match job.create(&request).await {
-                Err(BackupError::Unfinished(_) | BackupError::Exists(_)) => Ok(()),
-                created => created.map(drop),
-            }
-        };
-        create(BackupBase::None(scope.clone())).await?;
+        create_full(&job).await?;
         while !self.is_stopped() {
             let mut log = job.start_log(HOLD, HOLD, None).await?;
             let (clock, lifetime) = (client.clock.clone(), up_to_ms(&mut client, 6_000));
             let run = async {
                 while !self.is_stopped() {
-                    log.advance().await?;
+                    self.advance(&job, &mut log).await?;
                     pause(&mut client, 300).await;
                     match client.rng.index(20) {
-                        0 => create(BackupBase::None(scope.clone())).await?,
-                        1 | 2 => create(BackupBase::Latest).await?,
+                        0 => create_full(&job).await?,
+                        1 | 2 => self.create_incremental(&job).await?,
                         _ => {}
                     }
                 }
@@ -331,7 +365,9 @@ impl BackupWorkload {
                 Err(error) if error.is_retryable() => continue,
                 consumed => consumed?,
             }
-            log.advance().await?;
+            if !self.advance(&job, &mut log).await? {
+                continue;
+            }
             let changes = cluster(&client).range_changes(&KeyRange::ALL, ts).await?;
             if changes.is_some_and(|changes| changes.is_empty()) {
                 let (found, inexact) = self.restore(&mut client, ts).await?;
@@ -392,10 +428,10 @@ impl Workload for BackupWorkload {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        let BackupModel { violation, restores, exact, resets, .. } = &*self.lock();
+        let BackupModel { violation, restores, exact, resets, gaps, .. } = &*self.lock();
         match violation {
             Some(violation) => Err(violation.clone().into()),
-            None => Ok(format!("{restores} restores, {exact} exact, {resets} resets")),
+            None => Ok(format!("{restores} restores, {exact} exact, {resets} resets, {gaps} gaps")),
         }
     }
 }

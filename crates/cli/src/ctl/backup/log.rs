@@ -87,13 +87,17 @@ pub(super) async fn run(
 }
 
 /// Writes a segment, and returns the number of its changes. Continues at a later backup if the
-/// cluster no longer has the changes since the checkpoint.
+/// cluster cannot tell the changes since the checkpoint.
 async fn advance(log: &mut LogBackup<'_>) -> Result<u64, BackupError> {
     loop {
         let end = format_time(log.checkpoint());
         match log.advance().await {
             Ok(segment) => return Ok(segment.records),
-            Err(error @ (BackupError::Collected(_) | BackupError::Refused(_))) => {
+            Err(
+                error @ (BackupError::Collected(_)
+                | BackupError::JournalGap(_)
+                | BackupError::Refused(_)),
+            ) => {
                 if !log.skip_to_backup().await? {
                     return Err(error);
                 }
@@ -107,8 +111,10 @@ async fn advance(log: &mut LogBackup<'_>) -> Result<u64, BackupError> {
 
 fn stopped(error: BackupError) -> CliError {
     match error {
-        BackupError::Collected(_) | BackupError::Refused(_) => CliError::from(error)
-            .with_hint("create a full backup and start the log again: it continues there"),
+        BackupError::Collected(_) | BackupError::JournalGap(_) | BackupError::Refused(_) => {
+            CliError::from(error)
+                .with_hint("create a full backup and start the log again: it continues there")
+        }
         error => error.into(),
     }
 }

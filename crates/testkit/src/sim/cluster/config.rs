@@ -64,6 +64,8 @@ pub struct SimConfig {
     pub snapshot_lifetime: Duration,
     /// Time after which the scheduler gets another leader, again and again.
     pub scheduler_term: Option<Duration>,
+    /// The scheduler loses its range journal now and then, as in a recovery.
+    pub loses_range_journal: bool,
     /// Memory of a store for the keys of recent commits, in bytes.
     pub recent_commits_size_max: usize,
     /// Largest response in bytes.
@@ -138,6 +140,7 @@ impl SimConfig {
             version_lifetime: None,
             snapshot_lifetime: Duration::ZERO,
             scheduler_term: None,
+            loses_range_journal: false,
             recent_commits_size_max: 1 << 20,
             response_size_max: kiva_kv::limits::RESPONSE_SIZE_MAX,
             command_memory_max: 64 << 20,

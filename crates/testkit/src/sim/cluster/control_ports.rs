@@ -330,6 +330,11 @@ impl RecoveryPort for SimPorts {
     async fn fence_log(&self, store: StoreId) -> Result<(), RecoveryCallError> {
         self.leader().await.fence_log(store.get()).await.map_err(precondition)
     }
+
+    async fn record_journal_gap(&self) -> Result<(), RecoveryCallError> {
+        self.handle.run(|cluster, _| cluster.record_journal_gap()).await;
+        Ok(())
+    }
 }
 
 fn precondition(error: impl ToString) -> RecoveryCallError {

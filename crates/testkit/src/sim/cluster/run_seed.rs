@@ -302,6 +302,7 @@ pub fn simulate_clients(
             config.merge_probability = Probability::percent(80);
             config.recent_commits_size_max = [1_000, 1 << 20][sim.rng.stream("feed").index(2)];
         }
+        config.loses_range_journal = kind == WorkloadKind::Backup && !seed.is_multiple_of(2);
         if kind == WorkloadKind::RawSnapshots {
             (config.changes_members, config.spares_majority) = (true, true);
             config.enable_splits(&sim.rng);

@@ -46,7 +46,7 @@ pub(super) struct SimScheduler {
     pub(super) streams: BTreeMap<Host, SimHeartbeatStream>,
     /// Number that changes with the leader; messages of other terms are lost.
     pub(super) term: u64,
-    engine: Arc<MemoryEngine>,
+    pub(super) engine: Arc<MemoryEngine>,
     clock: Arc<LocalClock>,
     options: Options,
 }
