@@ -73,8 +73,14 @@ pub trait SchedulerCalls: Send + Sync {
         store: StoreId,
         report: LogReport,
     ) -> SchedulerCallResult<LogVerdict>;
-    /// Reports the timestamp up to which all replicas can serve stale reads.
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()>;
+    /// Reports the timestamp up to which all replicas can serve stale reads, and the one up to
+    /// which they are known to have all writes.
+    async fn report_resolved_ts(
+        &self,
+        store: StoreId,
+        ts: Timestamp,
+        complete_ts: Timestamp,
+    ) -> SchedulerCallResult<()>;
     /// Reports lock waits, and returns the cycles that this store should break.
     async fn report_waits(
         &self,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use kiva_api::placement::{StoreInfo, StoreStatus};
-use kiva_base::{Clock, KeyRange, PeerId, RegionId, StoreId};
+use kiva_base::{Clock, KeyRange, PeerId, RegionId, StoreId, Timestamp};
 use kiva_client::{Client, SchedulerError};
 use kiva_raftstore::recovery::{Plan, PlannedStep, Rebuild, ReplicaState, Unsettled, plan};
 use kiva_scheduler::limits::STORE_DISCONNECTED;
@@ -86,6 +86,9 @@ pub trait RecoveryPort: Send + Sync {
     ) -> Result<Vec<ReplicaState>, RecoveryCallError>;
     /// Replaces a replica of a store by new regions.
     async fn rebuild(&self, store: &StoreInfo, rebuild: Rebuild) -> Result<(), RecoveryCallError>;
+    /// Returns the latest timestamp up to which a store has reported all its replicas as complete;
+    /// zero if the scheduler knows of none.
+    async fn complete_ts(&self, store: StoreId) -> Result<Timestamp, RecoveryCallError>;
     /// Allocates an id.
     async fn allocate_id(&self) -> Result<u64, RecoveryCallError>;
     /// Makes a silent store a tombstone.
@@ -139,7 +142,14 @@ impl StoreRecovery {
                 Ok(_) if declared.contains(&store.id) => {
                     return Err(StoreRecoveryError::Running(store.id));
                 }
-                Ok(found) => {
+                Ok(mut found) => {
+                    // A replica forgets its safe timestamp in a restart. Those that do not vote may
+                    // be older than what the store had then.
+                    let reported = self.calls.complete_ts(store.id).await;
+                    let reported = reported.map_err(failed(format!("store {}", store.id)))?;
+                    for replica in found.iter_mut().filter(|replica| replica.can_vote) {
+                        replica.safe_ts = replica.safe_ts.max(reported);
+                    }
                     replicas.extend(found);
                     survivors.insert(store.id, store);
                 }

@@ -79,6 +79,17 @@ impl RegionRegistry {
         known.map(|delegate| delegate.safe_ts()).min()
     }
 
+    /// Returns a timestamp up to which every replica has all writes; zero if one of them has not
+    /// heard of any since the start.
+    pub(crate) fn complete_ts(&self) -> Timestamp {
+        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        // A hibernating region has had no write since its safe timestamp.
+        let limiting =
+            delegates.values().filter(|it| !it.is_hibernating() || it.safe_ts().is_zero());
+        let latest = || delegates.values().map(|delegate| delegate.safe_ts()).max();
+        limiting.map(|delegate| delegate.safe_ts()).min().or_else(latest).unwrap_or_default()
+    }
+
     /// Returns the region and the local ones that were split off from it since `version`, to update
     /// clients with a stale epoch.
     pub(crate) fn split_since(&self, region: &Region, version: u64) -> Vec<Region> {

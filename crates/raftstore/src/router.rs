@@ -328,6 +328,11 @@ impl Router {
         self.shared.regions.safe_ts_in_range(range)
     }
 
+    /// Returns a timestamp up to which every replica has all writes; zero if that is unknown.
+    pub fn complete_ts(&self) -> Timestamp {
+        self.shared.regions.complete_ts()
+    }
+
     /// Refuses all further requests.
     pub fn close(&self) {
         self.shared.loops.iter().for_each(Mailbox::close);

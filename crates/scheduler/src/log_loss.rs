@@ -21,6 +21,7 @@
 //! Entries lost after the last report go unnoticed. Reports arrive every ten seconds, and later
 //! votes and acknowledgements have usually superseded those of the last seconds.
 
+use kiva_base::Timestamp;
 use kiva_raftstore::lost_peers::LostPeers;
 
 /// Known state of a store's log.
@@ -34,6 +35,9 @@ pub struct StoreLog {
     pub id: u64,
     /// Longest log that the store had before it was started from another copy.
     pub displaced: Option<Box<Self>>,
+    /// Latest timestamp up to which all replicas had all writes; zero if unknown. It dates the
+    /// survivors of a recovery, which forget their safe timestamps in a restart.
+    pub complete_ts: Timestamp,
 }
 
 /// Log position that a store reports.
@@ -69,18 +73,24 @@ impl StoreLog {
         let lost_peers = LostPeers::below(new_id);
         if log_id.is_none() {
             // This log could not be told from the displaced one later.
-            return Self { position, lost_peers, id: 0, displaced: None };
+            return Self { position, lost_peers, ..Self::default() };
         }
         let mut current = Box::new(Self { displaced: None, ..self.clone() });
         current.lost_peers.intact.push(self.lost_peers.below..new_id);
         match self.displaced.clone() {
             Some(back) if log_id == Some(back.id) && position >= back.position => {
                 let lost_peers = LostPeers { below: new_id, ..back.lost_peers };
-                Self { position, lost_peers, id: back.id, displaced: Some(current) }
+                Self { position, lost_peers, displaced: Some(current), ..*back }
             }
             earlier => {
                 let longest = earlier.filter(|it| it.position > self.position).unwrap_or(current);
-                Self { position, lost_peers, id: new_id, displaced: Some(longest) }
+                Self {
+                    position,
+                    lost_peers,
+                    id: new_id,
+                    displaced: Some(longest),
+                    ..Self::default()
+                }
             }
         }
     }

@@ -223,10 +223,18 @@ impl State {
         self.on_store_contact(store, now);
     }
 
-    /// Updates the resolved timestamp of a store.
-    pub fn on_resolved_ts(&mut self, store: StoreId, resolved_ts: Timestamp) {
+    /// Updates the resolved timestamp of a store, and the one up to which its replicas are
+    /// complete. The latter is saved with the next change of its log state.
+    pub fn on_resolved_ts(
+        &mut self,
+        store: StoreId,
+        resolved_ts: Timestamp,
+        complete_ts: Timestamp,
+    ) {
         if let Some(view) = self.stores.get_mut(&store) {
             view.resolved_ts = resolved_ts;
+            let log = self.logs.entry(store).or_default();
+            log.complete_ts = log.complete_ts.max(complete_ts);
         }
     }
 
@@ -637,6 +645,11 @@ pub fn load_members(snapshot: &dyn EngineSnapshot) -> Result<Members, SchedulerO
     Ok(members)
 }
 
+/// Loads the end of the timestamp window in Unix milliseconds; 0 if there is none.
+pub fn load_window_end_ms(snapshot: &dyn EngineSnapshot) -> Result<u64, SchedulerOpenError> {
+    load_number(snapshot, WINDOW)
+}
+
 /// Loads the users and roles from a snapshot, unless their version is `known`.
 pub fn load_auth_policy(
     snapshot: &dyn EngineSnapshot,
@@ -674,7 +687,7 @@ pub fn load(snapshot: &dyn EngineSnapshot) -> Result<Option<State>, SchedulerOpe
     let mut state = State::new(meta);
     state.upgrade.on_saved(load_version(snapshot)?);
     state.is_bootstrapped = snapshot.get(FAMILY, BOOTSTRAPPED)?.is_some();
-    state.window_end_ms = load_number(snapshot, WINDOW)?;
+    state.window_end_ms = load_window_end_ms(snapshot)?;
     state.ids_end = load_number(snapshot, IDS)?;
     state.safe_points.advance_to(Timestamp(load_number(snapshot, SAFE_POINT)?));
     state.external_ts = Timestamp(load_number(snapshot, EXTERNAL)?);

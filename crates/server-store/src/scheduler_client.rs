@@ -253,10 +253,19 @@ impl SchedulerCalls for SchedulerConnection {
         })
     }
 
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()> {
+    async fn report_resolved_ts(
+        &self,
+        store: StoreId,
+        ts: Timestamp,
+        complete_ts: Timestamp,
+    ) -> SchedulerCallResult<()> {
         let header = self.header();
-        let request =
-            ReportMinResolvedTsRequest { header, store_id: store.get(), min_resolved_ts: ts.0 };
+        let request = ReportMinResolvedTsRequest {
+            header,
+            store_id: store.get(),
+            min_resolved_ts: ts.0,
+            complete_ts: complete_ts.0,
+        };
         if_implemented("ReportMinResolvedTS", self.pd().report_min_resolved_ts(request).await)
             .map(drop)
     }

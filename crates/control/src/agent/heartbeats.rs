@@ -183,8 +183,9 @@ impl StoreAgent {
     async fn report_resolved_ts(&self) -> SchedulerCallResult<Infallible> {
         loop {
             let least = self.executor.router().safe_ts_in_range(&KeyRange::ALL);
+            let complete_ts = self.executor.router().complete_ts();
             self.scheduler
-                .report_resolved_ts(self.store.id, least.unwrap_or(Timestamp::MAX))
+                .report_resolved_ts(self.store.id, least.unwrap_or(Timestamp::MAX), complete_ts)
                 .await?;
             self.clock().sleep(RESOLVED_TS_INTERVAL).await;
         }

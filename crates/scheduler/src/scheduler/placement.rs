@@ -281,10 +281,15 @@ impl Scheduler {
     }
 
     /// Updates the resolved timestamp of a store, the minimum over its regions. [`Timestamp::MAX`]
-    /// if no region limits it.
-    pub fn on_resolved_ts(&self, store: u64, resolved_ts: Timestamp) -> Result<(), RequestError> {
+    /// if no region limits it. `complete_ts` is for its [log state](StoreLog::complete_ts).
+    pub fn on_resolved_ts(
+        &self,
+        store: u64,
+        resolved_ts: Timestamp,
+        complete_ts: Timestamp,
+    ) -> Result<(), RequestError> {
         let id = self.store(store)?.store.id;
-        self.shared.state_mut().on_resolved_ts(id, resolved_ts);
+        self.shared.state_mut().on_resolved_ts(id, resolved_ts, complete_ts);
         Ok(())
     }
 

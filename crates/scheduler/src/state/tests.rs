@@ -225,5 +225,6 @@ fn a_damaged_record_is_named() {
 /// Returns the state of a log with all fields in use.
 fn displaced_log() -> StoreLog {
     let start = |position| LogReport { position, is_start: true, log_id: Some(0) };
-    StoreLog::default().advanced_by(start(70)).displaced_by(start(50), 9)
+    let log = StoreLog::default().advanced_by(start(70)).displaced_by(start(50), 9);
+    StoreLog { complete_ts: Timestamp(8), ..log }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kiva_api::placement::{OperatorInfo, RegionDetail, RegionInfo, StoreDetail};
-use kiva_base::PeerRole;
+use kiva_base::{PeerRole, Timestamp};
 use kiva_proto::kivapb::{self, OperatorKind};
 use kiva_proto::pdpb::{self, ConfChangeType};
 use kiva_raftstore::lost_peers::LostPeers;
@@ -125,11 +125,13 @@ pub fn describe_store_to_wire(found: &StoreDescription) -> kivapb::DescribeStore
         lost_below: log.lost_peers.below,
         ways: view.settings.clone(),
     };
+    let encoded = detail.encode();
     // With all fields of the heartbeat, of which a client decodes a part.
     kivapb::DescribeStoreResponse {
         store: Some(store_view_to_wire(view)),
         stats: is_known.then(|| stats_to_wire(view.store.id, &view.stats)),
-        ..detail.encode()
+        log: encoded.log.map(|it| kivapb::StoreLog { complete_ts: log.complete_ts.0, ..it }),
+        ..encoded
     }
 }
 
@@ -147,6 +149,7 @@ pub fn log_to_wire(log: &StoreLog) -> kivapb::StoreLog {
         intact: intact.iter().chain(&later).map(range).collect(),
         log_id: log.id,
         displaced: log.displaced.as_deref().map(log_to_wire).map(Box::new),
+        complete_ts: log.complete_ts.0,
     }
 }
 
@@ -157,6 +160,7 @@ pub fn log_from_wire(log: kivapb::StoreLog) -> StoreLog {
         lost_peers: lost_peers_from_wire(log.lost_below, &log.intact),
         id: log.log_id,
         displaced: log.displaced.map(|displaced| Box::new(log_from_wire(*displaced))),
+        complete_ts: Timestamp(log.complete_ts),
     }
 }
 

@@ -393,9 +393,14 @@ impl Pd for SchedulerService {
         &self,
         request: Request<ReportMinResolvedTsRequest>,
     ) -> Served<ReportMinResolvedTsResponse> {
-        let ReportMinResolvedTsRequest { header, store_id, min_resolved_ts } = request.into_inner();
+        let ReportMinResolvedTsRequest { header, store_id, min_resolved_ts, complete_ts } =
+            request.into_inner();
         self.check(&header)?;
-        let processed = self.scheduler.on_resolved_ts(store_id, Timestamp(min_resolved_ts));
+        let processed = self.scheduler.on_resolved_ts(
+            store_id,
+            Timestamp(min_resolved_ts),
+            Timestamp(complete_ts),
+        );
         let (header, _) = self.respond(processed)?;
         Ok(Response::new(ReportMinResolvedTsResponse { header }))
     }

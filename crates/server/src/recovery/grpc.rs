@@ -74,6 +74,13 @@ impl RecoveryPort for RecoveryCalls {
         RecoveryClient::new(channel).rebuild(request).await.map(drop).map_err(call_error)
     }
 
+    async fn complete_ts(&self, store: StoreId) -> Result<Timestamp, RecoveryCallError> {
+        let request = DescribeStoreRequest { header: self.header(), store_id: store.get() };
+        let answer = ClusterClient::new(self.scheduler().await?).describe_store(request).await;
+        let log = answer.map_err(call_error)?.into_inner().log;
+        Ok(Timestamp(log.map_or(0, |log| log.complete_ts)))
+    }
+
     async fn allocate_id(&self) -> Result<u64, RecoveryCallError> {
         let request = AllocIdRequest { header: self.header(), count: 1 };
         let answer = PdClient::new(self.scheduler().await?)

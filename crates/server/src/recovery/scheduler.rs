@@ -12,7 +12,7 @@ use kiva_raft::EntryId;
 use kiva_raftlog::{Log, LogOpenError};
 use kiva_raftstore::meta::{self, MetaError, StoreIdent};
 use kiva_raftstore::recovery::{ForceVoterError, force_single_voter, replay};
-use kiva_scheduler::limits::TIMESTAMP_ADVANCE_MAX;
+use kiva_scheduler::limits::{TIMESTAMP_ADVANCE_MAX, TIMESTAMP_WINDOW};
 use kiva_scheduler::recovery::{StoreEvidence, records_for_stores, records_of_last_member};
 use kiva_scheduler::replica::REGION;
 use kiva_scheduler::state::{self, ClusterMeta, ETCD_FOUNDER};
@@ -87,6 +87,8 @@ pub struct LastMember {
     pub members: Vec<Member>,
     /// Term and index of the last entry in the scheduler's group, and in etcd's if there is one.
     pub last: (EntryId, Option<EntryId>),
+    /// Last moment at which it is known to have been up to date.
+    pub complete_ts: Timestamp,
 }
 
 impl LastMember {
@@ -100,15 +102,27 @@ impl LastMember {
         let view = engine.snapshot();
         meta::load_cluster_version(&*view)?;
         let ident = meta::load_ident(&*view)?.ok_or_else(wrong)?;
-        let members =
-            state::load(&*view)?.ok_or_else(wrong)?.members().present().cloned().collect();
+        let state = state::load(&*view)?.ok_or_else(wrong)?;
+        let members = state.members().present().cloned().collect();
         let log = open_log(path)?;
         let own = last_entry(&engine, &log, REGION)?.ok_or_else(wrong)?;
         let etcd = match open_etcd(path)? {
             Some((engine, log)) => last_entry(&engine, &log, kiva_etcd::REGION)?,
             None => None,
         };
-        Ok(Self { path: path.to_owned(), engine, log, ident, members, last: (own, etcd) })
+        // The leader saves a new window of timestamps every few seconds while they are in use.
+        let window_end_ms = state.window_end_ms().max(unapplied_window_end_ms(&engine, &log)?);
+        let saved_ms = window_end_ms.saturating_sub(TIMESTAMP_WINDOW.as_millis() as u64);
+        let complete_ts = Timestamp::new(saved_ms.max(state.cluster_meta().created_ms), 0);
+        Ok(Self {
+            path: path.to_owned(),
+            engine,
+            log,
+            ident,
+            members,
+            last: (own, etcd),
+            complete_ts,
+        })
     }
 
     /// Fails if one of the other members accepts a connection.
@@ -205,6 +219,11 @@ impl SurvivingStore {
         Ok(Self { ident, replicas, evidence })
     }
 
+    /// Returns the timestamp of the store's latest commit, or its GC safe point if that is later.
+    pub fn latest_ts(&self) -> Timestamp {
+        self.evidence.timestamp_max
+    }
+
     /// Creates the directory of a new scheduler for this store's cluster, in one atomic write.
     pub fn create_scheduler(mut self, path: &Path, tick_ms: u32) -> Result<()> {
         create_engine_folder(path)?;
@@ -244,4 +263,13 @@ fn open_etcd(path: &Path) -> Result<Option<(TreeEngine, Log)>> {
 fn last_entry(engine: &TreeEngine, log: &Log, region: RegionId) -> Result<Option<EntryId>> {
     let state = meta::load_apply_state(&*engine.snapshot(), region)?;
     Ok(state.map(|state| kiva_raftstore::recovery::last_entry(&log.region(region), state.applied)))
+}
+
+/// Returns the last end of the timestamp window that a member has in its log only, or 0.
+fn unapplied_window_end_ms(engine: &TreeEngine, log: &Log) -> Result<u64> {
+    let unapplied = MemoryEngine::new();
+    for (record, state) in meta::load_regions(&*engine.snapshot())? {
+        replay(&unapplied, &log.region(record.region.id), &record, state.applied)?;
+    }
+    Ok(state::load_window_end_ms(&*unapplied.snapshot())?)
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use kiva_backup::time::format_time;
 use kiva_console::exit::CliError;
 use kiva_console::output::{Output, printable};
 use kiva_console::progress;
@@ -63,18 +64,24 @@ pub(super) fn run_member(
         "removed": others,
         "scheduler": object(own),
         "etcd": etcd.map(object),
+        "safe_ts": member.complete_ts.0,
     });
     out.answer(&plan, || {
         format!(
             "member {id} of cluster {}\n\
              last entry of the scheduler: {}\n\
              last entry of etcd's API: {}\n\
+             last known to be up to date: {}\n\
              members to remove for good: {}\n\
-             Changes that only they had are lost: stores, users, settings, GC barriers and keys of \
-             etcd's API. Clients of that API may see a revision again, so restart them.",
+             Changes that only they had since then are lost: stores, users, settings, GC barriers \
+             and keys of etcd's API. Clients of that API may see a revision again, so restart \
+             them. Incremental backups and the log need a new full backup.\n\
+             A backup or a snapshot may have newer ones: compare with `kiva ctl backup list \
+             LOCATION`, or `etcdutl snapshot status`.",
             member.ident.cluster,
             text(own),
             etcd.map_or("none, so it starts empty".into(), text),
+            format_time(member.complete_ts),
             if others.is_empty() { "none".into() } else { others.join(", ") },
         )
     })?;
@@ -102,22 +109,33 @@ pub(super) fn run_scheduler(
     let mut store = read?;
     store.replicas = args.replicas.unwrap_or(store.replicas);
     let (ident, replicas) = (store.ident, store.replicas);
+    let latest = Some(store.latest_ts()).filter(|ts| !ts.is_zero());
     let plan = json!({
         "kind": "plan",
         "cluster": ident.cluster.get(),
         "api_version": ident.api.to_string(),
         "replicas": replicas,
+        "latest_ts": latest.map(|ts| ts.0),
     });
     out.answer(&plan, || {
         format!(
             "new scheduler for cluster {}, API version {}, {replicas} replica(s) per region\n\
+             this store is known to have run until: {}\n\
+             If it has stopped long before the others, take another one: timestamps and ids must \
+             continue after those of all stores.\n\
              The stores keep all their keys. Lost with the old scheduler are:\n\
              - users and roles: every client with access to the cluster can read all keys\n\
              - settings, placement rules, resource groups and the keys of etcd's API\n\
              - names of keyspaces: create them again in their old order, to get the same ids\n\
              - the list of removed stores and of older copies: never start these again\n\
-             - GC barriers: garbage collection is off until you set gc-life-ms",
-            ident.cluster, ident.api,
+             - GC barriers: garbage collection is off until you set gc-life-ms\n\
+             - the record of imports and range deletions: incremental backups and the log need a \
+             new full backup\n\
+             A backup has the users, settings, rules, keyspaces and etcd's keys, for a restore \
+             into a new cluster: see `kiva ctl backup list LOCATION`.",
+            ident.cluster,
+            ident.api,
+            latest.map_or("unknown, because it has no transactions".into(), format_time),
         )
     })?;
     if !consent.ask("are all members of the old scheduler lost for good?", out)? {

@@ -1,9 +1,12 @@
 //! `kiva ctl recover stores`: shows the plan, asks, rebuilds the regions, and settles transactions.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
-use kiva_base::StoreId;
+use indicatif::HumanDuration;
+use kiva_backup::time::format_time;
+use kiva_base::{PeerId, StoreId, Timestamp};
 use kiva_client::{ApiVersion, Client, SettledTxn};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs, show_hex};
@@ -51,7 +54,8 @@ pub(super) async fn run(
     spinner.finish_and_clear();
     let survey = survey?;
     let encoding = args.encoding.get();
-    show_plan(&survey, encoding, out)?;
+    let behind = peers_behind(&client, &survey).await?;
+    show_plan(&survey, &behind, client.timestamp().await?, encoding, out)?;
     if survey.has_unknown_keys {
         note(
             "the scheduler has never heard of some keys. If it was recovered, first start every \
@@ -79,13 +83,31 @@ pub(super) async fn run(
     }
     out.answer(&json!({ "kind": "recovered" }), || {
         "recovered: the scheduler adds replicas as far as there are stores. Check the data of \
-         the ranges above, and take a full backup."
+         the ranges above, and take a full backup: incremental ones and the log need it."
             .into()
     })?;
     Ok(())
 }
 
-fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<(), CliError> {
+/// Returns the peers that were down or far behind in the last reports of the planned regions.
+async fn peers_behind(client: &Client, survey: &Survey) -> Result<BTreeSet<PeerId>, CliError> {
+    let mut behind = BTreeSet::new();
+    for source in survey.plan.steps.iter().filter_map(|step| step.source.as_ref()) {
+        if let Some(report) = client.scheduler().describe_region(source.record.region.id).await? {
+            behind.extend(report.down.iter().map(|(peer, _)| peer.id));
+            behind.extend(report.pending.iter().map(|peer| peer.id));
+        }
+    }
+    Ok(behind)
+}
+
+fn show_plan(
+    survey: &Survey,
+    behind: &BTreeSet<PeerId>,
+    now: Timestamp,
+    encoding: Encoding,
+    out: &mut Output,
+) -> Result<(), CliError> {
     let lost = Vec::from_iter(survey.lost.iter().map(|store| store.get()));
     let survivors = Vec::from_iter(survey.survivors.keys().map(|store| store.get()));
     out.answer(&json!({ "kind": "stores", "lost": lost, "surviving": survivors }), || {
@@ -95,12 +117,13 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
     let mut ranges: Vec<_> =
         steps.flat_map(|step| step.ranges.iter().map(move |range| (step, range))).collect();
     ranges.sort_by_key(|(_, planned)| planned.range.start());
-    let mut table = Table::new(&["START", "END", "FROM REGION", "ON STORE", "MISSING"]);
+    let mut table =
+        Table::new(&["START", "END", "FROM REGION", "ON STORE", "COMPLETE UP TO", "MISSING"]);
     for &(step, planned) in &ranges {
         let region = step.source.as_ref().map(|source| source.record.region.id.get());
         let start = bound(planned.range.start(), "-∞", encoding);
         let end = bound(planned.range.end(), "+∞", encoding);
-        let missing = missing(step, planned);
+        let was_behind = step.source.as_ref().is_some_and(|it| behind.contains(&it.peer.id));
         if out.is_json() {
             out.object(&json!({
                 "kind": "range",
@@ -109,12 +132,15 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
                 "from_region": region,
                 "store": step.store.get(),
                 "is_outdated": planned.is_outdated,
+                "was_behind": was_behind,
                 "is_older_copy": step.source.as_ref().is_some_and(|source| !source.can_vote),
                 "safe_ts": step.source.as_ref().map(|source| source.safe_ts.0),
             }))?;
         }
         let region = region.map_or("-".into(), |region| region.to_string());
-        table.row([start, end, region, step.store.to_string(), missing]);
+        let complete = complete_ts(step).map_or("unknown".into(), format_time);
+        let missing = missing(step, planned, behind).to_owned();
+        table.row([start, end, region, step.store.to_string(), complete, missing]);
     }
     if out.is_json() {
         return Ok(());
@@ -123,6 +149,19 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
         return Ok(out.line("every key has a region with a majority")?);
     }
     out.table(&table)?;
+    // `None` is the least: one range of unknown age leaves that of the whole unknown.
+    let oldest = ranges.iter().map(|(step, _)| complete_ts(step)).min().flatten();
+    out.line(&match oldest {
+        Some(ts) => {
+            let age = Duration::from_millis(now.physical_ms().saturating_sub(ts.physical_ms()));
+            format!("Writes since {} ({} ago) may be lost.", format_time(ts), HumanDuration(age))
+        }
+        None => "Writes of ANY AGE may be lost.".to_owned(),
+    })?;
+    out.line(
+        "A backup or its log may be newer: compare with `kiva ctl backup list LOCATION`, and if \
+         so, restore it into a new cluster instead.",
+    )?;
     out.line(
         "A transaction that wrote both to these ranges and to others may survive in part, and so \
          may indexes of SQL tables.",
@@ -130,20 +169,23 @@ fn show_plan(survey: &Survey, encoding: Encoding, out: &mut Output) -> Result<()
     Ok(())
 }
 
+/// Returns the timestamp up to which the source of a step has all writes, if one is known.
+fn complete_ts(step: &PlannedStep) -> Option<Timestamp> {
+    step.source.as_ref().map(|source| source.safe_ts).filter(|ts| !ts.is_zero())
+}
+
 /// Describes what a range may lack.
-fn missing(step: &PlannedStep, planned: &PlannedRange) -> String {
-    let Some(source) = &step.source else { return "ALL DATA: no replica is left".into() };
-    let writes = if !source.can_vote {
+fn missing(step: &PlannedStep, planned: &PlannedRange, behind: &BTreeSet<PeerId>) -> &'static str {
+    let Some(source) = &step.source else { return "ALL DATA: no replica is left" };
+    if !source.can_vote {
         "the directory is an older copy: all writes since the copy"
     } else if planned.is_outdated {
         "the replica is outdated: all writes that it has missed"
+    } else if behind.contains(&source.peer.id) {
+        "the replica was down or behind: all writes that it has missed"
     } else {
-        "at most writes that only lost stores had"
-    };
-    if source.safe_ts.is_zero() {
-        return writes.into();
+        "later writes that only lost stores had"
     }
-    format!("{writes}; none before {}", kiva_backup::time::format_time(source.safe_ts))
 }
 
 /// Resolves the locks of transactions that the loss has interrupted, and lists the outcomes.

@@ -260,8 +260,13 @@ impl SchedulerCalls for SimConnection {
         .await
     }
 
-    async fn report_resolved_ts(&self, store: StoreId, ts: Timestamp) -> SchedulerCallResult<()> {
-        self.call(move |it| Ok(it.on_resolved_ts(store.get(), ts)?)).await
+    async fn report_resolved_ts(
+        &self,
+        store: StoreId,
+        ts: Timestamp,
+        complete_ts: Timestamp,
+    ) -> SchedulerCallResult<()> {
+        self.call(move |it| Ok(it.on_resolved_ts(store.get(), ts, complete_ts)?)).await
     }
 
     async fn report_waits(
@@ -317,6 +322,10 @@ impl RecoveryPort for SimPorts {
         rebuilt
             .ok_or(RecoveryCallError::Unanswered("connection lost".into()))?
             .map_err(precondition)
+    }
+
+    async fn complete_ts(&self, store: StoreId) -> Result<Timestamp, RecoveryCallError> {
+        Ok(self.leader().await.describe_store(store.get()).map_err(precondition)?.log.complete_ts)
     }
 
     async fn allocate_id(&self) -> Result<u64, RecoveryCallError> {
