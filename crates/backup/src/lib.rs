@@ -63,7 +63,9 @@ pub use manifest::{
     BackupKind, BackupManifest, BackupSummary, ChangedRange, ChangedRanges, DataFile, DataSetFiles,
     MetadataFiles,
 };
-pub use restore::{PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore};
+pub use restore::{
+    ClusterChanges, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore,
+};
 pub use retention::{ExpiredBackups, Retention};
 pub use scope::{BackupScope, DataKind, DataSet, ScopeKinds};
 pub use storage::BackupLocation;

@@ -3,16 +3,23 @@
 //! Each backup has all of it. A log segment has the settings if they have changed, and no keys of
 //! etcd, which may be many.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use kiva_client::rpc::MetadataPart;
+use kiva_client::rpc::{MetadataChange, MetadataPart};
 
 use crate::data_file::DataFileWriter;
 use crate::error::BackupError;
 use crate::job::BackupJob;
 use crate::limits::METADATA_RECORDS_AT_ONCE;
-use crate::manifest::{BackupKind, BackupManifest, DataFile};
+use crate::manifest::{BackupKind, BackupManifest, DataFile, MetadataFiles};
 use crate::record::{BackupRecord, batches};
 use crate::scope::BackupScope;
+
+/// Start of the keys of the administrator's placement rules.
+const RULES: &str = "rule/";
+/// Starts of the keys of all records that can lower replication or isolation.
+const PLACEMENT: [&str; 3] = [RULES, "rule-group/", "setting/replicas"];
 
 /// Records of settings, rules and users, with warnings about those that are missing.
 #[derive(Default, PartialEq)]
@@ -77,17 +84,41 @@ impl BackupJob<'_> {
         Ok(vec!["users, rules and settings are left out: the cluster is too old for that".into()])
     }
 
-    /// Imports the records of files, each with its folder.
+    /// Returns what the settings in these files, each with its folder, would change.
+    pub(crate) async fn plan_settings(
+        &self,
+        files: &[(String, DataFile)],
+    ) -> Result<Vec<MetadataChange>, BackupError> {
+        let (mut rules, mut others) = (Vec::new(), Vec::new());
+        for (folder, file) in files {
+            for record in self.location.read_records(folder, file).await? {
+                let is_rule = record.key.starts_with(RULES.as_bytes());
+                if is_rule { rules.push(record) } else { others.push(record) }
+            }
+        }
+        let (scheduler, mut changes) = (self.client().scheduler(), Vec::new());
+        // The rules are few, and have to be judged together.
+        let rules = Some(rules).filter(|rules| !rules.is_empty());
+        for batch in batches(others.into_iter(), METADATA_RECORDS_AT_ONCE).chain(rules) {
+            let batch = pairs_of(batch);
+            let planned = self.retry(|| scheduler.plan_metadata(&batch)).await?;
+            changes.extend(planned.unwrap_or_else(|| guess_changes(&batch)));
+        }
+        Ok(changes)
+    }
+
+    /// Imports the records of files, each with its folder, except for those of `left_out`.
     pub(crate) async fn restore_metadata(
         &self,
         files: &[(String, DataFile)],
+        left_out: &[MetadataChange],
     ) -> Result<(), BackupError> {
         let scheduler = self.client().scheduler();
+        let left_out = BTreeSet::from_iter(left_out.iter().map(|change| &change.key));
         for (folder, file) in files {
             let records = self.location.read_records(folder, file).await?;
-            for batch in batches(records, METADATA_RECORDS_AT_ONCE) {
-                let batch =
-                    Vec::from_iter(batch.into_iter().filter_map(|it| Some((it.key, it.value?))));
+            let records = records.filter(|record| !left_out.contains(&record.key));
+            for batch in batches(records, METADATA_RECORDS_AT_ONCE).map(pairs_of) {
                 for warning in self.retry(|| scheduler.import_metadata(&batch)).await? {
                     self.progress.note(&warning);
                 }
@@ -97,15 +128,44 @@ impl BackupJob<'_> {
     }
 }
 
-/// Returns the latest files of metadata among the steps of a restore. The users come last, because
-/// they may restrict the sender.
-pub(crate) fn metadata_files(steps: &[BackupManifest]) -> Vec<(String, DataFile)> {
-    let latest = |part: fn(&BackupManifest) -> Option<Vec<DataFile>>| {
-        let found = steps.iter().rev().find_map(|it| Some((it.summary.name(), part(it)?)));
-        let (folder, files) = found.unwrap_or_default();
-        files.into_iter().map(move |file| (folder.clone(), file))
+fn pairs_of(records: Vec<BackupRecord>) -> Vec<(Bytes, Bytes)> {
+    records.into_iter().filter_map(|it| Some((it.key, it.value?))).collect()
+}
+
+/// Stands in for the plan of a scheduler that is too old to make one.
+fn guess_changes(records: &[(Bytes, Bytes)]) -> Vec<MetadataChange> {
+    let change = |(key, _): &(Bytes, Bytes)| {
+        let is_placement = PLACEMENT.iter().any(|start| key.starts_with(start.as_bytes()));
+        MetadataChange {
+            key: key.clone(),
+            description: format!("{}: as in the backup, unless it is set", key.escape_ascii()),
+            risk: is_placement.then(|| "the scheduler is too old to tell its effect".to_owned()),
+        }
     };
-    latest(|it| it.metadata.etcd_keys.clone())
-        .chain(latest(|it| it.metadata.settings.clone()))
-        .collect()
+    records.iter().map(change).collect()
+}
+
+/// Returns the latest files of a part of the metadata among the steps of a restore, each with its
+/// folder.
+pub(crate) fn latest_files(
+    steps: &[BackupManifest],
+    part: fn(&MetadataFiles) -> &Option<Vec<DataFile>>,
+) -> Vec<(String, DataFile)> {
+    let files_of = |it: &BackupManifest| Some((it.summary.name(), part(&it.metadata).clone()?));
+    let (folder, files) = steps.iter().rev().find_map(files_of).unwrap_or_default();
+    files.into_iter().map(|file| (folder.clone(), file)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_scheduler_gets_nothing_that_may_lower_replication() {
+        let keys =
+            ["rule/a", "rule-group/a", "setting/replicas", "setting/gc-life-ms", "users/all"];
+        let changes = guess_changes(&keys.map(|key| (key.into(), Bytes::new())));
+        let risks = Vec::from_iter(changes.iter().map(|change| change.risk.is_some()));
+        assert_eq!(risks, [true, true, true, false, false]);
+    }
 }

@@ -16,6 +16,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kiva_base::Timestamp;
 use kiva_client::Key;
+use kiva_client::rpc::MetadataChange;
 
 use crate::error::BackupError;
 use crate::job::BackupJob;
@@ -53,6 +54,19 @@ pub struct RestoreReport {
     pub is_resumed: bool,
     /// Number of keys that the final comparison has found; zero in a dry run.
     pub keys: u64,
+    /// Effects besides the keys.
+    pub changes: ClusterChanges,
+}
+
+/// Effects of a restore on the keyspaces, settings, rules and users of its cluster.
+#[derive(Debug)]
+pub struct ClusterChanges {
+    /// Keyspaces that are created.
+    pub keyspaces: Vec<String>,
+    /// Changes that are made.
+    pub made: Vec<MetadataChange>,
+    /// Changes that are left out, because they may lower replication or isolation.
+    pub left_out: Vec<MetadataChange>,
 }
 
 impl BackupJob<'_> {
@@ -62,7 +76,8 @@ impl BackupJob<'_> {
         request: &RestoreRequest,
     ) -> Result<RestoreReport, BackupError> {
         let (plan, earlier) = self.prepare(request).await?;
-        Ok(plan.report(earlier.is_some(), 0))
+        let changes = self.plan_changes(request, &plan).await?;
+        Ok(plan.report(earlier.is_some(), 0, changes))
     }
 
     /// Restores, or continues the unfinished restore of the same request. Errors after the first
@@ -74,6 +89,7 @@ impl BackupJob<'_> {
         Box::pin(async move {
             let (plan, earlier) = self.prepare(request).await?;
             let is_resumed = earlier.is_some();
+            let changes = self.plan_changes(request, &plan).await?;
             // A database on top stores timestamps in its values, and expects later ones to be
             // larger.
             if self.timestamp().await? <= plan.timestamp {
@@ -83,8 +99,8 @@ impl BackupJob<'_> {
             let fresh = RestoreState::new(request, &plan, self.location);
             let mut state = earlier.filter(|earlier| earlier.plan == fresh.plan).unwrap_or(fresh);
             self.save_state(Some(&state)).await?;
-            match self.execute(&plan, &mut state).await {
-                Ok(keys) => Ok(plan.report(is_resumed, keys)),
+            match self.execute(&plan, &changes, &mut state).await {
+                Ok(keys) => Ok(plan.report(is_resumed, keys, changes)),
                 Err(error) => Err(BackupError::Interrupted(Box::new(error))),
             }
         })
@@ -117,6 +133,20 @@ impl BackupJob<'_> {
         Ok((plan, earlier))
     }
 
+    async fn plan_changes(
+        &self,
+        request: &RestoreRequest,
+        plan: &RestorePlan,
+    ) -> Result<ClusterChanges, BackupError> {
+        let existing = self.keyspaces().await?;
+        let keyspaces =
+            plan.keyspaces.iter().filter(|it| !existing.contains(it)).cloned().collect();
+        let is_allowed = |it: &MetadataChange| it.risk.is_none() || request.allows_weaker_placement;
+        let (made, left_out) =
+            self.plan_settings(&plan.settings).await?.into_iter().partition(is_allowed);
+        Ok(ClusterChanges { keyspaces, made, left_out })
+    }
+
     async fn check_empty(&self, plan: &RestorePlan) -> Result<(), BackupError> {
         let (mut sets, keyspaces) = (plan.target_sets(), self.keyspaces().await?);
         sets.retain(|set| set.keyspace.as_ref().is_none_or(|name| keyspaces.contains(name)));
@@ -143,9 +173,10 @@ impl BackupJob<'_> {
     async fn execute(
         &self,
         plan: &RestorePlan,
+        changes: &ClusterChanges,
         state: &mut RestoreState,
     ) -> Result<u64, BackupError> {
-        self.create_keyspaces(&plan.keyspaces).await?;
+        self.create_keyspaces(&changes.keyspaces).await?;
         if state.files_done == 0 {
             self.prepare_regions(plan).await?;
         }
@@ -160,15 +191,16 @@ impl BackupJob<'_> {
             self.save_state(Some(state)).await?;
             return Err(BackupError::Mismatch(plan.targets[target].target.to_string()));
         }
-        self.restore_metadata(&plan.metadata).await?;
+        // The users come last, because they may restrict the sender.
+        self.restore_metadata(&plan.etcd_keys, &[]).await?;
+        self.restore_metadata(&plan.settings, &changes.left_out).await?;
         self.save_state(None).await?;
         Ok(keys)
     }
 
     async fn create_keyspaces(&self, names: &[String]) -> Result<(), BackupError> {
         let scheduler = self.client().scheduler();
-        let existing = self.keyspaces().await?;
-        for name in names.iter().filter(|name| !existing.contains(name)) {
+        for name in names {
             let added = self.retry(|| scheduler.add_keyspace(name)).await;
             // A repetition after a lost answer is refused.
             if added.is_err() && !self.keyspaces().await?.contains(name) {

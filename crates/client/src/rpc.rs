@@ -194,6 +194,13 @@ pub trait SchedulerPort: Send + Sync {
     fn import_metadata(&self, _: Vec<(Bytes, Bytes)>) -> SchedulerFuture<Vec<String>> {
         unsupported()
     }
+    /// Returns what the import of these records would change; `None` if the scheduler cannot tell.
+    fn plan_metadata(
+        &self,
+        _: Vec<(Bytes, Bytes)>,
+    ) -> SchedulerFuture<Option<Vec<MetadataChange>>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
     /// Makes all later timestamps larger than this one.
     fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
         unsupported()

@@ -11,9 +11,9 @@ use crate::limits::{REGIONS_PAGE, SPLIT_ATTEMPTS_MAX};
 use crate::region_request::ClientCore;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder,
-    SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings, UpgradeAction,
-    UpgradeStatus,
+    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
+    RegionInfo, RegionOrder, SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo, StoreSettings,
+    UpgradeAction, UpgradeStatus,
 };
 use kiva_base::api_version::{ApiVersion, KeyMode};
 
@@ -343,6 +343,15 @@ impl SchedulerClient {
         records: &[(Bytes, Bytes)],
     ) -> Result<Vec<String>, SchedulerError> {
         self.call(|scheduler| scheduler.import_metadata(records.to_vec())).await
+    }
+
+    /// Returns what the import of these records would change; `None` if the scheduler is too old to
+    /// tell. Placement rules add up, so those of the administrator belong into one call.
+    pub async fn plan_metadata(
+        &self,
+        records: &[(Bytes, Bytes)],
+    ) -> Result<Option<Vec<MetadataChange>>, SchedulerError> {
+        self.call(|scheduler| scheduler.plan_metadata(records.to_vec())).await
     }
 
     /// Returns the GC safe point, below which old versions may be missing.

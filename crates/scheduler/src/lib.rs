@@ -48,6 +48,7 @@ pub mod error;
 pub mod flaw;
 pub mod gc;
 pub mod id;
+mod import_plan;
 pub mod keyspace;
 pub mod leadership;
 pub mod limits;

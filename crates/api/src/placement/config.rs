@@ -1,6 +1,7 @@
 //! Dynamic configuration of the scheduler: settings, schedulers, placement rules, settings of
 //! stores.
 
+use bytes::Bytes;
 use kiva_base::{KeyRange, PeerRole};
 
 use super::OperatorInfo;
@@ -150,4 +151,15 @@ pub struct FinishedOperator {
     pub task: String,
     /// End time in Unix milliseconds.
     pub ended_ms: u64,
+}
+
+/// Effect that the import of a backup's record has on a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MetadataChange {
+    /// Key of the record.
+    pub key: Bytes,
+    /// Description for administrators, such as `replicas: 3 to 5`.
+    pub description: String,
+    /// Reason for which it may lower replication or isolation.
+    pub risk: Option<String>,
 }

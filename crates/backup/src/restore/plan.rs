@@ -5,13 +5,13 @@ use kiva_base::key::prefix_end;
 use kiva_base::{RangeSet, Timestamp};
 use kiva_client::{Key, KeyRange};
 
-use super::RestoreReport;
+use super::{ClusterChanges, RestoreReport};
 use crate::catalog::RestorePoint;
 use crate::crypto::short_hash;
 use crate::error::BackupError;
 use crate::limits::{REGION_BYTES_MAX, REGION_BYTES_MIN, REGIONS_PER_STORE, RESTORE_LANES};
 use crate::manifest::{BackupKind, BackupManifest, DataFile, DataSetFiles, to_json};
-use crate::metadata::metadata_files;
+use crate::metadata::latest_files;
 use crate::range_changes::{inexact_ranges, ranges_in};
 use crate::raw_log::select_raw_copies;
 use crate::record::CommitWindow;
@@ -33,6 +33,8 @@ pub struct RestoreRequest {
     /// True to leave out users, rules and the other data of the scheduler. A restore of a part
     /// always does.
     pub skips_metadata: bool,
+    /// True to restore settings and rules even if they may lower replication or isolation.
+    pub allows_weaker_placement: bool,
 }
 
 /// Replacement of a prefix. Keys without it are not restored.
@@ -47,7 +49,15 @@ pub struct PrefixRewrite {
 impl RestoreRequest {
     /// Returns a hash that is equal for equal requests, and does not show their keys.
     pub(super) fn fingerprint(&self) -> String {
-        let Self { backup, at, scope, rewrite, to_keyspace, skips_metadata: _ } = self;
+        let Self {
+            backup,
+            at,
+            scope,
+            rewrite,
+            to_keyspace,
+            skips_metadata: _,
+            allows_weaker_placement: _,
+        } = self;
         let rewrite = rewrite.as_ref().map(|it| [&it.from, &it.to].map(hex::encode));
         short_hash(&to_json(&(backup, at.map(|at| at.0), scope, rewrite, to_keyspace)))
     }
@@ -65,8 +75,10 @@ pub(super) struct RestorePlan {
     pub(super) targets: Vec<RestoreTarget>,
     /// Files by layer.
     pub(super) files: Vec<PlannedFile>,
-    /// Files with data of the scheduler, and their folders.
-    pub(super) metadata: Vec<(String, DataFile)>,
+    /// Files with the keys of etcd's API, and their folders.
+    pub(super) etcd_keys: Vec<(String, DataFile)>,
+    /// Files with settings, rules and users, and their folders.
+    pub(super) settings: Vec<(String, DataFile)>,
     lacks_metadata: bool,
 }
 
@@ -138,6 +150,7 @@ impl RestorePlan {
         }
         let wants_metadata =
             scope.has_metadata() && request.rewrite.is_none() && !request.skips_metadata;
+        let with_metadata = if wants_metadata { &manifests[..] } else { &[] };
         let (backup, timestamp) = (point.backup, point.timestamp);
         Ok(Self {
             backup,
@@ -148,7 +161,8 @@ impl RestorePlan {
             keyspaces,
             targets,
             files: interleave(files),
-            metadata: if wants_metadata { metadata_files(&manifests) } else { Vec::new() },
+            etcd_keys: latest_files(with_metadata, |metadata| &metadata.etcd_keys),
+            settings: latest_files(with_metadata, |metadata| &metadata.settings),
             lacks_metadata: wants_metadata
                 && manifests.iter().all(|it| it.metadata.settings.is_none()),
         })
@@ -185,14 +199,19 @@ impl RestorePlan {
         keys
     }
 
-    pub(super) fn report(&self, is_resumed: bool, keys: u64) -> RestoreReport {
+    pub(super) fn report(
+        &self,
+        is_resumed: bool,
+        keys: u64,
+        changes: ClusterChanges,
+    ) -> RestoreReport {
+        let metadata = self.etcd_keys.iter().chain(&self.settings);
         let has_raw = self.targets.iter().any(|it| it.source.kind != DataKind::Txn);
         RestoreReport {
             raw_timestamp: self.raw_timestamp.filter(|_| has_raw),
             is_partial: self.is_partial,
             inexact: self.inexact.clone(),
-            metadata: (!self.lacks_metadata)
-                .then(|| self.metadata.iter().map(|(_, file)| file.records).sum()),
+            metadata: (!self.lacks_metadata).then(|| metadata.map(|(_, file)| file.records).sum()),
             backup: self.backup.clone(),
             timestamp: self.timestamp,
             targets: self.target_sets(),
@@ -200,6 +219,7 @@ impl RestorePlan {
             size: self.files.iter().map(|file| file.entry.size).sum(),
             is_resumed,
             keys,
+            changes,
         }
     }
 }

@@ -7,13 +7,15 @@ use clap::Args;
 use indicatif::HumanBytes;
 use kiva_backup::time::{format_time, parse_time};
 use kiva_backup::{
-    BackupError, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState, unfinished_restore,
+    BackupError, ClusterChanges, PrefixRewrite, RestoreReport, RestoreRequest, RestoreState,
+    unfinished_restore,
 };
 use kiva_base::Timestamp;
+use kiva_client::rpc::MetadataChange;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, thousands};
-use serde_json::json;
+use kiva_console::output::{Output, note, printable, thousands};
+use serde_json::{Value, json};
 
 use super::backup::flags::{
     ConcurrencyArg, SelectionArgs, connect, named, open_location, parse_rate, start_job,
@@ -55,6 +57,9 @@ pub(crate) struct RestoreArgs {
     /// Leave out users, settings, placement rules, resource groups and etcd's keys
     #[arg(long)]
     no_metadata: bool,
+    /// Restore `replicas` and placement rules even if they may lower replication or isolation
+    #[arg(long, conflicts_with = "no_metadata")]
+    allow_weaker_placement: bool,
     /// Check the cluster and show the extent, without writing
     #[arg(long)]
     dry_run: bool,
@@ -104,6 +109,7 @@ fn request(args: &RestoreArgs) -> Result<RestoreRequest, CliError> {
         backup: named(args.name.as_deref()).map(str::to_owned),
         at: args.at,
         skips_metadata: args.no_metadata,
+        allows_weaker_placement: args.allow_weaker_placement,
         rewrite: to.map(|to| PrefixRewrite { from: scope.range.start().clone(), to }),
         to_keyspace: args.to_keyspace.clone(),
         scope,
@@ -121,6 +127,9 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
             "files": report.files,
             "size": report.size,
             "metadata_records": report.metadata,
+            "created_keyspaces": report.changes.keyspaces,
+            "changed_settings": Value::from_iter(report.changes.made.iter().map(change_object)),
+            "skipped_settings": Value::from_iter(report.changes.left_out.iter().map(change_object)),
             "resumed": report.is_resumed,
             "inexact": report.inexact.iter().map(describe).collect::<Vec<_>>(),
             "keys": (!args.dry_run).then_some(report.keys),
@@ -134,15 +143,27 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
         let keys = thousands(report.keys);
         out.line(&format!("restored and verified {keys} keys as of {time}, from {backup}"))?;
     }
+    if !out.is_json() {
+        show_changes(&report.changes, args, out)?;
+    }
     out.flush()?;
+    if !report.changes.left_out.is_empty() {
+        let changes =
+            Vec::from_iter(report.changes.left_out.iter().map(describe_change)).join("\n  ");
+        note(&format!(
+            "left out, because they may lower replication or isolation:\n  {changes}\n\
+             --allow-weaker-placement restores them; afterwards, use `kiva ctl config set` and \
+             `kiva ctl rule put`"
+        ));
+    }
     if let Some(raw) = report.raw_timestamp.map(format_time).filter(|raw| *raw != time) {
         note(&format!("raw keys are as of {raw} instead: they have no history"));
     }
     if !report.inexact.is_empty() {
         let ranges = Vec::from_iter(report.inexact.iter().map(describe)).join("\n  ");
         note(&format!(
-            "an import, a range deletion, a recovery or an upgrade ran around that moment, so these \
-             may be incomplete and are not verified; --at chooses another moment:\n  {ranges}"
+            "an import, a range deletion, a recovery or an upgrade ran around that moment, so \
+             these may be incomplete and are not verified; --at chooses another moment:\n  {ranges}"
         ));
     }
     if report.is_partial {
@@ -160,6 +181,38 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
         note("the backup has none of the selected keys at that moment");
     }
     Ok(())
+}
+
+/// Lists what the restore changes besides the keys.
+fn show_changes(
+    changes: &ClusterChanges,
+    args: &RestoreArgs,
+    out: &mut Output,
+) -> Result<(), CliError> {
+    let keyspaces =
+        changes.keyspaces.iter().map(|name| format!("keyspace {}: added", printable(name)));
+    let lines = Vec::from_iter(keyspaces.chain(changes.made.iter().map(describe_change)));
+    if !lines.is_empty() {
+        out.line(if args.dry_run {
+            "would change in the cluster:"
+        } else {
+            "changed in the cluster:"
+        })?;
+    }
+    for line in lines {
+        out.line(&format!("  {line}"))?;
+    }
+    Ok(())
+}
+
+fn describe_change(change: &MetadataChange) -> String {
+    let risk = change.risk.as_ref().map_or(String::new(), |risk| format!(" ({risk})"));
+    printable(&format!("{}{risk}", change.description))
+}
+
+fn change_object(change: &MetadataChange) -> Value {
+    let name = String::from_utf8_lossy(&change.key);
+    json!({ "name": name, "change": change.description, "risk": change.risk })
 }
 
 async fn abandon(connection: &ConnectionArgs, out: &mut Output) -> Result<ExitStatus, CliError> {

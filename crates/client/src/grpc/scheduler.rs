@@ -32,9 +32,9 @@ use super::describe;
 use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster, with_timeout};
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
-    MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail, RegionInfo, RegionOrder,
-    SchedulerCallError as Error, SchedulerFuture, SchedulerPort, StoreDetail, StoreInfo,
-    StoreSettings, StoreStatus, UpgradeAction, UpgradeStatus,
+    MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
+    RegionInfo, RegionOrder, SchedulerCallError as Error, SchedulerFuture, SchedulerPort,
+    StoreDetail, StoreInfo, StoreSettings, StoreStatus, UpgradeAction, UpgradeStatus,
 };
 use crate::runtime::within;
 use crate::wire;
@@ -358,6 +358,27 @@ impl SchedulerPort for GrpcScheduler {
         self.call_in_bulk(move |leader| async move {
             let request = kivapb::ImportMetadataRequest { header: header(leader.cluster), records };
             Ok(accepted!(leader.cluster_client().import_metadata(request).await).warnings)
+        })
+    }
+
+    fn plan_metadata(
+        &self,
+        records: Vec<(Bytes, Bytes)>,
+    ) -> SchedulerFuture<Option<Vec<MetadataChange>>> {
+        let records = records.into_iter().map(|(key, value)| kivapb::MetadataRecord { key, value });
+        let records = records.collect();
+        self.call_in_bulk(move |leader| async move {
+            let request = kivapb::ImportMetadataRequest { header: header(leader.cluster), records };
+            let answer = match leader.cluster_client().plan_metadata(request).await {
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                answer => accepted!(answer),
+            };
+            let decode = |kivapb::PlannedMetadata { key, description, risk }| MetadataChange {
+                key,
+                description,
+                risk,
+            };
+            Ok(Some(answer.changes.into_iter().map(decode).collect()))
         })
     }
 

@@ -118,7 +118,7 @@ impl ClusterView {
     }
 
     /// Returns the rule of each slot for a peer in this role; `None` without such rules.
-    fn rule_slots(&self, range: &KeyRange, role: PeerRole) -> Option<Vec<&Rule>> {
+    pub(crate) fn rule_slots(&self, range: &KeyRange, role: PeerRole) -> Option<Vec<&Rule>> {
         if self.rules.is_empty() {
             return None;
         }

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kiva_api::placement::MetadataChange;
 use kiva_auth::{AuthChange, AuthPolicy};
 
 use super::Scheduler;
+use crate::cluster::ClusterView;
 use crate::config::{ScheduleConfig, Setting};
 use crate::error::{Error, RequestError};
+use crate::import_plan::ImportTarget;
 use crate::limits::CHANGE_SIZE_MAX;
 use crate::region_labels::LabelPatch;
 use crate::rules::GroupChange;
@@ -74,6 +78,13 @@ impl Scheduler {
             add("users", "all", serde_json::to_vec(&policy).expect("all keys of maps are strings"));
         }
         all
+    }
+
+    /// Returns what the import of exported records would change.
+    pub fn plan_import(&self, records: &[(Bytes, Bytes)]) -> Vec<MetadataChange> {
+        // Temporary overrides do not keep a setting from being imported.
+        let cluster = ClusterView { config: Arc::new(self.saved_config()), ..self.cluster_view() };
+        ImportTarget { cluster, users: self.auth_policy() }.plan(records)
     }
 
     /// Adds an exported record, unless the cluster has one of that name. Saves. `sender` is the

@@ -66,7 +66,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "kivapb.Cluster",
         Client,
         "GetSettings DescribeRegion ListRegions DescribeStore ListMembers ListOperators \
-         ListOutcomes ExplainRegion GetUpgrade ListRangeChanges ExportMetadata",
+         ListOutcomes ExplainRegion GetUpgrade ListRangeChanges ExportMetadata PlanMetadata",
     ),
     (
         "kivapb.Cluster",
@@ -152,6 +152,7 @@ const ROUTES: &[(&str, CallClass)] = &[
 const FOR_ADMINS: &[&str] = &[
     "/import_sstpb.ImportSST/",
     "/kivapb.Cluster/ExportMetadata",
+    "/kivapb.Cluster/PlanMetadata",
     "/kivapb.RawSnapshots/",
     "/meta_storagepb.MetaStorage/",
     "/pdpb.PD/LoadGlobalConfig",

@@ -422,6 +422,16 @@ impl Cluster for SchedulerService {
         Ok(Response::new(ImportMetadataResponse { header: self.header(), warnings }))
     }
 
+    async fn plan_metadata(
+        &self,
+        request: Request<ImportMetadataRequest>,
+    ) -> Served<PlanMetadataResponse> {
+        let (_, extensions, ImportMetadataRequest { header, records }) = request.into_parts();
+        self.check(&header)?;
+        let changes = self.plan_records(extensions.get(), records).await?;
+        Ok(Response::new(PlanMetadataResponse { header: self.header(), changes }))
+    }
+
     async fn add_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,

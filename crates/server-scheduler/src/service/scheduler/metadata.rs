@@ -4,13 +4,14 @@
 //! the role `root` while etcd's authentication is enabled.
 
 use bytes::{Buf, Bytes};
+use kiva_api::placement::MetadataChange;
 use kiva_base::{KeyRange, successor};
 use kiva_etcd::auth::{INTERNAL, Rights};
 use kiva_etcd::pb::auth_change::Change;
 use kiva_etcd::pb::{AuthChange, AuthState, Import, KeyValue, Op};
 use kiva_etcd::{EtcdError, EtcdMember, MvccView};
 use kiva_net::{Identity, IdentityKind};
-use kiva_proto::kivapb::{ExportMetadataResponse, MetadataRecord};
+use kiva_proto::kivapb::{ExportMetadataResponse, MetadataRecord, PlannedMetadata};
 use kiva_server_etcd::{status, token_key};
 use prost::Message;
 use tonic::Status;
@@ -31,6 +32,10 @@ const NEEDS_ROOT: &str = "etcd's keys and users, and resource groups, are left o
 fn etcd_record(version: &KeyValue) -> MetadataRecord {
     let value = KeyValue { key: Bytes::new(), ..version.clone() }.encode_to_vec().into();
     MetadataRecord { key: [ETCD_KEY, &version.key].concat().into(), value }
+}
+
+fn has_users(auth: &AuthState) -> bool {
+    !auth.users.is_empty() || !auth.roles.is_empty()
 }
 
 impl SchedulerService {
@@ -61,7 +66,7 @@ impl SchedulerService {
             let groups = view.range(&kiva_etcd::keys::prefix(RESOURCE_GROUPS)).map_err(status)?;
             all.extend(groups.kvs.iter().map(etcd_record));
             let auth = (*member.auth(&view).map_err(status)?).clone();
-            let has_users = !auth.users.is_empty() || !auth.roles.is_empty();
+            let has_users = has_users(&auth);
             if has_users && sender.is_some_and(|it| it.kind < IdentityKind::Admin) {
                 page.warnings.push("etcd's users are left out: they need `admin-cert-cn`".into());
             } else if has_users {
@@ -116,6 +121,29 @@ impl SchedulerService {
         Ok(page)
     }
 
+    /// Returns the changes of settings, rules and users that an import of the records would make.
+    pub(crate) async fn plan_records(
+        &self,
+        sender: Option<&Identity>,
+        records: Vec<MetadataRecord>,
+    ) -> Result<Vec<PlannedMetadata>, Status> {
+        let records = Vec::from_iter(records.into_iter().map(|it| (it.key, it.value)));
+        let mut changes = self.scheduler.plan_import(&records);
+        if let Some((key, value)) = records.into_iter().find(|(key, _)| key == ETCD_USERS)
+            && let Ok(saved) = AuthState::decode(value)
+            && let Some((member, view)) = self.etcd_as_root(sender).await?
+            && !has_users(&*member.auth(&view).map_err(status)?)
+        {
+            let state = if saved.is_enabled { "enabled" } else { "disabled" };
+            let description =
+                format!("etcd's users: adds {}, with authentication {state}", saved.users.len());
+            changes.push(MetadataChange { key, description, risk: None });
+        }
+        let encode =
+            |MetadataChange { key, description, risk }| PlannedMetadata { key, description, risk };
+        Ok(changes.into_iter().map(encode).collect())
+    }
+
     /// Adds the records that the cluster lacks, and returns warnings.
     pub(crate) async fn import_records(
         &self,
@@ -156,7 +184,7 @@ impl SchedulerService {
         }
         if let Some(users) = users {
             let own = member.auth(&view).map_err(status)?;
-            if own.users.is_empty() && own.roles.is_empty() {
+            if !has_users(&own) {
                 let token_key = token_key().map_err(status)?;
                 let change = Some(Change::Replace(AuthState { token_key, ..users }));
                 member.execute(&INTERNAL, Op::Auth(AuthChange { change })).await.map_err(status)?;
