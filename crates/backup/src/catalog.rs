@@ -84,7 +84,8 @@ impl BackupLocation {
                 continue;
             };
             let listing = self.list(folder).await?;
-            let manifests = listing.files.iter().filter_map(|it| it.strip_suffix(MANIFEST_ENDING));
+            let manifests =
+                listing.files.iter().filter_map(|it| it.name.strip_suffix(MANIFEST_ENDING));
             let mut segments: Vec<_> = manifests.filter_map(parse_window).collect();
             segments.sort();
             let with_data = listing.folders.iter().filter_map(|name| parse_window(name));

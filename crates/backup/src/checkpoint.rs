@@ -5,6 +5,7 @@
 //! there is no checkpoint before it is copied.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 
 use kiva_base::{KeyRange, Moment, Timestamp};
 
@@ -155,9 +156,9 @@ impl BackupJob<'_> {
 
     /// Returns true if the location has all data files of a manifest.
     pub(crate) async fn has_files(&self, manifest: &BackupManifest) -> Result<bool, BackupError> {
-        let mut listed = self.location.list(&manifest.summary.name()).await?.files;
-        listed.sort();
-        Ok(manifest.files().all(|file| listed.binary_search(&file.name).is_ok()))
+        let listed = self.location.list(&manifest.summary.name()).await?.files;
+        let listed = BTreeSet::from_iter(listed.into_iter().map(|file| file.name));
+        Ok(manifest.files().all(|file| listed.contains(&file.name)))
     }
 
     async fn hold_for_resume(&self, backup: &BackupSummary) -> Result<(), BackupError> {

@@ -3,6 +3,7 @@
 //! A file appears as a whole, and is durable when its write returns. Paths are relative to the
 //! location, with `/` between folders.
 
+mod folder;
 mod s3;
 
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt};
 use reqwest::Url;
 
 use crate::crypto::EncryptionKey;
@@ -45,10 +46,19 @@ pub struct BackupLocation {
     report_outage: fn(&BackupError),
 }
 
-/// Names of the entries of a folder.
+/// Entries of a folder, without those whose names no backup can have.
+#[derive(Default)]
 pub(crate) struct FolderListing {
     pub(crate) folders: Vec<String>,
-    pub(crate) files: Vec<String>,
+    pub(crate) files: Vec<ListedFile>,
+}
+
+/// File in a listing.
+pub(crate) struct ListedFile {
+    pub(crate) name: String,
+    size: u64,
+    /// Time of its last change in Unix seconds.
+    modified_s: u64,
 }
 
 impl BackupLocation {
@@ -201,31 +211,36 @@ impl BackupLocation {
 
     /// Lists a folder; the empty name is the location itself. A missing folder is empty.
     pub(crate) async fn list(&self, folder: &str) -> Result<FolderListing, BackupError> {
+        if let Some(path) = self.folder.as_ref().map(|root| root.join(folder)) {
+            let listed = offload(move || folder::list(&path)).await;
+            return listed.map_err(|error| self.failed("list", folder, &error));
+        }
         let path = self.path(folder);
         let listed =
             self.request("list", folder, || self.store.list_with_delimiter(Some(&path))).await?;
         let name = |path: &Path| path.filename().map(str::to_owned);
+        let files = listed.objects.iter().filter_map(|object| {
+            let modified_s = object.last_modified.timestamp().try_into().unwrap_or(0);
+            Some(ListedFile { name: name(&object.location)?, size: object.size, modified_s })
+        });
         Ok(FolderListing {
             folders: listed.common_prefixes.iter().filter_map(name).collect(),
-            files: listed.objects.iter().filter_map(|object| name(&object.location)).collect(),
+            files: files.collect(),
         })
     }
 
     /// Returns the time of the last write into a folder, in Unix seconds; `None` without files.
     pub(crate) async fn last_write_s(&self, folder: &str) -> Result<Option<u64>, BackupError> {
-        let times = self.files(folder).await?.into_iter().map(|it| it.last_modified.timestamp());
-        Ok(times.max().and_then(|time| time.try_into().ok()))
+        Ok(self.list(folder).await?.files.iter().map(|file| file.modified_s).max())
     }
 
     /// Returns the size of the data files in a folder.
     pub(crate) async fn data_size(&self, folder: &str) -> Result<u64, BackupError> {
-        let files = self.files(folder).await?.into_iter();
-        Ok(files.filter(|it| it.location.extension() == Some("data")).map(|it| it.size).sum())
-    }
-
-    async fn files(&self, folder: &str) -> Result<Vec<ObjectMeta>, BackupError> {
-        self.request("list", folder, || self.store.list(Some(&self.path(folder))).try_collect())
-            .await
+        // A foreign file, such as the `._NAME.data` of macOS, must not make up for a missing one.
+        let is_data = |file: &&ListedFile| {
+            file.name.strip_suffix(".data").is_some_and(|stem| hex::decode(stem).is_ok())
+        };
+        Ok(self.list(folder).await?.files.iter().filter(is_data).map(|file| file.size).sum())
     }
 
     /// Removes a file if it exists.
@@ -324,6 +339,10 @@ impl fmt::Display for BackupLocation {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+    use std::os::unix::fs::symlink;
+
     use super::*;
 
     #[test]
@@ -335,6 +354,32 @@ mod tests {
             );
         }
         assert!(BackupLocation::open("./s3:/backups").is_ok());
+    }
+
+    #[tokio::test]
+    async fn foreign_files_are_ignored() {
+        let root = tempfile::tempdir().unwrap();
+        let location = BackupLocation::open(root.path().to_str().unwrap()).unwrap();
+        let name = "2026-08-22T14-02-11.250Z";
+        location.put(&format!("{name}/00ff.data"), vec![0; 7]).await.unwrap();
+        for folder in [root.path().to_owned(), root.path().join(name)] {
+            for odd in [&b"caf\xe9"[..], b"Icon\r", b"two\nlines", b"50%#1"] {
+                fs::write(folder.join(OsStr::from_bytes(odd)), "foreign").unwrap();
+                fs::create_dir(folder.join(OsStr::from_bytes(&[odd, b".d"].concat()))).unwrap();
+            }
+            fs::write(folder.join("._00ff.data"), "foreign").unwrap();
+            for (link, to) in [("itself", "itself"), ("up", ".."), ("dangling", "nothing")] {
+                symlink(to, folder.join(link)).unwrap();
+            }
+        }
+        assert_eq!(location.catalog().await.unwrap().incomplete, [name]);
+        assert_eq!(location.data_size(name).await, Ok(7));
+        assert!(location.last_write_s(name).await.unwrap() > Some(0));
+
+        // A backup that was moved to another disk still counts.
+        fs::rename(root.path().join(name), root.path().join("moved")).unwrap();
+        symlink("moved", root.path().join(name)).unwrap();
+        assert_eq!(location.catalog().await.unwrap().incomplete, [name]);
     }
 
     #[test]

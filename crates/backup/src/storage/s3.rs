@@ -3,6 +3,7 @@
 //! The library falls back to the instance metadata service if it has no credentials. Here that is
 //! an error, unless the URL asks for it with `credentials=role`.
 
+mod listing;
 mod transfer;
 
 use std::fmt;

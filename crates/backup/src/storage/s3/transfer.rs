@@ -15,6 +15,8 @@ use object_store::client::{
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::listing;
+
 /// Size of the pieces of an upload in bytes. Each one that the socket takes is progress.
 const PIECE_SIZE: usize = 64 * 1024;
 
@@ -28,6 +30,7 @@ pub(super) struct S3Transfers {
 
 impl S3Transfers {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = listing::is_request(request.uri());
         let (progress, mut moved) = watch::channel(());
         let request = request.map(|body| match body.as_bytes() {
             Some(small) => reqwest::Body::from(small.clone()),
@@ -49,7 +52,10 @@ impl S3Transfers {
             }
         };
         let response = http::Response::<reqwest::Body>::from(response);
-        Ok(response.map(|body| until_stalled(body, self.stall_max)))
+        let (head, body) = response.map(|body| until_stalled(body, self.stall_max)).into_parts();
+        let body =
+            if is_listing { listing::without_odd_keys(&body.bytes().await?).into() } else { body };
+        Ok(HttpResponse::from_parts(head, body))
     }
 }
 
