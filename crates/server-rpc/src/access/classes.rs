@@ -7,6 +7,7 @@ use axum::http::Method;
 use kiva_api::commands::{COMMANDS, CallClass};
 
 use crate::grpc::gateway::gateway_target;
+use crate::grpc::unsupported::BR_BACKUP;
 use CallClass::{Client, Node, Open, Operate};
 
 /// Methods by service and class, besides a store's [`COMMANDS`]. A new method is unreachable with
@@ -172,6 +173,10 @@ pub(crate) fn class_of(method: &Method, path: &str) -> Option<CallClass> {
     if let Some(class) = class_of_method(path) {
         return Some(class);
     }
+    // It only gets a refusal, but in the one form on which its client gives up.
+    if path == BR_BACKUP {
+        return Some(Client);
+    }
     if let Some(target) = gateway_target(path) {
         return class_of_method(&target);
     }
@@ -257,6 +262,7 @@ mod tests {
             (Method::POST, "/v3/kv/put", Some(Client)),
             (Method::POST, "/v3beta/cluster/member/remove", Some(Operate)),
             (Method::GET, "/kivapb.Peers/Frames", Some(Node)),
+            (Method::POST, "/backup.Backup/backup", Some(Client)),
             (Method::GET, "/metricsx", None),
             (Method::GET, "//pd/api/v1/stores", None),
             (Method::POST, "/v3/kv/new", None),

@@ -6,6 +6,8 @@ mod pd_ctl;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
 use kiva_proto::kvrpcpb::SplitRegionRequest;
 use kiva_proto::pdpb::{GetAllStoresRequest, RequestHeader};
 use serde_json::{Value, json};
@@ -260,7 +262,7 @@ async fn tools_that_do_not_work_are_told_what_does() {
     let cluster = Cluster::start("1");
     for channel in [cluster.channel().await, cluster.scheduler_channel().await] {
         for (path, advice) in [
-            ("/backup.Backup/backup", "`kiva ctl backup`"),
+            ("/logbackup.LogBackup/FlushNow", "`kiva ctl backup`"),
             ("/import_sstpb.ImportSST/Download", "`kiva ctl restore`"),
             ("/cdcpb.ChangeData/EventFeedV2", "`kiva ctl watch`"),
             ("/diagnosticspb.Diagnostics/search_log", "`kiva ctl status`"),
@@ -275,6 +277,28 @@ async fn tools_that_do_not_work_are_told_what_does() {
             assert!(status.message().contains(advice), "{path}: {status}");
         }
     }
+}
+
+/// BR repeats a call that ends with a status for ever. It gives up, and shows the text, at the
+/// eleventh response of a store that has an `error` with nothing but a `msg`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_br_gets_the_errors_on_which_it_gives_up() {
+    let cluster = Cluster::start("1");
+    let request = axum::http::Request::post("/backup.Backup/backup")
+        .header("content-type", "application/grpc")
+        .body(tonic::body::Body::new(Full::new(Bytes::from_static(b"\0\0\0\0\x02\x08\x07"))));
+    let response = cluster.channel().await.oneshot(request.unwrap()).await.unwrap();
+    assert!(Status::from_header_map(response.headers()).is_none());
+    assert_eq!(response.headers()["content-type"], "application/grpc");
+    let body = response.into_body().collect().await.unwrap();
+    assert_eq!(Status::from_header_map(body.trailers().unwrap()).unwrap().code(), Code::Ok);
+
+    let text = "Kiva does not support BR, or BACKUP and RESTORE in SQL: use `kiva ctl backup` and \
+                `kiva ctl restore`";
+    let size = text.len() as u8;
+    let message = [&[0, 0, 0, 0, size + 4, 0x0A, size + 2, 0x0A, size], text.as_bytes()].concat();
+    let body = body.to_bytes();
+    assert!(body.len() > 10 * message.len() && body.chunks(message.len()).all(|it| it == message));
 }
 
 #[test]
