@@ -3,6 +3,7 @@
 mod bank;
 mod changes;
 mod contents;
+mod gaps;
 mod interrupted;
 mod locations;
 
@@ -12,6 +13,8 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use kiva_client::{Client, KeyRange, Options, Timestamp};
+use kiva_proto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kiva_proto::tikvpb::tikv_client::TikvClient;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -57,6 +60,19 @@ impl Site {
         let mut child = Command::new(env!("CARGO_BIN_EXE_kiva"));
         child.args(["ctl", "--schedulers", &self.server.address]).args(command.split(' '));
         child.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("the binary was built")
+    }
+
+    /// Deletes keys with their history from the only store.
+    async fn destroy_range(&self, start: &'static str, end: &'static str) {
+        let store = self.client.scheduler().stores().await.expect("ready").remove(0);
+        let mut store =
+            TikvClient::connect(format!("http://{}", store.address)).await.expect("it runs");
+        let (start_key, end_key) = (start.into(), end.into());
+        let request = UnsafeDestroyRangeRequest { start_key, end_key, ..Default::default() };
+        assert_eq!(
+            store.unsafe_destroy_range(request).await.expect("served").into_inner().error,
+            ""
+        );
     }
 
     /// Lets garbage collection advance as far as it can, and returns the safe point once that has

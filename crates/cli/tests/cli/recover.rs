@@ -5,13 +5,18 @@ use std::fs;
 use std::time::Duration;
 
 use kiva_base::Timestamp;
+use kiva_client::rpc::RegionOrder;
 use kiva_client::{Client, Options};
 use kiva_net::Dialer;
+use kiva_proto::kivapb::DescribeStoreRequest;
+use kiva_proto::kivapb::cluster_client::ClusterClient;
+use kiva_proto::pdpb::RequestHeader;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::accounts::region_of;
 use crate::cluster::{TestDir, objects, replicated};
+use crate::etcd::eventually;
 use crate::process::{Server, kiva};
 
 /// Returns the id in the directory of a stopped store.
@@ -33,6 +38,11 @@ async fn regions_continue_from_the_last_of_three_stores() {
     replicated(&scheduler, 3);
     scheduler.ctl(&["txn", "put", "kept", "1"]).done();
     scheduler.ctl(&["raw", "put", "raw", "2"]).done();
+    let backups = dir.path("backups");
+    let incremental = ["backup", "create", &backups, "--incremental"];
+    scheduler.ctl(&["backup", "create", &backups]).done();
+    scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    scheduler.ctl(&incremental).done();
     let client = Client::connect([&scheduler.address], Options::default()).await.expect("ready");
     let mut unfinished = client.begin_large().await.expect("ready").with_flush_size(1);
     for key in ["half", "x", "y", "z"] {
@@ -66,6 +76,10 @@ async fn regions_continue_from_the_last_of_three_stores() {
     assert_eq!(scheduler.ctl(&["raw", "get", "raw"]).done(), "2\n");
     scheduler.ctl(&["txn", "put", "half", "3"]).done();
     assert_eq!(scheduler.ctl(&["txn", "get", "x"]).code, Some(1));
+    let refused = scheduler.ctl(&incremental);
+    assert!(refused.stderr.contains("create a full backup"), "{refused:?}");
+    scheduler.ctl(&["backup", "create", &backups]).done();
+    scheduler.ctl(&incremental).done();
     // A client from before finds the new regions.
     client.raw().put("raw", "4").await.expect("the region has a leader");
 
@@ -77,6 +91,50 @@ async fn regions_continue_from_the_last_of_three_stores() {
     scheduler.ctl(&["region", "check"]).done();
     c.kill();
     assert_eq!(scheduler.ctl(&["raw", "get", "raw"]).done(), "4\n");
+}
+
+#[tokio::test]
+async fn the_plan_dates_a_survivor_that_was_down() {
+    let dir = TestDir::new();
+    let scheduler = dir.scheduler("one");
+    let [a, b, c] = ["a", "b", "c"].map(|name| dir.store(name, &scheduler));
+    replicated(&scheduler, 3);
+    let before = timestamp(&scheduler);
+    let mut cluster =
+        ClusterClient::connect(format!("http://{}", scheduler.address)).await.unwrap();
+    let client = Client::connect([&scheduler.address], Options::default()).await.expect("ready");
+    let cluster_id = client.scheduler().members().await.unwrap().cluster.get();
+    let stores = client.scheduler().stores().await.unwrap();
+    let survivor = stores.iter().find(|store| store.address == c.address).unwrap().id;
+    // Raw keys have no timestamps by which the replica could be dated.
+    eventually(async || {
+        client.raw().put("k", "kept").await.ok()?;
+        let header = Some(RequestHeader { cluster_id, ..Default::default() });
+        let request = DescribeStoreRequest { header, store_id: survivor.get() };
+        let log = cluster.describe_store(request).await.ok()?.into_inner().log?;
+        (log.complete_ts > before).then_some(())
+    })
+    .await;
+    c.kill();
+    let killed = timestamp(&scheduler);
+    eventually(async || {
+        client.raw().put("k", "lost").await.ok()?;
+        let regions = client.scheduler().list_regions(RegionOrder::Key, None, 10).await.ok()?;
+        regions.iter().any(|region| !region.down.is_empty()).then_some(())
+    })
+    .await;
+    a.kill();
+    b.kill();
+    let lost = [store_id(&dir, "a"), store_id(&dir, "b")].join(",");
+
+    let _survivor = dir.store("c", &scheduler);
+    let recover = ["recover", "stores", "--lost", &lost, "--dry-run"];
+    let plan = scheduler.ctl(&recover).done();
+    for words in ["was down or behind", "Writes since 20", "A backup or its log may be newer"] {
+        assert!(plan.contains(words), "{plan}");
+    }
+    let plan = objects(&scheduler.ctl(&[&recover[..], &["--json"]].concat()).done());
+    assert!((before..killed).contains(&plan[1]["safe_ts"].as_u64().unwrap()), "{plan:?}");
 }
 
 #[test]
@@ -114,7 +172,8 @@ fn the_only_store_continues_from_an_older_copy() {
     dir.store("store", &scheduler).signal(Signal::TERM);
 
     let store = dir.store("copy", &scheduler);
-    scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    let plan = scheduler.ctl(&["recover", "stores", "--yes"]).done();
+    assert!(plan.contains("Writes of ANY AGE may be lost"), "{plan}");
     store.signal(Signal::TERM);
     put("copy", "new");
     let original = dir.store("store", &scheduler).signal(Signal::TERM).stderr;
@@ -146,6 +205,7 @@ async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
     stores.into_iter().for_each(Server::kill);
     let plan = kiva(&[&recover[..], &["--dry-run"]].concat()).done();
     assert!(plan.contains("3 replica(s)") && plan.contains("users and roles"), "{plan}");
+    assert!(plan.contains("known to have run until: 20"), "{plan}");
     // As an interrupted attempt leaves it.
     fs::create_dir_all(dir.path("new/data")).expect("a new folder");
     kiva(&[&recover[..], &["--yes"]].concat()).done();

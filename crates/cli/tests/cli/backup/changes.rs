@@ -1,8 +1,6 @@
 //! Changes besides commits: range deletions, rules and settings.
 
 use kiva_client::{KeyRange, KvPair};
-use kiva_proto::kvrpcpb::UnsafeDestroyRangeRequest;
-use kiva_proto::tikvpb::tikv_client::TikvClient;
 
 use super::{Site, commit, folder, raw_pairs, timestamp_of, txn_pairs};
 use crate::etcd::eventually;
@@ -14,11 +12,7 @@ async fn a_destroyed_range_is_in_the_next_backup_and_in_the_feed() {
         commit(&site.client, key, "old").await;
     }
     let before = timestamp_of(&site.json(&format!("backup create {location}")));
-    let store = site.client.scheduler().stores().await.unwrap().remove(0);
-    let mut store = TikvClient::connect(format!("http://{}", store.address)).await.unwrap();
-    let (start_key, end_key) = ("a/2".into(), "a/4".into());
-    let request = UnsafeDestroyRangeRequest { start_key, end_key, ..Default::default() };
-    assert_eq!(store.unsafe_destroy_range(request).await.unwrap().into_inner().error, "");
+    site.destroy_range("a/2", "a/4").await;
     commit(&site.client, "a/3", "new").await;
 
     let watch = format!("watch --after {before} --until now");
@@ -48,11 +42,44 @@ async fn the_log_has_rules_and_settings_and_the_target_keeps_its_own() {
 
     target.json(&format!("restore {location} --no-metadata"));
     assert!(!target.ctl("rule list").done().contains("near"));
-    target.fails(&format!("restore {location}"), 0, "merges-max: the cluster keeps its own");
+    let restore = format!("restore {location} --allow-weaker-placement");
+    target.fails(&restore, 0, "merges-max: the cluster keeps its own");
     source.ctl("config set merges-max 5").done();
     for command in ["rule list", "config show"] {
         assert_eq!(target.ctl(command).done(), source.ctl(command).done());
     }
+}
+
+#[tokio::test]
+async fn a_restore_lists_its_changes_and_lowers_replication_only_on_request() {
+    let (source, (_folder, location)) = (Site::start("1", "2").await, folder());
+    for command in [
+        "config set replicas 1",
+        "config set gc-life-ms 777000",
+        "rule put few --count 2",
+        "keyspace add shop",
+    ] {
+        source.ctl(command).done();
+    }
+    source.json(&format!("backup create {location}"));
+    let target = Site::start("1", "2").await;
+    let placement = || (target.ctl("config show").done(), target.ctl("rule list").done());
+    let before = placement();
+    let changes = "in the cluster:\n  keyspace shop: added\n  gc-life-ms: from 600000 to 777000\n";
+    for flags in [" --dry-run", ""] {
+        assert_eq!(placement(), before);
+        let result = target.ctl(&format!("restore {location}{flags}"));
+        assert!(result.stderr.contains("\n  replicas: from 3 to 1 ("), "{result:?}");
+        assert!(result.stderr.contains("\n  rule few: added, with 2 voter(s)"), "{result:?}");
+        assert!(result.stdout.ends_with(changes) && result.code == Some(0), "{result:?}");
+    }
+    assert!(placement().0.contains("777000"));
+    target.ctl("config set gc-life-ms 600000").done();
+    assert_eq!(placement(), before);
+
+    let report = target.json(&format!("restore {location} --allow-weaker-placement"));
+    assert_eq!(report["changed_settings"][1]["name"], "setting/replicas", "{report}");
+    assert_eq!(placement(), (source.ctl("config show").done(), source.ctl("rule list").done()));
 }
 
 #[tokio::test]
