@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use kiva_scheduler::flaw::SchedulerFlaws;
-use kiva_testkit::placement::{BalanceResult, Case, CaseEvent, run, svg, terminal};
+use kiva_testkit::placement::{
+    BalanceResult, Case, CaseEvent, FatalFailures, Topology, run, svg, terminal,
+};
 use kiva_testkit::sim::cluster::SimConfig;
 use kiva_testkit::sim::runner::run_workload;
 use kiva_testkit::sim::{
@@ -69,6 +71,95 @@ fn a_slow_store_loses_the_leaders_that_load_balancing_has_just_given_it() {
     let case = Case { event, ..Case::from_name("hot").unwrap() };
     let result = run(&case, SchedulerFlaws::NONE).unwrap();
     assert_eq!(result.samples.iter().map(|(_, stores)| stores[1].leaders).min(), Some(0));
+}
+
+/// One failure is tolerated, and three domains have the data.
+const THREE_DOMAINS: FatalFailures = FatalFailures { majority: 2, data: 3 };
+const TWO_DOMAINS: FatalFailures = FatalFailures { majority: 1, data: 2 };
+
+/// Returns a case with few regions at random places in three zones, and no event.
+fn zones() -> Case {
+    Case { regions: 24, region_mib: 96, merges: false, ..Case::from_name("merge").unwrap() }
+}
+
+/// Runs a case under the invariant, and checks that the cluster comes to rest.
+fn run_to_rest(case: Case) -> BalanceResult {
+    let result = run(&case, SchedulerFlaws::NONE).unwrap_or_else(|it| panic!("{it}\n{case:?}"));
+    assert!(result.settled_after.is_some() && result.moved_after_settling == 0, "{case:?}");
+    result
+}
+
+#[test]
+fn isolation_survives_merges_which_need_few_moves() {
+    let result = run_to_rest(Case::from_name("merge").unwrap());
+    let BalanceResult { merges, moves, .. } = result;
+    assert!(merges >= 200 - 64, "{merges} merges");
+    // Two neighbours differ in one and a half stores on average.
+    assert!(2 * moves <= 3 * merges, "{moves} moves for {merges} merges");
+    assert_eq!(result.weakest, [THREE_DOMAINS]);
+}
+
+#[test]
+fn isolation_survives_merges_among_hosts_rules_weights_and_unequal_disks() {
+    let hosts = Topology { levels: &["zone", "host"], ..Topology::ZONES };
+    let cases = [
+        (6, Topology { is_unequal: true, ..Topology::ZONES }, CaseEvent::StoresJoin(1)),
+        (9, Topology { has_rules: true, ..hosts }, CaseEvent::StoreRemoval(1)),
+        (8, Topology { zones: 2, is_unequal: true, ..hosts }, CaseEvent::Nothing),
+        (8, Topology { zones: 4, ..Topology::ZONES }, CaseEvent::StoreFailure(1)),
+    ];
+    for (seed, (stores, topology, event)) in (0..).zip(cases) {
+        let merges = Case { regions: 100, seed: Some(seed), ..Case::from_name("merge").unwrap() };
+        let result = run_to_rest(Case { stores, topology, event, ..merges });
+        assert!(result.merges >= 100 - 64, "{} merges with {topology:?}", result.merges);
+        assert_eq!(result.weakest.last(), Some(&THREE_DOMAINS), "{topology:?}");
+    }
+}
+
+#[test]
+fn isolation_survives_moves_of_hot_leaders() {
+    let result = run_to_rest(Case { event: CaseEvent::WriteHotspot(10_000), ..zones() });
+    assert!(result.moves > 0);
+}
+
+#[test]
+fn isolation_of_voters_is_not_traded_for_distance_to_a_learner() {
+    let topology = Topology { has_rules: true, is_unequal: true, ..Topology::ZONES };
+    let result = run_to_rest(Case { stores: 9, topology, ..zones() });
+    assert_eq!(result.weakest, [THREE_DOMAINS]);
+}
+
+#[test]
+fn isolation_survives_any_request_of_an_administrator() {
+    for (seed, event) in (0..).zip([CaseEvent::Nothing, CaseEvent::StoreRemoval(1)]) {
+        let topology = Topology { is_unequal: true, ..Topology::ZONES };
+        let case = Case { stores: 9, topology, seed: Some(seed), requests: 200, event, ..zones() };
+        let result = run_to_rest(case);
+        assert!(result.accepted_requests >= 50, "{}", result.accepted_requests);
+        assert_eq!((result.weakest, result.voter_counts), (vec![THREE_DOMAINS], [3].into()));
+    }
+}
+
+#[test]
+fn isolation_gives_way_to_the_loss_or_removal_of_a_whole_zone() {
+    for event in [CaseEvent::StoreFailure(2), CaseEvent::StoreRemoval(2)] {
+        let result = run_to_rest(Case { event, ..zones() });
+        let (_, stores) = result.samples.last().unwrap();
+        let others = stores.iter().filter(|it| it.store.get() % 3 != 0);
+        assert_eq!(others.map(|it| it.bytes).sum::<u64>(), (3 * 24 * 96) << 20, "{event:?}");
+        assert_eq!(result.weakest, [TWO_DOMAINS]);
+    }
+}
+
+#[test]
+fn isolation_gives_way_to_a_new_number_of_replicas() {
+    let one = FatalFailures { majority: 1, data: 1 };
+    let cases: [(&[u64], _); 3] = [(&[5], THREE_DOMAINS), (&[5, 1], one), (&[1, 3], THREE_DOMAINS)];
+    for (counts, weakest) in cases {
+        let result = run_to_rest(Case { event: CaseEvent::Replicas(counts), ..zones() });
+        assert_eq!(result.voter_counts, [*counts.last().unwrap() as usize].into());
+        assert_eq!(result.weakest, [weakest]);
+    }
 }
 
 /// Adds these milliseconds to the syncs of three stores. Returns the ticks that outliers have spent

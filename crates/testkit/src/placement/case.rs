@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::Topology;
+
 /// Cluster, and the event it has to recover from.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
@@ -9,7 +11,7 @@ pub struct Case {
     pub name: &'static str,
     /// Description for users.
     pub description: &'static str,
-    /// Number of initial stores. Every third one is in the same zone.
+    /// Number of initial stores.
     pub stores: u64,
     /// Number of regions, with three replicas each.
     pub regions: u64,
@@ -17,8 +19,14 @@ pub struct Case {
     pub region_mib: u64,
     /// Bandwidth for receiving data, in MiB/s per store.
     pub bandwidth_mib: u64,
-    /// Isolates the replicas of a region by zone.
-    pub spreads_by_zone: bool,
+    /// Arrangement of the stores.
+    pub topology: Topology,
+    /// Seed of the initial placement and of the requests. Without one, regions are spread evenly.
+    pub seed: Option<u64>,
+    /// Makes small regions due for merging after a few seconds.
+    pub merges: bool,
+    /// Number of random requests that an administrator sends after the event.
+    pub requests: u64,
     /// Event that hits the balanced cluster.
     pub event: CaseEvent,
 }
@@ -26,10 +34,18 @@ pub struct Case {
 /// Event that hits a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CaseEvent {
+    /// Nothing happens to the stores.
+    Nothing,
     /// Empty stores join.
     StoresJoin(u64),
     /// Stores of one zone fail for good.
     StoreFailure(u64),
+    /// Stores of one zone are taken out of service.
+    StoreRemoval(u64),
+    /// The number of replicas is set to each of these in turn, whenever the cluster has settled.
+    Replicas(&'static [u64]),
+    /// Every region led by the first store gets this many key writes per second.
+    WriteHotspot(u64),
     /// Every region led by the first store gets this many key reads per second.
     ReadHotspot(u64),
     /// The first store has a slow disk for this many seconds.
@@ -50,12 +66,15 @@ impl Case {
         regions: 300,
         region_mib: 96,
         bandwidth_mib: 100,
-        spreads_by_zone: false,
+        topology: Topology::FLAT,
+        seed: None,
+        merges: false,
+        requests: 0,
         event: CaseEvent::StoresJoin(1),
     };
 
     /// All test cases.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::JOIN,
         Self {
             name: "death",
@@ -68,8 +87,20 @@ impl Case {
             name: "zone",
             description: "one of three zones fails, with two stores",
             stores: 6,
-            spreads_by_zone: true,
+            topology: Topology::ZONES,
             event: CaseEvent::StoreFailure(2),
+            ..Self::JOIN
+        },
+        Self {
+            name: "merge",
+            description: "small regions on six stores in three zones become due for merging",
+            stores: 6,
+            regions: 200,
+            region_mib: 1,
+            topology: Topology::ZONES,
+            seed: Some(1),
+            merges: true,
+            event: CaseEvent::Nothing,
             ..Self::JOIN
         },
         Self {
@@ -94,8 +125,8 @@ impl Case {
             regions: 1_000_000,
             region_mib: 64,
             bandwidth_mib: 1_000,
-            spreads_by_zone: false,
             event: CaseEvent::StoreFailure(1),
+            ..Self::JOIN
         },
     ];
 

@@ -5,7 +5,7 @@
 //! a million regions.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,13 +18,14 @@ use kiva_base::{
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_scheduler::flaw::SchedulerFlaws;
-use kiva_scheduler::operator::Action;
+use kiva_scheduler::operator::{Action, ManualOperator, ManualOperatorKind};
 use kiva_scheduler::regions::DownPeer;
 use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, StoreStats,
+    Instruction, Options, RegionHeartbeat, RequestError, RequestedSettings, Scheduler, StoreStats,
 };
 
-use super::{Case, CaseEvent, execute_instruction};
+use super::{Case, CaseEvent, FatalFailures, execute_instruction, invariant};
+use crate::sim::SimRng;
 
 /// Replicas of each region.
 const REPLICAS: u64 = 3;
@@ -40,6 +41,8 @@ const SETTLED_MS: u64 = 120_000;
 const WATCH_MS: u64 = 10 * 60_000;
 /// Time after which an unsettled cluster counts as never settling.
 const GIVE_UP_MS: u64 = 24 * 3_600_000;
+/// Time after which a small region is merged, in cases with merges.
+const MERGE_AFTER_MS: u64 = 10_000;
 const MIB: u64 = 1 << 20;
 
 /// Result of a case.
@@ -51,6 +54,16 @@ pub struct BalanceResult {
     pub moved_bytes: u64,
     /// Minimum number of bytes needed to reach the same final state.
     pub minimum_bytes: u64,
+    /// Number of peers sent to stores.
+    pub moves: u64,
+    /// Number of merges.
+    pub merges: u64,
+    /// Requests of the administrator that the scheduler has accepted.
+    pub accepted_requests: u64,
+    /// Numbers of voters that regions have in the end.
+    pub voter_counts: BTreeSet<usize>,
+    /// Fatal failures of the weakest region in the end, for each level.
+    pub weakest: Vec<FatalFailures>,
     /// Number of leader transfers.
     pub transfers: u64,
     /// Peers and leaders moved in the ten minutes after the cluster had settled.
@@ -94,8 +107,10 @@ enum ModelEvent {
 struct PlacementModel {
     clock: ManualClock,
     scheduler: Scheduler,
-    bandwidth: u64,
-    region_bytes: u64,
+    case: Case,
+    rng: SimRng,
+    /// Current number of replicas.
+    replicas: u64,
     /// Running stores, with the time in milliseconds at which their pending transfers complete.
     stores: BTreeMap<StoreId, u64>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
@@ -103,25 +118,26 @@ struct PlacementModel {
     next_event: u64,
     /// Time of the last instruction.
     last_instruction_ms: u64,
-    moves: u64,
     /// Store with a slow disk, and the period of that.
     slow: (StoreId, std::ops::Range<u64>),
     result: BalanceResult,
 }
 
-/// Runs a case, optionally with seeded bugs in the policies. Fails when a region is left with too
-/// few voters.
+/// Runs a case, optionally with seeded bugs in the policies. Fails when a step weakens a region
+/// without need.
 pub fn run(case: &Case, flaws: SchedulerFlaws) -> Result<BalanceResult, String> {
     let mut model = PlacementModel::new(case, flaws);
     let before = model.sample();
     let start = model.now();
-    model.apply_event(case)?;
+    model.apply_event(case.event)?;
     let at_start = model.sample();
-    while model.now() < model.last_instruction_ms + SETTLED_MS && model.now() < start + GIVE_UP_MS {
+    for _ in 0..case.requests {
+        model.send_request();
         model.step()?;
     }
+    model.settle()?;
     let end = model.sample();
-    let moves = model.moves + model.result.transfers;
+    let moves = model.result.moves + model.result.transfers;
     if model.now() >= model.last_instruction_ms + SETTLED_MS {
         let settled_ms = model.last_instruction_ms.saturating_sub(start);
         model.result.settled_after = Some(Duration::from_millis(settled_ms));
@@ -129,9 +145,14 @@ pub fn run(case: &Case, flaws: SchedulerFlaws) -> Result<BalanceResult, String> 
             model.step()?;
         }
     }
+    let regions = model.regions();
+    let is_running = |store| model.stores.contains_key(&store);
     let mut result = model.result;
-    result.moved_after_settling = model.moves + result.transfers - moves;
-    result.moved_bytes = moves.saturating_sub(result.transfers) * model.region_bytes;
+    result.moved_after_settling = result.moves + result.transfers - moves;
+    result.voter_counts = regions.iter().map(|it| invariant::voters(&it.region).count()).collect();
+    let failures =
+        regions.iter().map(|it| invariant::fatal_failures(&case.topology, is_running, &it.region));
+    result.weakest = failures.min().unwrap_or_default();
     let bytes_before = |store| before.iter().find(|it| it.store == store).map_or(0, |it| it.bytes);
     result.minimum_bytes =
         end.iter().map(|it| it.bytes.saturating_sub(bytes_before(it.store))).sum();
@@ -177,15 +198,6 @@ fn store_id(number: u64) -> StoreId {
     StoreId::new(number).expect("store ids start at one")
 }
 
-fn store(number: u64) -> Store {
-    let zone = ["c", "a", "b"][(number % 3) as usize];
-    Store {
-        labels: vec![("zone".to_owned(), zone.to_owned())],
-        version: "8.5.0".to_owned(),
-        ..Store::new(store_id(number), format!("store-{number}:1"))
-    }
-}
-
 impl PlacementModel {
     /// Creates the cluster of a case, with its regions spread evenly.
     fn new(case: &Case, flaws: SchedulerFlaws) -> Self {
@@ -202,7 +214,14 @@ impl PlacementModel {
         for _ in 0..=(case.regions * (REPLICAS + 2) + 1_000) / 100_000 {
             complete(scheduler.ids(100_000));
         }
-        let region = |number: u64| {
+        let topology = case.topology;
+        let stores = Vec::from_iter((1..=case.stores).map(store_id));
+        let mut rng = SimRng::from_seed(case.seed.unwrap_or_default());
+        let mut region = |number: u64| {
+            let homes = match case.seed {
+                Some(_) => topology.draw(&stores, REPLICAS, &mut rng),
+                None => (0..REPLICAS).map(|it| store_id((number + it) % case.stores + 1)).collect(),
+            };
             let bound = |at: u64| match at {
                 0 => Vec::new(),
                 at if at == case.regions => Vec::new(),
@@ -210,7 +229,7 @@ impl PlacementModel {
             };
             let peer = |replica: u64| Peer {
                 id: PeerId::new(1_000 + number * (REPLICAS + 1) + replica + 1).expect("not zero"),
-                store: store_id((number + replica) % case.stores + 1),
+                store: homes[replica as usize],
                 role: PeerRole::Voter,
             };
             let epoch = Epoch { conf_ver: 3, version: 2 };
@@ -219,32 +238,38 @@ impl PlacementModel {
             fixtures::region(id, bound(number), bound(number + 1), epoch, peers)
         };
         let first = region(0);
-        let peers = vec![first.peers[0]];
+        let peers = vec![Peer { store: store_id(1), ..first.peers[0] }];
         let whole = Region { range: KeyRange::ALL, epoch: Epoch::FIRST, peers, ..first };
-        complete(scheduler.bootstrap(store(1), RegionHeartbeat::new(whole)));
-        (2..=case.stores).for_each(|number| complete(scheduler.put_store(store(number))));
+        complete(scheduler.bootstrap(topology.store(store_id(1)), RegionHeartbeat::new(whole)));
         complete(scheduler.set_setting("store-down-ms", &Case::STORE_DOWN.as_millis().to_string()));
-        if case.spreads_by_zone {
-            complete(scheduler.set_setting("location-labels", "zone"));
+        complete(scheduler.set_setting("location-labels", &topology.levels.join(",")));
+        if case.merges {
+            complete(scheduler.set_setting("merge-after-ms", &MERGE_AFTER_MS.to_string()));
+        }
+        for rule in topology.rules() {
+            complete(scheduler.put_rule(rule));
         }
         let mut model = Self {
             clock,
             scheduler,
-            bandwidth: case.bandwidth_mib * MIB,
-            region_bytes: case.region_mib * MIB,
-            stores: (1..=case.stores).map(|number| (store_id(number), 0)).collect(),
+            case: *case,
+            rng: SimRng::from_seed(case.seed.unwrap_or_default()).stream("requests"),
+            replicas: REPLICAS,
+            stores: BTreeMap::new(),
             queue: BinaryHeap::new(),
             events: BTreeMap::new(),
             next_event: 0,
             last_instruction_ms: 0,
-            moves: 0,
             slow: (store_id(1), 0..0),
             result: BalanceResult::default(),
         };
+        for store in &stores {
+            model.add_store(*store);
+        }
         model.send_store_heartbeats();
         for number in 0..case.regions {
             let region = region(number);
-            let (leader, size_bytes) = (region.peers.first().copied(), model.region_bytes);
+            let (leader, size_bytes) = (region.peers.first().copied(), case.region_mib * MIB);
             let keys = size_bytes / 1_024;
             model.report(RegionHeartbeat {
                 leader,
@@ -257,6 +282,13 @@ impl PlacementModel {
         model
     }
 
+    fn add_store(&mut self, id: StoreId) {
+        let topology = self.case.topology;
+        complete(self.scheduler.put_store(topology.store(id)));
+        complete(self.scheduler.put_store_settings(id.get(), topology.settings(id)));
+        self.stores.insert(id, 0);
+    }
+
     /// Returns the simulated time in milliseconds.
     fn now(&self) -> u64 {
         self.clock.now().elapsed().as_millis() as u64
@@ -267,19 +299,20 @@ impl PlacementModel {
         self.clock.advance(Duration::from_millis(at.saturating_sub(self.now())));
     }
 
-    fn apply_event(&mut self, case: &Case) -> Result<(), String> {
+    fn apply_event(&mut self, event: CaseEvent) -> Result<(), String> {
         self.last_instruction_ms = self.now();
-        match case.event {
+        let case = self.case;
+        let in_last_zone = |count| (1..=count).map(move |nth| store_id(nth * case.topology.zones));
+        match event {
+            CaseEvent::Nothing => {}
             CaseEvent::StoresJoin(count) => {
                 for number in case.stores + 1..=case.stores + count {
-                    complete(self.scheduler.put_store(store(number)));
-                    self.stores.insert(store_id(number), 0);
+                    self.add_store(store_id(number));
                 }
                 self.send_store_heartbeats();
             }
             CaseEvent::StoreFailure(count) => {
-                // Every third store, because those are in one zone.
-                let failed: Vec<_> = (0..count).map(|nth| store_id(3 + 3 * nth)).collect();
+                let failed = Vec::from_iter(in_last_zone(count));
                 self.stores.retain(|store, _| !failed.contains(store));
                 self.last_instruction_ms +=
                     u64::try_from(Case::STORE_DOWN.as_millis()).unwrap_or(u64::MAX);
@@ -295,15 +328,24 @@ impl PlacementModel {
                     !report.down.is_empty()
                 });
             }
+            CaseEvent::StoreRemoval(count) => {
+                for store in in_last_zone(count) {
+                    complete(self.scheduler.remove_store(store.get(), false));
+                }
+            }
+            CaseEvent::Replicas(counts) => {
+                for count in counts {
+                    complete(self.scheduler.set_setting("replicas", &count.to_string()));
+                    self.replicas = *count;
+                    self.last_instruction_ms = self.now();
+                    self.settle()?;
+                }
+            }
             CaseEvent::ReadHotspot(keys_read) => {
-                let first = store_id(1);
-                self.update_regions(|report| {
-                    let is_hot = report.leader.is_some_and(|leader| leader.store == first);
-                    if is_hot {
-                        report.load = RegionLoad { keys_read, ..RegionLoad::default() };
-                    }
-                    is_hot
-                });
+                self.heat_first_store(RegionLoad { keys_read, ..RegionLoad::default() });
+            }
+            CaseEvent::WriteHotspot(keys_written) => {
+                self.heat_first_store(RegionLoad { keys_written, ..RegionLoad::default() });
             }
             CaseEvent::SlowDisk(seconds) => {
                 self.slow = (store_id(1), 0..self.now() + seconds * 1_000);
@@ -311,15 +353,65 @@ impl PlacementModel {
             }
             CaseEvent::SlowDiskAfterHotspot(keys_read) => {
                 self.slow = (store_id(2), self.now() + 20_000..self.now() + 80_000);
-                self.apply_event(&Case { event: CaseEvent::ReadHotspot(keys_read), ..*case })?;
+                self.apply_event(CaseEvent::ReadHotspot(keys_read))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Puts a load on each region that the first store leads.
+    fn heat_first_store(&mut self, load: RegionLoad) {
+        self.update_regions(|report| {
+            let is_hot = report.leader.is_some_and(|leader| leader.store == store_id(1));
+            if is_hot {
+                report.load = load;
+            }
+            is_hot
+        });
+    }
+
+    /// Sends a random request of an administrator, however unwise.
+    fn send_request(&mut self) {
+        let region = self.rng.choose(&self.regions()).expect("a case has regions").region.id;
+        let store = self.rng.number(1..self.case.stores + 1);
+        let request = |kind| ManualOperator { kind, region: region.get(), store };
+        let add = |kind| Vec::from_iter(self.scheduler.add_operator(request(kind)));
+        let started = match self.rng.number(0..16) {
+            0..5 => add(ManualOperatorKind::AddPeer),
+            5..10 => add(ManualOperatorKind::RemovePeer),
+            10..15 => self.scheduler.scatter(&[region], ""),
+            _ => {
+                // Leaves half-finished moves behind, as a restart of the scheduler does.
+                for view in self.scheduler.operators() {
+                    self.scheduler.cancel_operator(view.operator.region.get()).ok();
+                }
+                Vec::new()
+            }
+        };
+        self.result.accepted_requests += started.len() as u64;
+        for instruction in started.into_iter().filter_map(|(_, instruction)| instruction) {
+            self.send_instruction(instruction);
+        }
+    }
+
+    fn regions(&self) -> Vec<Arc<RegionHeartbeat>> {
+        self.scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default()
+    }
+
+    /// Simulates until all data has arrived and instructions have ceased, or that seems hopeless.
+    fn settle(&mut self) -> Result<(), String> {
+        let give_up = self.now() + GIVE_UP_MS;
+        while self.now() < give_up
+            && (self.now() < self.last_instruction_ms + SETTLED_MS || !self.events.is_empty())
+        {
+            self.step()?;
         }
         Ok(())
     }
 
     /// Changes region reports, and sends those for which `change` returns true.
     fn update_regions(&mut self, change: impl Fn(&mut RegionHeartbeat) -> bool) {
-        for report in self.scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default() {
+        for report in self.regions() {
             let mut report = RegionHeartbeat::clone(&report);
             if change(&mut report) {
                 self.report(report);
@@ -358,11 +450,19 @@ impl PlacementModel {
     }
 
     fn send_store_heartbeats(&self) {
+        let case = &self.case;
+        let mean_bytes = case.regions * case.region_mib * MIB * REPLICAS / case.stores;
         for store in self.stores.keys() {
             let is_slow = *store == self.slow.0 && self.slow.1.contains(&self.now());
             let disk = if is_slow { DiskHealth::Slow } else { DiskHealth::Healthy };
-            let stats = StoreStats { disk, ..StoreStats::default() };
-            self.scheduler.on_store_heartbeat(store.get(), stats).expect("the store has joined");
+            let capacity = case.topology.capacity_bytes(*store, mean_bytes);
+            let available =
+                capacity.saturating_sub(self.scheduler.store_regions(*store).size_bytes);
+            let stats = StoreStats { disk, capacity, available, ..StoreStats::default() };
+            match self.scheduler.on_store_heartbeat(store.get(), stats) {
+                Ok(()) | Err(RequestError::StoreTombstone(_)) => {}
+                Err(error) => unreachable!("the store has joined: {error}"),
+            }
         }
     }
 
@@ -398,18 +498,71 @@ impl PlacementModel {
     /// Executes an instruction on the leader of its region.
     fn execute(&mut self, instruction: &Instruction) -> Result<(), String> {
         let Some(before) = self.region_report(instruction.region) else { return Ok(()) };
+        if let Action::Merge(target) = &instruction.action {
+            self.merge(&before, target);
+            return Ok(());
+        }
         let Some(reports) = execute_instruction(&before, instruction, true) else { return Ok(()) };
+        let after = reports.last().expect("a leader reports each change");
+        self.check_voters(&before, after)?;
+        if !self.must_weaken(&before.region, &after.region) {
+            let is_running = |store| self.stores.contains_key(&store);
+            invariant::check_step(&self.case.topology, is_running, &before.region, &after.region)?;
+        }
         self.result.transfers += u64::from(matches!(instruction.action, Action::TransferLeader(_)));
         for report in reports {
-            self.check_voters(&before, &report)?;
             for peer in &report.region.peers {
                 if !before.region.peers.iter().any(|known| known.id == peer.id) {
-                    self.send(report.region.id, *peer);
+                    self.send(&report, *peer);
                 }
             }
             self.report(report);
         }
         Ok(())
+    }
+
+    /// Merges a region into its neighbour, if a store would.
+    fn merge(&mut self, source: &RegionHeartbeat, target: &Region) {
+        let current = self.region_report(target.id).filter(|it| it.region == *target);
+        let Some((current, range)) = current.zip(source.region.range.merge(&target.range)) else {
+            return;
+        };
+        if !source.region.has_same_placement(target) {
+            return;
+        }
+        let mut merged = RegionHeartbeat::clone(&current);
+        merged.region.range = range;
+        merged.region.epoch.version = source.region.epoch.version.max(target.epoch.version) + 1;
+        merged.size_bytes += source.size_bytes;
+        merged.keys += source.keys;
+        self.result.merges += 1;
+        self.report(merged);
+    }
+
+    /// Returns true if the event leaves no way around a weaker region: the step leads to a new
+    /// number of replicas, or out of a zone that is removed as a whole.
+    fn must_weaken(&self, before: &Region, after: &Region) -> bool {
+        let Case { event, stores, topology, .. } = self.case;
+        let count = |region| invariant::voters(region).count() as u64;
+        let in_last_zone = |region| {
+            invariant::voters(region).filter(|it| it.get().is_multiple_of(topology.zones)).count()
+        };
+        match event {
+            CaseEvent::Replicas(_) => {
+                let is_closer =
+                    count(after).abs_diff(self.replicas) < count(before).abs_diff(self.replicas);
+                // An even number is the way from one odd number to the next, but costs no zone.
+                let zones = |region| {
+                    let zones = invariant::voters(region).map(|it| topology.location(it)[0]);
+                    BTreeSet::from_iter(zones).len() as u64
+                };
+                is_closer && zones(after) >= zones(before).min(count(after))
+            }
+            CaseEvent::StoreRemoval(removed) => {
+                removed == stores / topology.zones && in_last_zone(after) < in_last_zone(before)
+            }
+            _ => false,
+        }
     }
 
     /// Checks that no instruction leaves a region with fewer voters than replicas, unless it had
@@ -419,10 +572,8 @@ impl PlacementModel {
         before: &RegionHeartbeat,
         after: &RegionHeartbeat,
     ) -> Result<(), String> {
-        let voters = |report: &RegionHeartbeat| {
-            report.region.peers.iter().filter(|peer| peer.role == PeerRole::Voter).count()
-        };
-        if voters(after) < voters(before).min(REPLICAS as usize) {
+        let voters = |report: &RegionHeartbeat| invariant::voters(&report.region).count();
+        if voters(after) < voters(before).min(self.replicas as usize) {
             Err(format!(
                 "region {} is left with {} of {} voters",
                 after.region.id,
@@ -435,13 +586,15 @@ impl PlacementModel {
     }
 
     /// Sends a region to a new peer, after the pending transfers to its store.
-    fn send(&mut self, region: RegionId, peer: Peer) {
+    fn send(&mut self, report: &RegionHeartbeat, peer: Peer) {
         let now = self.now();
         let Some(busy_until) = self.stores.get_mut(&peer.store) else { return };
-        *busy_until = now.max(*busy_until) + self.region_bytes * 1_000 / self.bandwidth;
+        *busy_until =
+            now.max(*busy_until) + report.size_bytes * 1_000 / (self.case.bandwidth_mib * MIB);
         let at = *busy_until;
-        self.moves += 1;
-        self.schedule(at, ModelEvent::SnapshotReceived(region, peer));
+        self.result.moves += 1;
+        self.result.moved_bytes += report.size_bytes;
+        self.schedule(at, ModelEvent::SnapshotReceived(report.region.id, peer));
     }
 
     fn finish_transfer(&mut self, region: RegionId, peer: Peer) {

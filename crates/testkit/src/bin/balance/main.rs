@@ -62,11 +62,13 @@ fn summary(result: &BalanceResult) -> String {
     let gib = |bytes: u64| bytes as f64 / (1_u64 << 30) as f64;
     let imbalance = result.imbalance;
     format!(
-        "  settled after {settled}; {:.1} GiB moved, minimum {:.1}; {} leader transfers; {} moves \
-         in the next ten minutes\n  fullest store above the mean: {} % in data, {} % in leaders, \
-         {} % in reads\n",
+        "  settled after {settled}; {:.1} GiB moved, minimum {:.1}; {} moves, {} merges, {} leader \
+         transfers; {} moves in the next ten minutes\n  fullest store above the mean: {} % in \
+         data, {} % in leaders, {} % in reads\n",
         gib(result.moved_bytes),
         gib(result.minimum_bytes),
+        result.moves,
+        result.merges,
         result.transfers,
         result.moved_after_settling,
         imbalance.data,
