@@ -15,6 +15,7 @@
 mod location;
 mod rule_fit;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use kiva_raftstore::lost_peers::LostPeers;
 
 use crate::config::{ScheduleConfig, Task};
 use crate::flaw::SchedulerFlaws;
+use crate::isolation::{IsolationCheck, VoterChange};
 use crate::limits::{STORE_DISCONNECTED, STORE_FULL_PERCENT};
 use crate::operator::{Operator, OperatorStep};
 use crate::region_labels::RegionLabels;
@@ -115,9 +117,14 @@ impl StoreCondition {
 
     /// Returns true if the store can get another peer.
     pub fn can_accept_peer(&self) -> bool {
+        self.may_accept_peer_soon() && self.is_healthy() && self.stats.disk != DiskHealth::Slow
+    }
+
+    /// Returns true if the store can get another peer, or is only disconnected or slow.
+    pub fn may_accept_peer_soon(&self) -> bool {
         let StoreStats { capacity, available, .. } = self.stats;
         let is_full = available < capacity / 100 * STORE_FULL_PERCENT;
-        self.is_healthy() && !is_full && self.stats.disk != DiskHealth::Slow
+        self.state == StoreState::Up && self.health != StoreHealth::Down && !is_full
     }
 }
 
@@ -208,11 +215,15 @@ impl ClusterView {
 
     /// Returns true if the peer can be relied on now, to lead or to be part of a majority.
     pub fn is_reliable(&self, report: &RegionHeartbeat, peer: &Peer) -> bool {
-        let is_up = self.is_connected(peer.store);
-        let is_up_to_date = !report.is_pending(peer.id) && report.down_seconds(peer.id).is_none();
+        self.is_working(report, peer) && !report.is_pending(peer.id)
+    }
+
+    /// Returns true if the peer responds and has its log, however far behind it is.
+    pub fn is_working(&self, report: &RegionHeartbeat, peer: &Peer) -> bool {
+        let responds = self.is_connected(peer.store) && report.down_seconds(peer.id).is_none();
         let counts =
             matches!(self.peer_health(report, peer), PeerHealth::Healthy | PeerHealth::Offline);
-        is_up && is_up_to_date && counts
+        responds && counts
     }
 
     /// Returns true if the region has a leader, is not in a joint configuration, and all its peers
@@ -280,52 +291,76 @@ impl ClusterView {
         removed: &Peer,
         store: StoreId,
     ) -> SharedLocations {
-        let others = region.peers.iter().filter(|peer| peer.id != removed.id);
-        self.locations_for(region).shared_by(store, others.map(|peer| peer.store))
+        self.locations_for(region).shared_by(store, neighbours(region, Some(removed), removed.role))
+    }
+
+    /// Returns a filter for stores that are as good a place as that of `old`: they have no peer of
+    /// the region, the rules allow them, and at no level are they closer to the other peers.
+    pub fn equal_places(&self, region: &Region, old: &Peer) -> impl Fn(StoreId) -> bool {
+        let now = self.shared_locations(region, old, old.store);
+        move |store| {
+            let then = || self.shared_locations(region, old, store);
+            region.peer_on(store).is_none()
+                && then().iter().zip(&now).all(|(then, now)| then <= now)
+                && self.rules_allow(region, Some(old), old.role, store)
+        }
     }
 
     /// Returns the stores that could replace `old`, which is healthy: they can accept a peer, are
-    /// below their arriving limit, and are no closer to the other peers.
+    /// below their arriving limit, and are an equal place.
     pub fn replacement_stores<'a>(
         &'a self,
         region: &'a Region,
         old: &'a Peer,
     ) -> impl Iterator<Item = (StoreId, &'a StoreCondition)> {
-        let shared = self.shared_locations(region, old, old.store);
+        let is_equal_place = self.equal_places(region, old);
         let stores = self.stores.iter().map(|(id, store)| (*id, store));
         stores.filter(move |(id, store)| {
-            region.peer_on(*id).is_none()
-                && store.can_accept_peer()
-                && !store.is_at_arriving_limit()
-                && self.shared_locations(region, old, *id) <= shared
-                && self.rules_allow(region, Some(old), old.role, *id)
+            store.can_accept_peer() && !store.is_at_arriving_limit() && is_equal_place(*id)
         })
     }
 
     /// Selects the store for the next peer of this region, which replaces `removed` if given. The
     /// store must have no peer of the region and satisfy the rules for this role. Preferred is the
-    /// greatest distance to the other peers, then the fewest peers, then the least data.
+    /// best isolation of the voters, then the greatest distance to the other peers, then the fewest
+    /// peers, then the least data.
     pub fn select_store(
         &self,
-        region: &Region,
+        report: &RegionHeartbeat,
         removed: Option<&Peer>,
         role: PeerRole,
     ) -> Option<StoreId> {
-        let others = || {
-            let stays = |peer: &&Peer| removed.is_none_or(|removed| removed.id != peer.id);
-            region.peers.iter().filter(stays).map(|peer| peer.store)
-        };
+        let region = &report.region;
         let locations = self.locations_for(region);
+        let matters = role == PeerRole::Voter && !locations.has_no_levels();
+        let check = matters.then(|| IsolationCheck::new(report, self));
         let free = |id: &StoreId| region.peer_on(*id).is_none();
         self.stores
             .iter()
             .filter(|(id, store)| store.can_accept_peer() && free(id))
             .filter(|(id, _)| self.rules_allow(region, removed, role, **id))
-            .min_by_key(|(id, store)| {
-                (locations.shared_by(**id, others()), store.peers, store.size_bytes, **id)
+            .min_by_key(|&(&id, store)| {
+                let change = VoterChange { added: Some(id), removed: removed.map(|it| it.store) };
+                let isolation = check.as_ref().map(|check| check.isolation_after(change));
+                let shared = locations.shared_by(id, neighbours(region, removed, role));
+                (Reverse(isolation), shared, store.peers, store.size_bytes, id)
             })
             .map(|(&id, _)| id)
     }
+}
+
+/// Returns the stores that a peer in this role keeps away from. A voter does not avoid learners:
+/// that could take it to the location of another voter.
+fn neighbours(
+    region: &Region,
+    removed: Option<&Peer>,
+    role: PeerRole,
+) -> impl Iterator<Item = StoreId> {
+    let counts = move |peer: &&Peer| {
+        removed.is_none_or(|removed| removed.id != peer.id)
+            && (role == PeerRole::Learner || peer.role == PeerRole::Voter)
+    };
+    region.peers.iter().filter(counts).map(|peer| peer.store)
 }
 
 #[cfg(test)]
@@ -357,5 +392,20 @@ impl ClusterView {
             hot_keys_per_s: u64::MAX,
             flaws: SchedulerFlaws::NONE,
         }
+    }
+
+    /// Healthy stores 1, 2, … at these places, such as `a/1` for zone a and host 1. The location
+    /// labels are `zone` and `host`.
+    pub(crate) fn located(places: &[&str], replicas: usize) -> Self {
+        use crate::store::{Store, StoreView};
+
+        let cluster = Self::healthy(places.len() as u64, replicas);
+        let levels = ["zone".to_owned(), "host".to_owned()];
+        let view = |(id, place): (&StoreId, &&str)| {
+            let labels = levels.iter().cloned().zip(place.split('/').map(str::to_owned)).collect();
+            (*id, StoreView::new(Store { labels, ..Store::new(*id, String::new()) }))
+        };
+        let views = BTreeMap::from_iter(cluster.stores.keys().zip(places).map(view));
+        Self { locations: Locations::new(&levels, &views), ..cluster }
     }
 }

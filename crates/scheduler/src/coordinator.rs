@@ -175,7 +175,7 @@ impl Coordinator {
         mut context: SchedulingContext<'_>,
     ) -> Result<(OperatorView, Option<Instruction>), InvalidOperator> {
         let unknown = InvalidOperator::RegionNotFound(request.region);
-        let region = RegionId::new(request.region).ok_or(unknown)?;
+        let region = RegionId::new(request.region).ok_or(unknown.clone())?;
         let report = context.regions.by_id(region).filter(|report| report.is_reported());
         let report = report.ok_or(unknown)?;
         self.advance(region, &context);
@@ -414,7 +414,7 @@ impl Coordinator {
                 .is_some_and(|it| labels.allow_balancing(&it.region.range))
     }
 
-    /// Updates the operator of a region from the latest heartbeat.
+    /// Updates the operator of a region from the latest heartbeat. This precedes each instruction.
     fn advance(&mut self, region: RegionId, context: &SchedulingContext<'_>) {
         let Some(running) = self.running.get_mut(&region) else {
             return;
@@ -428,11 +428,14 @@ impl Coordinator {
         let must_not_vote = report.zip(added).is_some_and(|(report, added)| {
             context.cluster.peer_health(report, added) != PeerHealth::Healthy
         });
+        // Stores, labels and rules may have changed since the operator was created.
+        let would_weaken = report
+            .is_some_and(|report| !running.operator.keeps_isolation(report, &context.cluster));
         if has_arrived {
             self.release_arriving(arriving);
         }
         match status {
-            OperatorStatus::Running if must_not_vote => {
+            OperatorStatus::Running if must_not_vote || would_weaken => {
                 self.finish(region, OperatorStatus::Cancelled, context.now)
             }
             OperatorStatus::Running => {}
@@ -475,15 +478,23 @@ impl Coordinator {
             }
             _ => true,
         };
+        // A plan that cannot start must not hold up the later tasks.
+        let is_allowed = |plan: &OperatorPlan| plan.keeps_isolation(report, cluster);
+        let is_merging = |region| {
+            let running = self.running.get(&region);
+            running.is_some_and(|it| it.operator.origin == OperatorOrigin::Task(Task::Merges))
+        };
         let tasks =
             Task::ALL.into_iter().filter(|task| cluster.config.is_enabled(*task) && may(*task));
         let mut found = tasks.filter_map(|task| {
             let plan = match task {
-                Task::Replicas => {
-                    check::replicas(report, cluster).or_else(|| check::split(report, cluster))
-                }
+                Task::Replicas => check::replicas(report, cluster)
+                    .filter(is_allowed)
+                    .or_else(|| check::split(report, cluster)),
                 Task::Locations => check::locations(report, cluster),
-                Task::Merges => check::merge(report, cluster, regions),
+                Task::Merges => {
+                    check::merge(report, cluster, regions, is_merging).filter(is_allowed)
+                }
                 Task::Leaders => check::leaders(report, cluster),
                 // Balancers look at all regions.
                 Task::Data | Task::Load => None,

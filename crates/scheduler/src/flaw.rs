@@ -34,6 +34,10 @@ pub enum SchedulerFlaw {
     RemovalBeforeAddition,
     /// Data moves to any store that has less, however small the difference.
     NoBalanceTolerance,
+    /// Operators run without the check of isolation.
+    IsolationUnchecked,
+    /// A merge is prepared by moving any peer to any store of the neighbour, without that check.
+    MergeIgnoresIsolation,
 }
 
 /// Set of seeded bugs: none or one.
@@ -42,7 +46,7 @@ pub type SchedulerFlaws = kiva_base::flaw::SeededFlaws<SchedulerFlaw>;
 #[cfg(feature = "seeded-bugs")]
 impl SchedulerFlaw {
     /// All bugs.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::UnsavedTimestampWindow,
         Self::UnsavedIdRange,
         Self::UncheckedLease,
@@ -57,5 +61,7 @@ impl SchedulerFlaw {
         Self::NewLeaderTrustsItsClock,
         Self::RemovalBeforeAddition,
         Self::NoBalanceTolerance,
+        Self::IsolationUnchecked,
+        Self::MergeIgnoresIsolation,
     ];
 }

@@ -6,11 +6,12 @@
 //!
 //! Placement keeps the desired peers on every region. [`check`] finds faults of a single region,
 //! given the current stores ([`cluster`]), and [`balance`] evens out the stores; an [`operator`]
-//! carries out the change step by step, and the [`coordinator`] sends the steps to the region
-//! leaders. Administrators control placement with [`rules`] for key ranges, the dynamic [`config`],
-//! and weights per store; clients with rule groups and [`region_labels`]. [`log_loss`] detects
-//! stores that lost part of their log, [`deadlock`] finds deadlocks between transactions on
-//! different stores, and [`quota`] shares the rate of a resource group among its clients.
+//! carries out the change step by step, and the [`coordinator`] sends the steps that keep the
+//! region's [`isolation`] to its leader. Administrators control placement with [`rules`] for key
+//! ranges, the dynamic [`config`], and weights per store; clients with rule groups and
+//! [`region_labels`]. [`log_loss`] detects stores that lost part of their log, [`deadlock`] finds
+//! deadlocks between transactions on different stores, and [`quota`] shares the rate of a resource
+//! group among its clients.
 //!
 //! Decisions are pure: each of these modules is a value that receives the time and confirmations of
 //! saved changes as arguments. [`state`] combines them and defines the changes that must survive as
@@ -49,6 +50,7 @@ pub mod flaw;
 pub mod gc;
 pub mod id;
 mod import_plan;
+pub mod isolation;
 pub mod keyspace;
 pub mod leadership;
 pub mod limits;

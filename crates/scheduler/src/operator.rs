@@ -16,6 +16,8 @@
 //! Invariants:
 //!
 //! - If a majority of the voters was reliable before an operator, it is so after each step.
+//! - No step costs [isolation](crate::isolation). Otherwise the operator is not created, or is
+//!   cancelled before that step.
 //! - Every operator ends: it succeeds, times out, or is cancelled because the region has changed in
 //!   a way that its steps do not explain.
 //!
@@ -33,6 +35,7 @@ use kiva_base::{Moment, RegionId, StoreId};
 
 use crate::cluster::ClusterView;
 use crate::config::Task;
+use crate::isolation::IsolationCheck;
 use crate::regions::{RegionHeartbeat, RegionMap};
 
 pub(crate) use plan::keeps_majority;
@@ -118,6 +121,11 @@ impl Operator {
     /// Returns the store that will receive data from a remaining step.
     pub fn receiving_store(&self) -> Option<StoreId> {
         self.remaining_steps().iter().find_map(OperatorStep::receiving_store)
+    }
+
+    /// Returns true if no remaining step would weaken the region as it is now.
+    pub fn keeps_isolation(&self, report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
+        IsolationCheck::new(report, cluster).check(self.remaining_steps()).is_ok()
     }
 
     /// Updates the progress from the latest heartbeat; `None` if the region no longer exists.

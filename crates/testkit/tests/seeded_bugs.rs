@@ -115,7 +115,10 @@ fn every_seeded_bug_of_transactions_is_found() {
 #[test]
 fn every_seeded_bug_of_the_scheduler_is_found() {
     use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
-    find_bugs(&SchedulerFlaw::ALL, |flaw, seed| {
+    // These need zones, which only the placement model has.
+    let in_model = [SchedulerFlaw::IsolationUnchecked, SchedulerFlaw::MergeIgnoresIsolation];
+    let flaws = SchedulerFlaw::ALL.into_iter().filter(|flaw| !in_model.contains(flaw));
+    find_bugs(&Vec::from_iter(flaws), |flaw, seed| {
         let change = |config: &mut SimConfig| config.scheduler_flaws = SchedulerFlaws::one(flaw);
         let (workload, seconds) = match flaw {
             SchedulerFlaw::UnjournaledImport
@@ -155,6 +158,15 @@ fn every_seeded_bug_of_placement_is_found() {
     assert_eq!(violation(SchedulerFlaws::NONE), None);
     for flaw in [SchedulerFlaw::RemovalBeforeAddition, SchedulerFlaw::NoBalanceTolerance] {
         let found = violation(SchedulerFlaws::one(flaw));
+        println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("not found: {flaw:?}")));
+    }
+    let merges = Case::from_name("merge").expect("a known case");
+    let requests = Case { merges: false, requests: 50, ..merges };
+    for (flaw, case) in [
+        (SchedulerFlaw::MergeIgnoresIsolation, merges),
+        (SchedulerFlaw::IsolationUnchecked, requests),
+    ] {
+        let found = run(&case, SchedulerFlaws::one(flaw)).err();
         println!("{flaw:?}: {}", found.unwrap_or_else(|| panic!("not found: {flaw:?}")));
     }
 }

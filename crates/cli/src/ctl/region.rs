@@ -112,8 +112,14 @@ enum RegionCommand {
     /// Transfer the leadership of a region to its peer on a store
     TransferLeader(PeerArgs),
     /// Add a peer to a region on a store
+    ///
+    /// If a further voter in that zone, rack or host would weaken the region, the new peer replaces
+    /// the one that is there.
     AddPeer(PeerArgs),
     /// Remove the peer of a region from a store
+    ///
+    /// A working voter that the location labels or placement rules need is replaced first. Refused
+    /// if no store can take its place.
     RemovePeer(PeerArgs),
     /// Compare the replicas of a region, or of all regions
     ///

@@ -21,19 +21,22 @@ pub fn locations(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Oper
         return None;
     }
     let moves = region.peers.iter().filter_map(|old| {
-        let store = cluster.select_store(region, Some(old), old.role)?;
-        let (now, then) = (
-            cluster.shared_locations(region, old, old.store),
-            cluster.shared_locations(region, old, store),
-        );
-        (then < now).then_some((then, now, old, store))
+        let now = cluster.shared_locations(region, old, old.store);
+        // Most peers are alone in their zone, and no store could be better.
+        if now.iter().all(|count| *count == 0) {
+            return None;
+        }
+        let store = cluster.select_store(report, Some(old), old.role)?;
+        let then = cluster.shared_locations(region, old, store);
+        let plan = OperatorPlan::ReplacePeer { old: *old, store };
+        (then < now && plan.keeps_isolation(report, cluster)).then_some((then, now, old, plan))
     });
     // The peer with the worst location moves first, to the best location.
     let best = moves.min_by(|one, other| {
         let by_gain = other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0));
         by_gain.then_with(|| one.2.id.cmp(&other.2.id))
     });
-    best.map(|(_, _, old, store)| OperatorPlan::ReplacePeer { old: *old, store })
+    best.map(|(.., plan)| plan)
 }
 
 #[cfg(test)]

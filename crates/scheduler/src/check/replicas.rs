@@ -16,14 +16,15 @@
 //! | fewer learners than the rules demand | add one, or move a voter off the store that it needs |
 //!
 //! An orphan learner is one that no rule demands: the rest of an unfinished operator, for example
-//! after a restart of the scheduler. These rules continue from there.
+//! after a restart of the scheduler. These rules continue from there, unless that would cost
+//! [isolation](crate::isolation).
 //!
 //! A voter that is down stays while there is no store for another: three voters with one down
 //! tolerate as much as two voters, and the one that is down may come back.
 
 use std::cmp::Reverse;
 
-use kiva_base::{Peer, PeerRole, Region};
+use kiva_base::{Peer, PeerRole};
 
 use crate::cluster::{ClusterView, PeerHealth, StoreHealth};
 use crate::operator::{OperatorPlan, keeps_majority};
@@ -60,28 +61,33 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
     let orphans = cluster.misplaced_peers(region, PeerRole::Learner);
     if let Some(&learner) = learners.iter().find(|peer| orphans.contains(&peer.id)) {
         let has_caught_up = !report.is_pending(learner.id);
-        return match worst {
-            _ if voters.len() < desired.voters => {
-                has_caught_up.then_some(OperatorPlan::Promote(learner))
-            }
-            Some(&old) => has_caught_up.then_some(OperatorPlan::SwapLearner { new: learner, old }),
+        let plan = if voters.len() < desired.voters {
+            Some(OperatorPlan::Promote(learner))
+        } else {
+            worst.map(|&old| OperatorPlan::SwapLearner { new: learner, old })
+        };
+        return match plan.filter(|plan| plan.keeps_isolation(report, cluster)) {
+            Some(plan) => has_caught_up.then_some(plan),
             None => Some(OperatorPlan::RemovePeer(learner)),
         };
     }
     if voters.len() > desired.voters {
-        let extra =
-            voters.iter().filter(|peer| keeps_majority(report, cluster, peer, None)).min_by_key(
-                |peer| removal_order(report, cluster, peer, replacement_order(health(peer))),
-            )?;
+        let is_dispensable = |peer: &&Peer| {
+            keeps_majority(report, cluster, peer, None)
+                && OperatorPlan::RemovePeer(**peer).keeps_isolation(report, cluster)
+        };
+        let order =
+            |peer: &&Peer| removal_order(report, cluster, peer, replacement_order(health(peer)));
+        let extra = voters.iter().filter(is_dispensable).min_by_key(order)?;
         return Some(OperatorPlan::RemovePeer(*extra));
     }
     if voters.len() < desired.voters
-        && let Some(store) = cluster.select_store(region, None, PeerRole::Voter)
+        && let Some(store) = cluster.select_store(report, None, PeerRole::Voter)
     {
         return Some(OperatorPlan::AddPeer(store));
     }
     if let Some(old) = worst {
-        if let Some(store) = cluster.select_store(region, Some(old), PeerRole::Voter) {
+        if let Some(store) = cluster.select_store(report, Some(old), PeerRole::Voter) {
             return Some(OperatorPlan::ReplacePeer { old: *old, store });
         }
         let can_return =
@@ -99,21 +105,26 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
             return Some(OperatorPlan::SwapLearner { new, old: *old });
         }
     }
-    (learners.len() < desired.learners).then(|| add_learner(region, &voters, cluster))?
+    (learners.len() < desired.learners).then(|| add_learner(report, &voters, cluster))?
 }
 
 /// Returns the plan that adds a learner, or else one that frees a store for it.
-fn add_learner(region: &Region, voters: &[Peer], cluster: &ClusterView) -> Option<OperatorPlan> {
-    if let Some(store) = cluster.select_store(region, None, PeerRole::Learner) {
+fn add_learner(
+    report: &RegionHeartbeat,
+    voters: &[Peer],
+    cluster: &ClusterView,
+) -> Option<OperatorPlan> {
+    if let Some(store) = cluster.select_store(report, None, PeerRole::Learner) {
         return Some(OperatorPlan::AddLearner(store));
     }
     let is_in_the_way = |voter: &&Peer| {
         cluster.stores.get(&voter.store).is_some_and(|store| store.can_accept_peer())
-            && cluster.rules_allow(region, None, PeerRole::Learner, voter.store)
+            && cluster.rules_allow(&report.region, None, PeerRole::Learner, voter.store)
     };
     voters.iter().filter(is_in_the_way).find_map(|old| {
-        let store = cluster.select_store(region, Some(old), PeerRole::Voter)?;
-        Some(OperatorPlan::ReplacePeer { old: *old, store })
+        let store = cluster.select_store(report, Some(old), PeerRole::Voter)?;
+        let plan = OperatorPlan::ReplacePeer { old: *old, store };
+        plan.keeps_isolation(report, cluster).then_some(plan)
     })
 }
 

@@ -10,6 +10,7 @@
 //!   zone=c ─── host=4 ── store 4
 //! ```
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,6 +51,11 @@ impl Locations {
         self.labels.get(&store).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the names of the location labels, the outermost first.
+    pub fn levels(&self) -> &[String] {
+        &self.levels
+    }
+
     /// Returns true if no location labels are configured.
     pub fn has_no_levels(&self) -> bool {
         self.levels.is_empty()
@@ -65,13 +71,36 @@ impl Locations {
         let mut counts = vec![0; self.levels.len()];
         let Some(here) = self.labels.get(&store) else { return counts };
         for there in others.filter_map(|other| self.labels.get(&other)) {
-            let may_share = |level: &&String| {
-                value(here, level).zip(value(there, level)).is_none_or(|(one, two)| one == two)
-            };
-            let shared = self.levels.iter().take_while(may_share).count();
-            counts[..shared].iter_mut().for_each(|count| *count += 1);
+            counts[..self.common_levels(here, there)].iter_mut().for_each(|count| *count += 1);
         }
         counts
+    }
+
+    /// Returns the number of these stores in each failure domain of a level, the largest first. A
+    /// store with a missing label counts for the largest domain that it may be in.
+    pub fn domain_sizes(&self, level: usize, stores: &[StoreId]) -> Vec<usize> {
+        let mut stores = Vec::from_iter(stores.iter().map(|store| self.labels(*store)));
+        // The stores with known locations found the domains.
+        stores.sort_by_key(|labels| {
+            self.levels[..=level].iter().filter(|name| value(labels, name).is_none()).count()
+        });
+        let mut domains: Vec<(&[(String, String)], usize)> = Vec::new();
+        for here in stores {
+            match domains.iter_mut().find(|(there, _)| self.common_levels(here, there) > level) {
+                Some((_, size)) => *size += 1,
+                None => domains.push((here, 1)),
+            }
+            domains.sort_by_key(|(_, size)| Reverse(*size));
+        }
+        domains.into_iter().map(|(_, size)| size).collect()
+    }
+
+    /// Returns the number of levels, from the outermost, at which two stores may be together.
+    fn common_levels(&self, here: &[(String, String)], there: &[(String, String)]) -> usize {
+        let may_share = |level: &&String| {
+            value(here, level).zip(value(there, level)).is_none_or(|(one, two)| one == two)
+        };
+        self.levels.iter().take_while(may_share).count()
     }
 }
 

@@ -84,6 +84,13 @@ impl ClusterView {
         }
     }
 
+    /// Returns the number of voters on these stores that rules demand; zero without such rules.
+    pub(crate) fn filled_voter_slots(&self, range: &KeyRange, stores: &[StoreId]) -> usize {
+        let slots = self.rule_slots(range, PeerRole::Voter).unwrap_or_default();
+        let mut assignment = RuleAssignment::new(&slots, &self.locations);
+        stores.iter().filter(|store| assignment.assign(**store)).count()
+    }
+
     /// Returns true if the rules allow a peer in this role on `store`, in place of `removed` if
     /// given.
     pub fn rules_allow(

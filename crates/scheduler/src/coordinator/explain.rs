@@ -3,6 +3,7 @@
 use kiva_base::{DiskHealth, RegionId, StoreId};
 
 use super::{Coordinator, SchedulingContext, WaitReason};
+use crate::check;
 use crate::cluster::{StoreCondition, StoreHealth};
 use crate::config::Task;
 use crate::operator::OperatorStatus;
@@ -61,6 +62,11 @@ impl Coordinator {
         if report.is_joint {
             return "a membership change is in progress".to_owned();
         }
+        if let Some(repair) = check::replicas(report, &context.cluster)
+            && let Err(reason) = repair.check_isolation(report, &context.cluster)
+        {
+            return format!("{} waits for a better store: {reason}", repair.description());
+        }
         match self.find_plan(report, false, context) {
             None => "its peers are placed as desired".to_owned(),
             Some((task, plan)) => {
@@ -109,11 +115,7 @@ fn reason_without_peer(
     if !peers.iter().any(suits) {
         return "the placement rules do not allow one".to_owned();
     }
-    let is_closer = |old| {
-        cluster.shared_locations(&report.region, old, id)
-            > cluster.shared_locations(&report.region, old, old.store)
-    };
-    if peers.iter().all(is_closer) {
+    if !peers.iter().any(|old| cluster.equal_places(&report.region, old)(id)) {
         return "it would be closer to the other peers".to_owned();
     }
     let data = peers.iter().filter_map(|peer| cluster.stores.get(&peer.store));

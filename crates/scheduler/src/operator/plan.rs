@@ -1,11 +1,17 @@
 //! Plans for a region, and their translation into steps.
 
+use std::iter::once;
+
 use kiva_base::{Moment, Peer, PeerId, PeerRole, RegionId, StoreId};
 
 use super::{Operator, OperatorOrigin, OperatorStep};
 use crate::cluster::{ClusterView, PeerHealth};
 use crate::flaw::SchedulerFlaw;
+use crate::isolation::{IsolationCheck, Weakening};
 use crate::regions::{RegionHeartbeat, RegionMap};
+
+/// Id of the new peer of a plan that is only checked.
+const PLANNED_PEER: Option<PeerId> = PeerId::new(u64::MAX);
 
 /// Desired change of a region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,16 +76,17 @@ pub struct ManualOperator {
 pub enum ManualOperatorKind {
     /// Transfer leadership to the region's peer on the store.
     TransferLeader,
-    /// Add a voter on the store.
+    /// Add a voter on the store. It replaces the closest one if both together would weaken the
+    /// region.
     AddPeer,
-    /// Remove the peer on the store.
+    /// Remove the peer on the store. It is replaced first if the region would be weaker without.
     RemovePeer,
     /// Merge the region into this one; the store is ignored.
     MergeInto(u64),
 }
 
 /// Reason why an operator is not possible.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidOperator {
     /// The region does not exist, or its leader has not reported yet.
     #[error("region {0} is unknown, or its leader has not sent a heartbeat yet")]
@@ -133,6 +140,40 @@ pub enum InvalidOperator {
         /// Target region.
         other: u64,
     },
+    /// Rules apply only to regions that they cover entirely.
+    #[error("a placement rule starts or ends within regions {region} and {other}: remove it first")]
+    RuleBoundary {
+        /// Region to merge.
+        region: u64,
+        /// Target region.
+        other: u64,
+    },
+    /// A voter on the store would weaken the region, also in place of another one.
+    #[error(
+        "region {region} cannot have a voter on store {store}: {reason}. Choose a store in another \
+         location, or one with the labels of the store that it is to replace"
+    )]
+    WeakeningAddition {
+        /// Region of the request.
+        region: u64,
+        /// Store of the request.
+        store: u64,
+        /// Loss that the voter would cause.
+        reason: Weakening,
+    },
+    /// The region would be weaker without the voter, and no store is as good.
+    #[error(
+        "region {region} needs its voter on store {store}: without it, {reason}. No other store \
+         can take its place: add a store with the same labels, or stop store {store} first"
+    )]
+    WeakeningRemoval {
+        /// Region of the request.
+        region: u64,
+        /// Store of the request.
+        store: u64,
+        /// Loss that the removal would cause.
+        reason: Weakening,
+    },
     /// The remaining peers would not have a reliable majority.
     #[error("without its peer on store {store} region {region} would have no majority")]
     NoMajority {
@@ -161,14 +202,20 @@ impl OperatorPlan {
                 }
                 let known = id.and_then(|id| Some((id, cluster.stores.get(&id)?)));
                 match known {
-                    Some((id, condition)) if condition.can_accept_peer() => Ok(Self::AddPeer(id)),
+                    Some((id, condition)) if condition.can_accept_peer() => {
+                        Self::manual_addition(id, report, cluster).map_err(|reason| {
+                            InvalidOperator::WeakeningAddition { region, store, reason }
+                        })
+                    }
                     _ => Err(InvalidOperator::StoreUnavailable(store)),
                 }
             }
             ManualOperatorKind::RemovePeer => {
                 let peer = peer.ok_or(InvalidOperator::NoPeer { region, store })?;
                 if keeps_majority(report, cluster, &peer, None) {
-                    Ok(Self::RemovePeer(peer))
+                    Self::manual_removal(peer, report, cluster).map_err(|reason| {
+                        InvalidOperator::WeakeningRemoval { region, store, reason }
+                    })
                 } else {
                     Err(InvalidOperator::NoMajority { region, store })
                 }
@@ -176,8 +223,10 @@ impl OperatorPlan {
             ManualOperatorKind::MergeInto(other) => {
                 let target = RegionId::new(other).and_then(|id| regions.by_id(id));
                 let target = &target.ok_or(InvalidOperator::RegionNotFound(other))?.region;
-                if report.region.range.merge(&target.range).is_none() {
-                    return Err(InvalidOperator::NotAdjacent { region, other });
+                let merged = report.region.range.merge(&target.range);
+                let merged = merged.ok_or(InvalidOperator::NotAdjacent { region, other })?;
+                if !cluster.rules.split_keys(&merged).is_empty() {
+                    return Err(InvalidOperator::RuleBoundary { region, other });
                 }
                 if report.region.has_same_placement(target) {
                     Ok(Self::Merge(target.id))
@@ -196,6 +245,55 @@ impl OperatorPlan {
                 }
             }
         }
+    }
+
+    /// Plans a voter on a store. The replica checker would remove a surplus voter right afterwards,
+    /// so a replacement has the same result without the weak moment in between.
+    fn manual_addition(
+        store: StoreId,
+        report: &RegionHeartbeat,
+        cluster: &ClusterView,
+    ) -> Result<Self, Weakening> {
+        let addition = Self::AddPeer(store);
+        let Err(reason) = addition.check_isolation(report, cluster) else { return Ok(addition) };
+        if voters(report).count() < cluster.desired_peers(&report.region).voters {
+            return Err(reason);
+        }
+        let locations = cluster.locations_for(&report.region);
+        let replacement = |old: &Peer| Self::ReplacePeer { old: *old, store };
+        let replaceable =
+            voters(report).filter(|old| replacement(old).keeps_isolation(report, cluster));
+        let closest = replaceable.max_by_key(|old| locations.shared_by(store, once(old.store)));
+        closest.map(replacement).ok_or(reason)
+    }
+
+    /// Plans the removal of a peer. The replica checker would add a missing voter right afterwards,
+    /// so here too a replacement has the same result.
+    fn manual_removal(
+        old: Peer,
+        report: &RegionHeartbeat,
+        cluster: &ClusterView,
+    ) -> Result<Self, Weakening> {
+        let removal = Self::RemovePeer(old);
+        let Err(reason) = removal.check_isolation(report, cluster) else { return Ok(removal) };
+        let store = cluster.select_store(report, Some(&old), old.role);
+        let replacement = store.map(|store| Self::ReplacePeer { old, store });
+        replacement.filter(|plan| plan.keeps_isolation(report, cluster)).ok_or(reason)
+    }
+
+    /// Checks the steps that the plan has now for [isolation](crate::isolation).
+    pub fn check_isolation(
+        &self,
+        report: &RegionHeartbeat,
+        cluster: &ClusterView,
+    ) -> Result<(), Weakening> {
+        let steps = self.steps(report, cluster, PLANNED_PEER).unwrap_or_default();
+        IsolationCheck::new(report, cluster).check(&steps)
+    }
+
+    /// Returns true if the plan passes [`check_isolation`](Self::check_isolation).
+    pub fn keeps_isolation(&self, report: &RegionHeartbeat, cluster: &ClusterView) -> bool {
+        self.check_isolation(report, cluster).is_ok()
     }
 
     /// Name of scatter operators. Some clients wait for operators with this name.
@@ -270,12 +368,19 @@ impl OperatorPlan {
             Self::MoveLeader { old, store } => {
                 // Four voters for a moment, but one leader transfer instead of two.
                 let (new, leads) = (new(store)?, voter(new(store)?));
-                let first = [
+                let direct = vec![
                     OperatorStep::AddLearner(new),
                     OperatorStep::Promote(leads),
                     OperatorStep::TransferLeader(leads),
+                    OperatorStep::Remove(old),
                 ];
-                Some(first.into_iter().chain([OperatorStep::Remove(old)]).collect())
+                if IsolationCheck::new(report, cluster).check(&direct).is_ok() {
+                    return Some(direct);
+                }
+                // Two of the four would be in one zone.
+                let mut steps = Self::ReplacePeer { old, store }.steps(report, cluster, new_id)?;
+                steps.push(OperatorStep::TransferLeader(leads));
+                Some(steps)
             }
             Self::ReplacePeer { old, store } if old.role == PeerRole::Learner => {
                 Some(vec![OperatorStep::AddLearner(new(store)?), OperatorStep::Remove(old)])
@@ -296,7 +401,8 @@ impl OperatorPlan {
         }
     }
 
-    /// Creates the operator for the plan.
+    /// Creates the operator for the plan. `None` if it is not possible now, or would weaken the
+    /// region.
     pub fn into_operator(
         self,
         report: &RegionHeartbeat,
@@ -306,7 +412,8 @@ impl OperatorPlan {
         now: Moment,
     ) -> Option<Operator> {
         let steps = self.steps(report, cluster, new_id)?;
-        Some(Operator::new(report, self.description(), origin, steps, now))
+        let operator = Operator::new(report, self.description(), origin, steps, now);
+        operator.keeps_isolation(report, cluster).then_some(operator)
     }
 }
 

@@ -35,7 +35,7 @@ fn report(number: u64, stores: &[u64]) -> RegionHeartbeat {
 
 fn plan(regions: &RegionMap, number: u64) -> Option<OperatorPlan> {
     let report = regions.by_id(RegionId::new(number).unwrap()).unwrap();
-    merge(report, &ClusterView::healthy(4, 3), regions)
+    merge(report, &ClusterView::healthy(4, 3), regions, |_| false)
 }
 
 fn into(number: u64) -> Option<OperatorPlan> {
@@ -77,6 +77,39 @@ fn peers_move_to_the_stores_of_the_neighbour() {
     );
 }
 
+/// Returns the stores between which region 1 moves a peer first, on its way to those of region 2.
+fn first_move(cluster: &ClusterView, from: &[u64], to: &[u64]) -> Option<(u64, u64)> {
+    let mut regions = row(to);
+    regions.observe(report(1, from)).unwrap();
+    match merge(&report(1, from), cluster, &regions, |_| false)? {
+        OperatorPlan::ReplacePeer { old, store } => Some((old.store.get(), store.get())),
+        plan => panic!("{plan:?}"),
+    }
+}
+
+#[test]
+fn a_peer_moves_within_its_zone_and_only_if_all_can() {
+    let mut cluster = ClusterView::located(&["a", "b", "c", "a", "b", "c"], 3);
+    for target in [[5, 4, 3], [4, 5, 3]] {
+        let moved = first_move(&cluster, &[1, 2, 3], &target);
+        assert!(matches!(moved, Some((1, 4) | (2, 5))), "{moved:?}");
+    }
+    assert_eq!(first_move(&cluster, &[1, 2, 3], &[4, 5, 2]), None, "the neighbour lacks a zone");
+    assert_eq!(first_move(&cluster, &[1, 2, 3], &[4, 5]), None, "it lacks a voter");
+    cluster.stores.get_mut(&StoreId::new(5).unwrap()).unwrap().stats.capacity = 1_000;
+    assert_eq!(first_move(&cluster, &[1, 2, 3], &[4, 5, 3]), None, "store 5 is full");
+}
+
+#[test]
+fn the_neighbour_that_needs_fewer_moves_is_chosen_and_none_is_followed_on_its_way() {
+    let mut regions = row(&[1, 2, 3]);
+    regions.observe(report(1, &[2, 3, 4])).unwrap();
+    regions.observe(RegionHeartbeat { size_bytes: 9, ..report(3, &[1, 2, 3]) }).unwrap();
+    assert_eq!(plan(&regions, 2), into(3));
+    let first = report(1, &[2, 3, 4]);
+    assert_eq!(merge(&first, &ClusterView::healthy(4, 3), &regions, |it| it.get() == 2), None);
+}
+
 #[test]
 fn regions_are_not_merged_across_initial_boundaries() {
     let mut regions = row(&[1, 2, 3]);
@@ -109,7 +142,8 @@ fn the_label_with_the_highest_index_can_deny_merges() {
     ];
     let (regions, mut cluster) = (row(&[1, 2, 3]), ClusterView::healthy(4, 3));
     Arc::make_mut(&mut cluster.region_labels).apply(LabelPatch { put, ..LabelPatch::default() });
-    let plans: Vec<_> = regions.iter().take(7).map(|it| merge(it, &cluster, &regions)).collect();
+    let plans: Vec<_> =
+        regions.iter().take(7).map(|it| merge(it, &cluster, &regions, |_| false)).collect();
     assert_eq!(plans, [None, None, None, into(5), into(4), None, into(8)]);
 }
 
