@@ -62,7 +62,7 @@ impl LeaderView {
             stores: scheduler.stores().iter().filter_map(|it| self.store(it, &nodes)).collect(),
             unreachable_stores: Vec::new(),
             machines: nodes.iter().filter_map(|(node, it)| self.machine(*node, it)).collect(),
-            location_label: scheduler.config().location_labels.first().cloned(),
+            location_labels: scheduler.config().location_labels.to_vec(),
             regions: self.regions(&nodes),
             operators: operators.map(|view| self.operator(&view)).collect(),
             finished_operators: finished.map(|it| finished_operator(it, time_ms)).collect(),
@@ -152,6 +152,7 @@ impl LeaderView {
                 range: report.region.range.clone(),
                 leader_store: report.leader.map(|leader| leader.store.get()),
                 voters: voters.collect(),
+                swapped_stores: self.swapped_stores(&report),
                 voters_wanted: cluster.desired_peers(&report.region).voters,
                 size_bytes: report.size_bytes,
                 load: report.load,
@@ -159,6 +160,20 @@ impl LeaderView {
         };
         let regions = self.scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default();
         regions.into_iter().map(region).collect()
+    }
+
+    /// Returns the two stores in which the halves of a joint configuration differ. A heartbeat
+    /// lists the voters of both as one.
+    fn swapped_stores(&self, report: &RegionHeartbeat) -> Option<[u64; 2]> {
+        if !report.is_joint {
+            return None;
+        }
+        match self.scheduler.operator_of(report.region.id.get())?.operator.current_step()? {
+            OperatorStep::Swap { promoted, demoted } => {
+                Some([demoted.store.get(), promoted.store.get()])
+            }
+            _ => None,
+        }
     }
 
     fn operator(&self, view: &OperatorView) -> OperatorSummary {

@@ -118,8 +118,29 @@ pub struct FaultTolerance {
     pub stores: usize,
     /// Number of scheduler members.
     pub members: usize,
-    /// Location label, such as `zone`, if all stores with any one of its values may fail.
+    /// Outermost location label, such as `zone`, of which any one domain can be lost.
     pub location: Option<String>,
+    /// Failure domains of all location labels, the outermost first.
+    #[serde(default)]
+    pub domains: Vec<FailureDomain>,
+}
+
+/// Zone, rack or host, with the effect of its loss.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureDomain {
+    /// Location label of its level, such as `rack`.
+    pub label: String,
+    /// Labels of its stores, such as `zone=a,rack=7`, with `?` for a missing value.
+    pub name: String,
+    /// Ids of the stores that are in it, or may be for lack of a label.
+    pub stores: Vec<u64>,
+    /// True if all regions have a majority without it.
+    pub can_be_lost: bool,
+    /// Regions that have no majority without it.
+    pub regions_unavailable: usize,
+    /// Regions that have all their working voters in it.
+    pub regions_lost: usize,
 }
 
 /// Limit on the speed of a cluster.

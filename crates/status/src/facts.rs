@@ -22,8 +22,8 @@ pub struct ClusterFacts {
     pub unreachable_stores: Vec<u64>,
     /// Clocks and disks of the members and stores that report.
     pub machines: Vec<MachineFacts>,
-    /// Label of the largest failure domain, if placement has one.
-    pub location_label: Option<String>,
+    /// Labels of the failure domains, the outermost first.
+    pub location_labels: Vec<String>,
     /// All regions in key order.
     pub regions: Vec<RegionFacts>,
     /// All running operators.
@@ -73,6 +73,8 @@ pub struct RegionFacts {
     pub leader_store: Option<u64>,
     /// Peers that vote.
     pub voters: Vec<VoterFacts>,
+    /// Stores of the voter that leaves and of the one that arrives, during joint consensus.
+    pub swapped_stores: Option<[u64; 2]>,
     /// Number of voters that the placement rules ask for.
     pub voters_wanted: usize,
     /// Approximate size in bytes.
@@ -91,6 +93,13 @@ pub struct VoterFacts {
     /// True if its store reports that it knows no leader. That is newer than the region's report,
     /// which only a leader can renew.
     pub is_leaderless: bool,
+}
+
+impl VoterFacts {
+    /// Returns true if it is part of a majority as long as its store is live.
+    pub(crate) fn can_vote(&self) -> bool {
+        self.is_working && !self.is_leaderless
+    }
 }
 
 /// Returns a boundary of a region as users wrote it, escaped and shortened.

@@ -14,6 +14,7 @@ mod activity;
 mod bottleneck;
 mod diagnosis;
 mod document;
+mod domains;
 mod facts;
 mod heat;
 pub mod limits;

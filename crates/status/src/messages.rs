@@ -1,10 +1,12 @@
 //! Problems of a cluster, each with what to do about it.
 
+use std::cmp::Reverse;
+
 use crate::activity::StoreActivity;
 use crate::document::Severity::{self, Error, Notice, Warning};
 use crate::document::{
-    GcHolder, GcSummary, MemberState, RegionTotals, StatusDocument, StatusMessage, StoreLiveness,
-    StoreSummary,
+    FaultTolerance, GcHolder, GcSummary, MemberState, RegionTotals, StatusDocument, StatusMessage,
+    StoreLiveness, StoreSummary,
 };
 use crate::facts::MachineFacts;
 use crate::limits::{CERTIFICATE_WARNING_S, DISK_AMPLE_BYTES, DISK_LOW_PERCENT, SYNC_SLOW_US};
@@ -14,7 +16,11 @@ use crate::units::{bytes, micros, plural, seconds};
 struct MessageList(Vec<StatusMessage>);
 
 /// Returns all problems, the worst first.
-pub(crate) fn collect(status: &StatusDocument, machines: &[MachineFacts]) -> Vec<StatusMessage> {
+pub(crate) fn collect(
+    status: &StatusDocument,
+    tolerance: &FaultTolerance,
+    machines: &[MachineFacts],
+) -> Vec<StatusMessage> {
     let mut list = MessageList(machines.iter().flat_map(of_machine).collect());
     for store in &status.stores {
         list.check_store(store, status.regions);
@@ -24,6 +30,7 @@ pub(crate) fn collect(status: &StatusDocument, machines: &[MachineFacts]) -> Vec
         }
     }
     list.check_regions(status);
+    list.check_domains(tolerance);
     list.check_maintenance(status);
     if let Some(gc) = &status.gc {
         list.check_gc(gc);
@@ -114,6 +121,28 @@ impl MessageList {
             };
             self.add(Warning, "regions_under_replicated", text, advice);
         }
+    }
+
+    /// Names the worst domain of the outermost level. It is only a notice, because two zones or a
+    /// placement rule may be what the administrator wants.
+    fn check_domains(&mut self, tolerance: &FaultTolerance) {
+        let critical = tolerance.domains.iter().filter(|domain| !domain.can_be_lost);
+        // The summary says so if not even a single store may fail.
+        let Some(first) = critical.clone().next().filter(|_| tolerance.stores > 0) else { return };
+        let level = critical.filter(|domain| domain.label == first.label);
+        let worst = level.clone().min_by_key(|it| Reverse(it.regions_unavailable)).unwrap_or(first);
+        let stopped = plural(worst.regions_unavailable, "region");
+        let mut text = format!("The loss of {} would stop {stopped}.", worst.name);
+        if let others @ 1.. = level.count() - 1 {
+            let others = plural(others, &format!("other {}", first.label));
+            text = format!("{text} {others} cannot be lost either.");
+        }
+        let advice = format!(
+            "Replicas move apart once each store has the label `{}`, with three values or more, \
+             and the placement rules allow it.",
+            first.label
+        );
+        self.add(Notice, "domain_critical", text, &advice);
     }
 
     fn check_maintenance(&mut self, status: &StatusDocument) {

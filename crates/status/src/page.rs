@@ -99,6 +99,7 @@ fn cluster(status: &StatusDocument) -> Markup {
             }
         }
         (table(tables::stores(status)))
+        (table(tables::failure_domains(status)))
         (table(tables::engines(status)))
         (table(tables::operators(status)))
         @if !status.heat.rows.is_empty() {

@@ -7,54 +7,52 @@
 //! depends on such stores is unavailable only if they have stopped, or if a voter that does report
 //! finds no leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kiva_base::RegionLoad;
 
-use crate::document::{FaultTolerance, MemberState, RegionTotals, StoreSummary};
+use crate::document::{FaultTolerance, MemberState, RegionTotals};
+use crate::domains;
 use crate::facts::{ClusterFacts, RegionFacts, VoterFacts};
 
 /// Counts the regions by their state, and finds the fault tolerance. Removes leaders that cannot be
 /// serving from the facts, with their load.
 pub(crate) fn assess(facts: &mut ClusterFacts) -> (RegionTotals, FaultTolerance) {
     let live = facts.stores.iter().filter(|store| store.is_live());
-    let label = facts.location_label.as_ref();
-    let locations = BTreeMap::from_iter(live.map(|it| (it.id, location(label, it))));
+    let live = BTreeSet::from_iter(live.map(|store| store.id));
     let mut leaders = BTreeMap::<u64, usize>::new();
     let mut totals = RegionTotals { count: facts.regions.len(), ..RegionTotals::default() };
-    let (mut margin_min, mut survives_location) = (None::<usize>, true);
-    let mut working = Vec::new();
+    let mut margin_min = None::<usize>;
     for region in &mut facts.regions {
         totals.size_bytes = totals.size_bytes.saturating_add(region.size_bytes);
-        working.clear();
-        let voters = region.voters.iter().filter(|voter| voter.is_working && !voter.is_leaderless);
-        working.extend(voters.filter_map(|voter| locations.get(&voter.store).copied()));
-        let margin = margin(working.len(), region.voters.len());
-        region.leader_store.take_if(|store| margin.is_none() || !locations.contains_key(store));
+        let works = |voter: &&VoterFacts| voter.can_vote() && live.contains(&voter.store);
+        let working = region.voters.iter().filter(works).count();
+        let margin = margin(working, region.voters.len());
+        region.leader_store.take_if(|store| margin.is_none() || !live.contains(store));
         match region.leader_store {
             Some(store) => *leaders.entry(store).or_default() += 1,
             None => region.load = RegionLoad::default(),
         }
         if margin.is_some() {
             totals.leaderless += usize::from(region.leader_store.is_none());
-            totals.under_replicated += usize::from(working.len() < region.voters_wanted);
-        } else if may_be_served(region, working.len(), &facts.unreachable_stores) {
+            totals.under_replicated += usize::from(working < region.voters_wanted);
+        } else if may_be_served(region, working, &facts.unreachable_stores) {
             totals.unknown += 1;
         } else {
             totals.unavailable += 1;
         }
         let margin = margin.unwrap_or(0);
         margin_min = Some(margin_min.map_or(margin, |least| least.min(margin)));
-        // A store without the label may be anywhere.
-        let lost_with = |place| working.iter().filter(|it| it.is_none() || *it == place).count();
-        survives_location &= margin > 0 && working.iter().all(|it| lost_with(it) <= margin);
     }
     let count = |states: &[_]| facts.members.iter().filter(|it| states.contains(&it.state)).count();
     let voting = facts.members.len() - count(&[MemberState::Learner]);
+    let domains = domains::assess(facts);
+    let is_safe = |label: &&String| domains.iter().all(|it| it.can_be_lost || it.label != **label);
     let tolerance = FaultTolerance {
         stores: margin_min.unwrap_or(0),
         members: margin(count(&[MemberState::Leader, MemberState::Follower]), voting).unwrap_or(0),
-        location: facts.location_label.clone().filter(|_| survives_location && totals.count > 0),
+        location: facts.location_labels.iter().find(is_safe).filter(|_| totals.count > 0).cloned(),
+        domains,
     };
     for store in &mut facts.stores {
         store.leaders = leaders.get(&store.id).copied().unwrap_or(0);
@@ -73,9 +71,4 @@ fn may_be_served(region: &RegionFacts, working: usize, unreachable: &[u64]) -> b
 /// Returns the number of working voters above a majority; `None` without a majority.
 fn margin(working: usize, voters: usize) -> Option<usize> {
     working.checked_sub(voters / 2 + 1)
-}
-
-fn location<'a>(label: Option<&String>, store: &'a StoreSummary) -> Option<&'a str> {
-    let label = store.labels.iter().find(|(name, _)| Some(name) == label);
-    label.map(|(_, value)| value.as_str())
 }

@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use crate::activity::StoreActivity;
 use crate::document::{
-    BackupStatus, BarrierSummary, HotRegion, MemberSummary, OperatorSummary, StatusDocument,
-    StoreSummary,
+    BackupStatus, BarrierSummary, FailureDomain, HotRegion, MemberSummary, OperatorSummary,
+    StatusDocument, StoreSummary,
 };
 use crate::units::{bytes, count, micros, plural, seconds};
 
@@ -100,6 +100,29 @@ pub fn stores(status: &StatusDocument) -> StatusTable {
             cpu,
             version,
             Vec::from_iter(labels).join(","),
+        ]
+    })
+}
+
+/// Returns the table of failure domains. A level at which any one can be lost has a single row.
+pub fn failure_domains(status: &StatusDocument) -> StatusTable {
+    let all = status.fault_tolerance.as_ref().map_or(&[][..], |it| &it.domains);
+    let mut shown = Vec::new();
+    for level in all.chunk_by(|one, other| one.label == other.label) {
+        if level.iter().all(|domain| domain.can_be_lost) {
+            let name = format!("any one of {}", plural(level.len(), &level[0].label));
+            shown.push(FailureDomain { name, can_be_lost: true, ..FailureDomain::default() });
+        } else {
+            shown.extend_from_slice(level);
+        }
+    }
+    let header = &["domain", "can be lost", "regions without majority", "without any voter"];
+    table("Failure domains", header, &shown, |it: &FailureDomain| {
+        [
+            it.name.clone(),
+            if it.can_be_lost { "yes" } else { "no" }.into(),
+            it.regions_unavailable.to_string(),
+            it.regions_lost.to_string(),
         ]
     })
 }

@@ -22,6 +22,7 @@ fn region(id: u64, start: impl Into<Bytes>, stores: &[u64]) -> RegionFacts {
             .iter()
             .map(|&store| VoterFacts { store, is_working: true, is_leaderless: false })
             .collect(),
+        swapped_stores: None,
         voters_wanted: stores.len(),
         size_bytes: 1 << 20,
         load: RegionLoad::default(),
@@ -44,12 +45,12 @@ fn cluster(zones: &[&str]) -> Described {
         state,
     };
     let (leader, follower) = (MemberState::Leader, MemberState::Follower);
-    let facts = ClusterFacts {
+    let mut facts = ClusterFacts {
         cluster_id: u64::MAX,
         time_ms: NOW_MS,
         members: [("a", leader), ("b", follower), ("c", follower)].map(member).into(),
         stores: (1..).zip(zones).map(store).collect(),
-        location_label: Some("zone".into()),
+        location_labels: vec!["zone".into()],
         regions: vec![
             region(7, "", &[1, 2, 3]),
             region(8, "m", &[2, 3, 1]),
@@ -57,6 +58,10 @@ fn cluster(zones: &[&str]) -> Described {
         ],
         ..ClusterFacts::default()
     };
+    // Stores without any label belong to a cluster without location labels.
+    if zones.iter().all(|zone| zone.is_empty()) {
+        facts.location_labels.clear();
+    }
     Described { facts, activity: ActivityHistory::default(), heat: HeatHistory::default() }
 }
 
@@ -90,6 +95,71 @@ fn a_location_may_fail_only_if_no_region_has_two_voters_there() {
     assert_eq!(summary(&["a", "b", "c"]), zone);
     for zones in [&["a", "a", "b"], &["a", "b", ""], &["", "", ""]] {
         assert_eq!(summary(zones), "Healthy. It can lose 1 store, and 1 scheduler member.");
+    }
+}
+
+/// Returns the rows of the table of failure domains.
+fn domain_rows(it: &Described) -> Vec<String> {
+    tables::failure_domains(&it.status()).rows.iter().map(|row| row.join(" ")).collect()
+}
+
+#[test]
+fn each_zone_and_host_is_judged_by_the_voters_that_are_there() {
+    let mut it = cluster(&["a", "b", "c", "a", "a"]);
+    for (store, host) in it.facts.stores.iter_mut().zip(["1", "1", "1", "2", "2"]) {
+        store.labels.push(("host".into(), host.into()));
+    }
+    it.facts.location_labels.push("host".into());
+    assert_eq!(domain_rows(&it), ["any one of 3 zones yes 0 0", "any one of 4 hosts yes 0 0"]);
+    assert!(it.messages().is_empty());
+
+    it.facts.regions[0] = region(7, "", &[1, 4, 2]);
+    let status = it.status();
+    let summary = "Healthy. It can lose 1 store or a whole host, and 1 scheduler member.";
+    assert_eq!(status.summary, summary);
+    assert_eq!(status.messages[0].text, "The loss of zone=a would stop 1 region.");
+    let zones = ["zone=a no 1 0", "zone=b yes 0 0", "zone=c yes 0 0"];
+    assert_eq!(domain_rows(&it), [&zones[..], &["any one of 4 hosts yes 0 0"]].concat());
+    assert!(page::render(&status).contains("<th scope=\"row\">zone=a</th><td>no</td>"));
+    let expected = serde_json::json!({
+        "label": "zone", "name": "zone=a", "stores": [1, 4, 5],
+        "can_be_lost": false, "regions_unavailable": 1, "regions_lost": 0,
+    });
+    assert_eq!(serde_json::to_value(&status).unwrap()["fault_tolerance"]["domains"][0], expected);
+
+    it.facts.regions[1] = region(8, "m", &[1, 4, 5]);
+    let rows = domain_rows(&it);
+    assert_eq!(rows[0], "zone=a no 2 1");
+    assert_eq!(rows[3..5], ["zone=a,host=1 yes 0 0", "zone=a,host=2 no 1 0"]);
+}
+
+#[test]
+fn after_the_loss_of_a_zone_no_other_can_be_lost() {
+    let mut it = cluster(&["a", "b", "c"]);
+    it.facts.stores[2].state = StoreLiveness::Disconnected;
+    assert_eq!(domain_rows(&it), ["zone=a no 3 0", "zone=b no 3 0", "zone=c yes 0 0"]);
+    it.facts.regions[0].voters[1].is_working = false;
+    assert_eq!(domain_rows(&it), ["zone=a no 3 1", "zone=b no 3 0", "zone=c no 1 0"]);
+}
+
+#[test]
+fn a_store_without_a_zone_is_lost_with_each_zone() {
+    let it = cluster(&["a", "b", ""]);
+    assert_eq!(domain_rows(&it), ["zone=? yes 0 0", "zone=a no 3 0", "zone=b no 3 0"]);
+    let text = "The loss of zone=a would stop 3 regions. 1 other zone cannot be lost either.";
+    assert_eq!(it.status().messages[0].text, text);
+}
+
+#[test]
+fn a_swap_within_a_zone_is_safe_and_a_fourth_voter_there_is_not() {
+    let mut it = cluster(&["a", "b", "c", "a"]);
+    it.facts.regions[0] = region(7, "", &[1, 2, 3, 4]);
+    assert_eq!(domain_rows(&it)[0], "zone=a no 1 0");
+    it.facts.regions[0].swapped_stores = Some([1, 4]);
+    assert_eq!(domain_rows(&it), ["any one of 3 zones yes 0 0"]);
+    for stores in [[2, 4], [4, 2]] {
+        it.facts.regions[0].swapped_stores = Some(stores);
+        assert_eq!(domain_rows(&it)[0], "zone=a no 1 0");
     }
 }
 

@@ -79,6 +79,7 @@ fn show(status: &StatusDocument, out: &mut Output) -> std::io::Result<()> {
     }
     let all = [
         tables::stores,
+        tables::failure_domains,
         tables::members,
         tables::operators,
         tables::hot_regions,
