@@ -8,7 +8,7 @@ mod backup;
 mod cluster;
 mod config;
 mod data;
-mod delete_range;
+pub(crate) mod delete_range;
 mod drain;
 pub(crate) mod help;
 mod hot;

@@ -121,7 +121,7 @@ fn question(keys: &[Key], encoding: Encoding) -> Option<String> {
 }
 
 /// Asks `question` and reads the answer. End of input means no.
-pub(super) fn is_confirmed(
+pub(crate) fn is_confirmed(
     question: &str,
     answer: &mut impl BufRead,
     out: &mut impl Write,
