@@ -4,13 +4,14 @@ mod flags;
 mod follow;
 mod listen;
 mod recovery;
+mod takeover;
 mod tls;
 
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
@@ -27,11 +28,19 @@ use listen::bind;
 
 /// Command line of `kiva etcd`.
 #[derive(Debug, Args)]
-#[command(after_help = flags::help(), disable_version_flag = true)]
+#[command(after_help = flags::help(), disable_version_flag = true, disable_help_subcommand = true)]
 pub(crate) struct EtcdArgs {
+    #[command(subcommand)]
+    command: Option<EtcdCommand>,
     /// Flags of etcd
     #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
     flags: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum EtcdCommand {
+    /// Compare a cluster with the etcd that it follows, and make it serve in its place
+    Takeover(takeover::TakeoverArgs),
 }
 
 /// Member with the servers of its further addresses.
@@ -42,6 +51,10 @@ struct EtcdServers {
 
 /// Runs the member until a signal arrives.
 pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> {
+    if let Some(EtcdCommand::Takeover(args)) = args.command {
+        crate::logs::start(&log, "warn")?;
+        return takeover::run(&args);
+    }
     // Clap sees a request for help only before the first of etcd's flags.
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--help" | "-help" | "-h")) {
         let help = crate::command().try_get_matches_from(["kiva", "etcd", "--help"]);

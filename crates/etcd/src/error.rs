@@ -24,6 +24,7 @@ const NOT_FOUND: i32 = 5;
 const PERMISSION_DENIED: i32 = 7;
 const RESOURCE_EXHAUSTED: i32 = 8;
 const FAILED_PRECONDITION: i32 = 9;
+const ABORTED: i32 = 10;
 const OUT_OF_RANGE: i32 = 11;
 const UNIMPLEMENTED: i32 = 12;
 const UNAVAILABLE: i32 = 14;
@@ -92,9 +93,8 @@ errors! {
         BAD_TRANSFEREE "bad leader transferee"
         NO_DOWNGRADE "no inflight downgrade job"
         WRONG_CLUSTER "cluster ID mismatch"
-        FOLLOWING "this cluster follows etcd: `etcdctl put /kiva/takeover now` makes it take over"
+        FOLLOWING "this cluster follows etcd: `kiva etcd takeover` makes it take over"
         FOLLOW_STAGE "the migration has gone on meanwhile"
-        FOLLOW_GAP "the followed etcd has compacted needed revisions: start again, without data"
     }
     OUT_OF_RANGE {
         COMPACTED "mvcc: required revision has been compacted"
@@ -123,6 +123,25 @@ impl EtcdError {
     /// Creates an error for which the protocol has no code.
     pub fn other(text: impl ToString) -> Self {
         Self { code: UNKNOWN, text: text.to_string().into() }
+    }
+
+    /// Creates an error for a request that has changed nothing, and cannot succeed in this state.
+    pub fn refused(text: impl ToString) -> Self {
+        Self { code: FAILED_PRECONDITION, text: text.to_string().into() }
+    }
+
+    /// Returns true for an error like those of [`Self::refused`].
+    pub fn is_refusal(&self) -> bool {
+        self.code == FAILED_PRECONDITION
+    }
+
+    /// Creates an error for a followed etcd whose history this cluster cannot continue.
+    pub fn divergence(reason: impl ToString) -> Self {
+        Self { code: ABORTED, text: reason.to_string().into() }
+    }
+
+    pub(crate) fn is_divergence(&self) -> bool {
+        self.code == ABORTED
     }
 
     /// Returns true if a write may have happened.

@@ -1,67 +1,76 @@
 //! Migration from a running etcd, the source: its snapshot, then its revisions, then a takeover.
 //!
 //! ```text
-//!   Following ── put of TAKEOVER_KEY ──▶ TakingOver ── fenced and caught up ──▶ TakenOver
-//!       ▲                                    │
-//!       └────────────── failure ─────────────┘
+//!   Following ── compared and confirmed ──▶ TakingOver ── fenced and equal ──▶ TakenOver
+//!       ▲                                       │
+//!       └──────────── failure, expiry ──────────┘
 //! ```
 //!
-//! The stage is replicated, and the leader does the work. Until the takeover only the source
-//! creates revisions and ends leases, and only serializable reads and watches are served here.
+//! The stage is replicated. The leader copies, and only reads the source; a takeover is the work
+//! of the request that asks for it. Until then only the source creates revisions and ends leases,
+//! and only serializable reads and watches are served here.
+//!
+//! A source with another history, as after a restore, stops the following for good.
+
+mod compare;
+pub(crate) mod rules;
+mod takeover;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::pin::pin;
 
 use futures_util::StreamExt;
-use futures_util::future::{select, try_join, try_join_all};
+use futures_util::future::{select, try_join, try_join_all, try_join3};
 use futures_util::stream::BoxStream;
 use kiva_base::clock::BoxFuture;
 use prost::Message;
 
-use crate::auth::{INTERNAL, Rights};
+use crate::auth::INTERNAL;
 use crate::error::{EtcdError, EtcdResult};
-use crate::limits::{BATCH_SIZE, FOLLOW_BATCH, FOLLOW_INTERVAL, RETRY_INTERVAL, TICK};
+use crate::limits::{BATCH_SIZE, FOLLOW_BATCH, FOLLOW_INTERVAL, TAKEOVER_EXPIRY, TICK};
 use crate::member::EtcdMember;
 use crate::pb::*;
-use crate::validate::refuse_if;
 use crate::view::MvccView;
-
-/// Key whose put makes the cluster take over: `now`, or with `force` without the source.
-pub const TAKEOVER_KEY: &[u8] = b"/kiva/takeover";
+use rules::{check_serving, revision_of};
+pub use takeover::TakeoverOrder;
 
 /// Connection to the source. Calls end in bounded time, or make progress.
 pub trait FollowSource: Send + Sync {
-    /// Returns a header with the current revision, and the version of the users.
+    /// Returns a header with the current revision, and the version of the users. Linearizable.
     fn status(&self) -> BoxFuture<'_, EtcdResult<AuthStatusResponse>>;
-    /// Returns the changes of all keys from a revision on, in whole revisions.
+    /// Returns the changes of all keys in whole revisions, from a revision on; for 0, from now on.
+    /// The watch runs once it has yielded an item. It fails when its server ends.
     fn watch(&self, from: i64) -> BoxStream<'_, EtcdResult<Vec<Event>>>;
+    /// Reads keys.
+    fn range(&self, request: RangeRequest) -> BoxFuture<'_, EtcdResult<RangeResponse>>;
     /// Returns the ids of all leases.
     fn leases(&self) -> BoxFuture<'_, EtcdResult<BTreeSet<i64>>>;
     /// Returns a lease with its granted TTL; 0 if it has ended.
     fn lease(&self, id: i64) -> BoxFuture<'_, EtcdResult<LeaseRecord>>;
     /// Returns users and roles with the hashes of their passwords.
     fn auth(&self) -> BoxFuture<'_, EtcdResult<AuthState>>;
-    /// Makes the source refuse reads and writes for good, and returns its last revision.
-    fn fence(&self) -> BoxFuture<'_, EtcdResult<i64>>;
-}
-
-pub(crate) fn stage_of(state: &GroupState) -> FollowStage {
-    state.follow.as_ref().map(FollowState::stage).unwrap_or_default()
-}
-
-/// Refuses a request that only the source can answer. During the takeover it is to be repeated.
-pub(crate) fn check_serving(state: &GroupState) -> EtcdResult<()> {
-    match stage_of(state) {
-        FollowStage::NotFollowing | FollowStage::TakenOver => Ok(()),
-        FollowStage::Following => Err(EtcdError::FOLLOWING),
-        FollowStage::TakingOver => Err(EtcdError::NOT_LEADER),
-    }
+    /// Lists, raises or removes alarms. No other call changes the source.
+    fn alarm(&self, request: AlarmRequest) -> BoxFuture<'_, EtcdResult<AlarmResponse>>;
 }
 
 impl MvccView {
     /// Returns true until the takeover.
     pub fn is_following(&self) -> bool {
         check_serving(&self.state).is_err()
+    }
+
+    /// Returns the error of a cluster that has stopped following for good, and has not taken over.
+    pub fn follow_failure(&self) -> Option<EtcdError> {
+        rules::check_not_stopped(&self.migration()).err().filter(|_| self.is_following())
+    }
+
+    fn migration(&self) -> FollowState {
+        self.state.follow.clone().unwrap_or_default()
+    }
+
+    fn lease_ids(&self) -> EtcdResult<BTreeSet<i64>> {
+        Ok(self.leases()?.iter().map(|lease| lease.id).collect())
     }
 }
 
@@ -71,48 +80,97 @@ impl EtcdMember {
         &self,
         connect: impl Fn() -> F,
     ) {
-        let mut last_error = None;
+        select(pin!(self.watch_stage()), pin!(self.copy_as_leader(connect))).await;
+    }
+
+    /// Ends the takeovers whose requests have gone, and logs a stop. Returns after the takeover.
+    async fn watch_stage(&self) {
+        let mut known = FollowState::default();
+        let mut known_since = self.clock.now();
         loop {
-            let view = self.linearizable_view().await;
-            match view.map(|view| view.is_following()) {
-                Ok(false) => return,
-                Ok(true) if self.leader() == Some(self.id()) => {}
-                _ => {
-                    self.clock.sleep(TICK).await;
-                    continue;
+            if let Ok(view) = self.linearizable_view().await {
+                if !view.is_following() {
+                    return;
+                }
+                if view.migration() != known {
+                    (known, known_since) = (view.migration(), self.clock.now());
+                    if let Some(error) = view.follow_failure() {
+                        tracing::error!("{error}");
+                    }
+                }
+                if known.stage() == FollowStage::TakingOver
+                    && self.clock.now().since(known_since) >= TAKEOVER_EXPIRY
+                    && self.follow_step(rules::step(&known, FollowStage::Following)).await.is_ok()
+                {
+                    tracing::error!(
+                        "a takeover was interrupted, and etcd may refuse writes: repeat the \
+                         takeover, or run `etcdctl alarm disarm` on etcd to stay there"
+                    );
                 }
             }
-            let followed = async { self.follow_source(&connect().await?).await };
-            let Err(error) = followed.await else { continue };
-            if last_error.replace(error.clone()).as_ref() != Some(&error) {
-                tracing::warn!(%error, "cannot follow etcd: trying again");
+            self.clock.sleep(TICK).await;
+        }
+    }
+
+    async fn copy_as_leader<S: FollowSource, F: Future<Output = EtcdResult<S>>>(
+        &self,
+        connect: impl Fn() -> F,
+    ) -> Infallible {
+        let mut last_error = None;
+        loop {
+            let is_due = |view: MvccView| view.is_following() && view.follow_failure().is_none();
+            if self.leader() != Some(self.id()) || !self.linearizable_view().await.is_ok_and(is_due)
+            {
+                self.clock.sleep(TICK).await;
+                continue;
             }
-            // A request that stayed open would fence the source at a time that nobody expects.
-            if self.leader() == Some(self.id()) {
-                let _ = self
-                    .set_stage(FollowStage::TakingOver, FollowStage::Following, &error.text)
-                    .await;
+            let followed = async { self.follow_source(&connect().await?).await };
+            let Err(error) = followed.await;
+            if error.is_divergence() {
+                let stop = FollowStep { stop_reason: error.text.into(), ..Default::default() };
+                // After a failure the next connection finds the same.
+                let _ = self.follow_step(stop).await;
+            } else if error == EtcdError::NOT_LEADER {
+                self.clock.sleep(TICK).await;
+                continue;
+            } else if last_error.replace(error.clone()).as_ref() != Some(&error) {
+                tracing::warn!(%error, "cannot follow etcd: trying again");
             }
             self.clock.sleep(FOLLOW_INTERVAL).await;
         }
     }
 
-    /// Returns after the takeover, or when this member no longer leads.
-    async fn follow_source(&self, source: &dyn FollowSource) -> EtcdResult<()> {
-        let from = self.local_view()?.state.revision + 1;
-        let id = source.status().await?.header.unwrap_or_default().cluster_id;
-        self.follow_step(FollowStep { source: id, ..Default::default() }).await?;
-        tracing::info!(revision = from - 1, "following etcd");
-        let replay = async {
-            // Responses that have piled up share a write. The window of HTTP/2 bounds their size.
-            let mut responses = source.watch(from).ready_chunks(FOLLOW_BATCH);
-            while let Some(ready) = responses.next().await {
-                self.replay(source, ready.into_iter().collect::<EtcdResult<Vec<_>>>()?.concat())
-                    .await?;
+    /// Copies until the connection fails, or this member no longer leads.
+    async fn follow_source(&self, source: &dyn FollowSource) -> EtcdResult<Infallible> {
+        let start = self.local_view()?;
+        let header = source.status().await?.header.unwrap_or_default();
+        rules::check_source(&start.state, &header)?;
+        self.follow_step(FollowStep { source: header.cluster_id, ..Default::default() }).await?;
+        tracing::info!(revision = start.state.revision, "following etcd");
+        // A restored source keeps its id, and may have passed this revision while nobody looked.
+        let comparison = self.compare_keys(source, &|_| ());
+        let copies = try_join3(self.replay_from(source, start), self.poll(source), comparison);
+        copies.await.map(|(never, ..)| never)
+    }
+
+    async fn replay_from(
+        &self,
+        source: &dyn FollowSource,
+        start: MvccView,
+    ) -> EtcdResult<Infallible> {
+        // The last revision comes again, to show that the source continues the same history.
+        let last = start.state.revision;
+        let mut start = Some(start);
+        // Responses that have piled up share a write. The window of HTTP/2 bounds their size.
+        let mut responses = source.watch(last).ready_chunks(FOLLOW_BATCH);
+        loop {
+            let mut events = compare::events_of(responses.next().await)?;
+            let new = events.split_off(events.partition_point(|it| revision_of(it) <= last));
+            if let Some(start) = start.take_if(|_| !events.is_empty() || !new.is_empty()) {
+                self.blocking(move || start.compare_events(&events, last)).await?;
             }
-            Err(EtcdError::other("the watch has ended"))
-        };
-        select(pin!(replay), pin!(self.await_takeover(source))).await.factor_first().0
+            self.replay(source, new).await?;
+        }
     }
 
     /// Writes revisions, in commands of bounded size unless one revision is larger.
@@ -139,87 +197,39 @@ impl EtcdMember {
         Ok(())
     }
 
-    async fn await_takeover(&self, source: &dyn FollowSource) -> EtcdResult<()> {
-        let mut due = self.clock.now();
-        while stage_of(&self.local_view()?.state) != FollowStage::TakingOver {
-            if self.leader() != Some(self.id()) || !self.local_view()?.is_following() {
-                return Ok(());
-            }
-            if self.clock.now() >= due {
-                self.copy_leases_and_users(source).await?;
-                due = self.clock.now() + FOLLOW_INTERVAL;
-            }
-            self.clock.sleep(RETRY_INTERVAL).await;
-        }
-        // Catches up first, so that the writers pause only for the last few revisions.
-        let current = async { self.reach(self.copy_leases_and_users(source).await?).await };
-        let late = |_| EtcdError::other("this cluster has not caught up yet");
-        self.with_timeout(Box::pin(current)).await.map_err(late)??;
-        let (fenced, revision) = (self.clock.now(), source.fence().await?);
-        try_join(self.copy_leases_and_users(source), self.reach(revision)).await?;
-        let is_ahead = self.local_view()?.state.revision > revision;
-        refuse_if(is_ahead, EtcdError::other("etcd has fewer revisions than this cluster"))?;
-        self.set_stage(FollowStage::TakingOver, FollowStage::TakenOver, "").await?;
-        let pause = self.clock.now().since(fenced);
-        tracing::warn!(revision, ?pause, "took over from etcd, which serves no more: stop it now");
-        Ok(())
-    }
-
-    async fn reach(&self, revision: i64) -> EtcdResult<()> {
-        while self.local_view()?.state.revision < revision {
-            self.clock.sleep(RETRY_INTERVAL).await;
-        }
-        Ok(())
-    }
-
-    /// Copies what no watch reports. Returns the revision of the source.
-    async fn copy_leases_and_users(&self, source: &dyn FollowSource) -> EtcdResult<i64> {
-        let (status, wanted) = try_join(source.status(), source.leases()).await?;
-        let (own, auth) = {
+    /// Copies what no watch reports, except while a takeover does so itself.
+    async fn poll(&self, source: &dyn FollowSource) -> EtcdResult<Infallible> {
+        while self.leader() == Some(self.id()) {
             let view = self.local_view()?;
-            (BTreeSet::from_iter(view.leases()?.iter().map(|it| it.id)), self.auth(&view)?)
-        };
-        let differing = Vec::from_iter(own.symmetric_difference(&wanted).copied());
-        for ids in differing.chunks(FOLLOW_BATCH) {
-            let leases = try_join_all(ids.iter().map(|id| source.lease(*id))).await?;
-            self.follow_step(FollowStep { leases, ..Default::default() }).await?;
-        }
-        if (auth.is_enabled, auth.revision) != (status.enabled, status.auth_revision) {
-            let auth = Some(source.auth().await?);
-            self.follow_step(FollowStep { auth, ..Default::default() }).await?;
-        }
-        Ok(status.header.unwrap_or_default().revision)
-    }
-
-    /// Executes a put of [`TAKEOVER_KEY`], and returns the revision after the takeover.
-    pub(crate) async fn take_over(&self, caller: &Caller, how: &[u8]) -> EtcdResult<i64> {
-        let view = self.linearizable_view().await?;
-        Rights::of(&*self.auth(&view)?, caller)?.check_root_or(|_| false)?;
-        match (stage_of(&view.state), how) {
-            (FollowStage::TakenOver, _) | (FollowStage::TakingOver, b"now") => {}
-            (stage, b"now") => self.set_stage(stage, FollowStage::TakingOver, "").await?,
-            (stage, b"force") => self.set_stage(stage, FollowStage::TakenOver, "").await?,
-            _ => return Err(EtcdError::other("expected `now`, or `force` if etcd is lost")),
-        }
-        loop {
-            let state = self.linearizable_view().await?.state;
-            match stage_of(&state) {
-                FollowStage::TakingOver => self.clock.sleep(RETRY_INTERVAL).await,
-                FollowStage::TakenOver => return Ok(state.revision),
-                _ => {
-                    return Err(EtcdError::other(format!(
-                        "no takeover: {}. Repeat it, or run `etcdctl alarm disarm` on etcd",
-                        state.follow.unwrap_or_default().failure
-                    )));
+            if view.migration().stage() == FollowStage::Following {
+                match self.copy_leases_and_users(source, view).await {
+                    // A takeover has begun, and needs the watch to go on.
+                    Err(error) if error == EtcdError::FOLLOW_STAGE => {}
+                    copied => copied?,
                 }
             }
+            self.clock.sleep(FOLLOW_INTERVAL).await;
         }
+        Err(EtcdError::NOT_LEADER)
     }
 
-    async fn set_stage(&self, from: FollowStage, to: FollowStage, failure: &str) -> EtcdResult<()> {
-        let failure = format!("{failure:.300}");
-        let step = FollowStep { from: from.into(), to: to.into(), failure, ..Default::default() };
-        self.execute(&INTERNAL, Op::Follow(step.into())).await.map(drop)
+    async fn copy_leases_and_users(
+        &self,
+        source: &dyn FollowSource,
+        view: MvccView,
+    ) -> EtcdResult<()> {
+        let (status, wanted) = try_join(source.status(), source.leases()).await?;
+        rules::check_source(&view.state, &status.header.unwrap_or_default())?;
+        let step = rules::data_step(&view.migration());
+        let differing = Vec::from_iter(view.lease_ids()?.symmetric_difference(&wanted).copied());
+        for ids in differing.chunks(FOLLOW_BATCH) {
+            let leases = try_join_all(ids.iter().map(|id| source.lease(*id))).await?;
+            self.follow_step(FollowStep { leases, ..step.clone() }).await?;
+        }
+        if !rules::is_current(&*self.auth(&view)?, &status) {
+            self.follow_step(FollowStep { auth: Some(source.auth().await?), ..step }).await?;
+        }
+        Ok(())
     }
 
     /// Never forwards, so that nothing that a former leader has read is written later.
@@ -227,8 +237,4 @@ impl EtcdMember {
         let command = Command { caller: Some(INTERNAL.clone()), op: Some(Op::Follow(step.into())) };
         self.local.push(command).await.map(drop)
     }
-}
-
-pub(crate) fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |version| version.mod_revision)
 }

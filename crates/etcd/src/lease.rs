@@ -14,7 +14,7 @@ use kiva_base::{Moment, RaftTerm};
 use crate::auth::Rights;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::follow::check_serving;
+use crate::follow::rules::check_serving;
 use crate::limits::{STALL_GRACE, STALL_MIN};
 use crate::member::EtcdMember;
 use crate::pb::permission::Type;

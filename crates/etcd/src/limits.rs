@@ -69,6 +69,19 @@ pub const STALL_GRACE: Duration = Duration::from_secs(1);
 pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// Most leases or watch responses of its source in one command.
 pub const FOLLOW_BATCH: usize = 256;
+/// Bytes of keys and values that a migration compares at a time: a short read for its source.
+pub const COMPARE_PAGE_SIZE: usize = 2 * 1024 * 1024;
+/// Most rounds in which a comparison tries to catch up with a source that changes.
+pub const COMPARE_ROUNDS_MAX: usize = 10;
+/// Longest round after which a takeover fences its source. The writers' pause is another such round
+/// and two writes, and is to stay below a second.
+pub const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(700);
+/// Time after which a takeover that is held up lifts its fence.
+pub const FENCE_TIME_MAX: Duration = Duration::from_secs(2);
+/// Time after which the leader takes the request of a takeover for gone.
+pub const TAKEOVER_EXPIRY: Duration = Duration::from_secs(5);
+/// Longest wait of a forced takeover for its source: well within the 5 s of `etcdctl`.
+pub const FORCE_PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Shortest TTL of a lease in seconds: longer than an election.
 pub const LEASE_TTL_MIN: i64 = 2;
 /// Longest TTL of a lease in seconds, as in etcd.
@@ -87,3 +100,4 @@ pub const CHANGES_PER_KEY_MAX: i64 = 2;
 
 const _: () = assert!(ENTRY_SIZE + 2 * VALUE_SIZE_MAX + 8 * KEY_SIZE_MAX < ENTRY_SIZE_MAX);
 const _: () = assert!(KEY_SIZE_MAX / 8 * 9 + 32 < kiva_engine::limits::KEY_SIZE_MAX);
+const _: () = assert!(2 * FENCE_TIME_MAX.as_millis() <= TAKEOVER_EXPIRY.as_millis());

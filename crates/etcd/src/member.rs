@@ -20,7 +20,7 @@ use crate::count::CountIndex;
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::{EtcdFlaw, EtcdFlaws};
-use crate::follow::{TAKEOVER_KEY, check_serving};
+use crate::follow::rules::check_serving;
 use crate::forward::LeaderPort;
 use crate::lease::LeaseTable;
 use crate::limits::{self, COUNT_INDEX_SIZE_MAX, FORWARDS_MAX, RETRY_INTERVAL, TICK};
@@ -62,6 +62,8 @@ pub struct Options {
     pub watch_step_size: usize,
     /// Keys of a counted block, at least one.
     pub count_block_keys: i64,
+    /// Bytes of keys and values that a migration compares at a time, at least one.
+    pub compare_page_size: usize,
     /// Starts a read of many keys where it may block.
     pub run_blocking: fn(Box<dyn FnOnce() + Send>),
     /// Seeded bugs.
@@ -83,6 +85,7 @@ impl Default for Options {
             ring_size: limits::RING_SIZE,
             watch_step_size: limits::WATCH_STEP_SIZE,
             count_block_keys: limits::COUNT_BLOCK_KEYS,
+            compare_page_size: limits::COMPARE_PAGE_SIZE,
             run_blocking: |read| read(),
             flaws: EtcdFlaws::NONE,
         }
@@ -321,10 +324,6 @@ impl EtcdMember {
 
     /// Writes a key.
     pub async fn put(&self, caller: &Caller, request: PutRequest) -> EtcdResult<PutResponse> {
-        if request.key == TAKEOVER_KEY && self.linearizable_view().await?.state.follow.is_some() {
-            let revision = Box::pin(self.take_over(caller, &request.value)).await?;
-            return Ok(PutResponse { header: self.header(revision), prev_kv: None });
-        }
         match self.write(caller, Operation::RequestPut(request)).await? {
             (revision, OperationResult::ResponsePut(it)) => {
                 Ok(PutResponse { header: self.header(revision), ..it })

@@ -27,7 +27,7 @@ use self::pipeline::{BatchPipeline, PendingReplies, answer, to_etcd_error};
 use crate::draft::{Draft, roll_back_entry};
 use crate::error::{EtcdError, EtcdResult};
 use crate::flaw::EtcdFlaw;
-use crate::follow::check_serving;
+use crate::follow::rules::check_serving;
 use crate::limits::{BATCH_SIZE, ENTRY_SIZE};
 use crate::member::EtcdMember;
 use crate::pb::{AlarmType, AuthState, GroupState, Reply};

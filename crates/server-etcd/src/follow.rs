@@ -5,14 +5,15 @@ use std::fmt;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{StreamExt, TryFutureExt};
 use kiva_base::clock::BoxFuture;
 use kiva_etcd::follow::FollowSource;
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RESPONSE_SIZE_MAX};
 use kiva_etcd::pb::auth_client::AuthClient;
+use kiva_etcd::pb::kv_client::KvClient;
 use kiva_etcd::pb::lease_client::LeaseClient;
 use kiva_etcd::pb::maintenance_client::MaintenanceClient;
 use kiva_etcd::pb::watch_client::WatchClient;
@@ -24,7 +25,12 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-/// Addresses and credentials of the source.
+/// Codes with which etcd refuses a missing, expired or outdated token. Its maintenance service does
+/// not always translate them. A call without an answer is not repeated: it may have been executed.
+const TOKEN_CODES: [Code; 4] =
+    [Code::Unauthenticated, Code::InvalidArgument, Code::PermissionDenied, Code::Unknown];
+
+/// Addresses and credentials of the source, or of the cluster that is asked to take over.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct FollowConfig {
     /// Client addresses of its members, as `HOST:PORT`.
@@ -57,39 +63,112 @@ fn failed(status: Status) -> EtcdError {
 }
 
 impl FollowConfig {
-    /// Checks that the source answers and admits this client.
+    /// Checks that the source answers, and lets this client read.
     pub fn check(&self) -> EtcdResult<()> {
         let runtime = BackgroundRuntime::start("follow").map_err(EtcdError::other)?;
         let config = self.clone();
-        runtime.block_on(async move { config.connect(Path::new("")).await.map(drop) })
+        // etcd 3.7 tells its status to anybody.
+        let read = RangeRequest { key: vec![0].into(), ..Default::default() };
+        runtime.block_on(async move { config.connect(Path::new("")).await?.range(read).await })?;
+        Ok(())
     }
 
-    /// Connects to the first member that has a leader.
+    /// Connects to the source.
     pub(crate) async fn connect(&self, folder: &Path) -> EtcdResult<SourceClient> {
+        if self.addresses.is_empty() {
+            return Err(EtcdError::other("this member was started without --follow"));
+        }
+        self.connect_any(folder).await.map_err(|status| match status.code() {
+            Code::Unimplemented => EtcdError::other("etcd is older than 3.5: upgrade it first"),
+            _ => failed(status),
+        })
+    }
+
+    /// Connects to the member that answers first, and has a leader. One that hangs delays nothing.
+    pub(crate) async fn connect_any(&self, folder: &Path) -> Result<SourceClient, Status> {
         let credentials = self.tls.clone().map(TlsCredentials::open).transpose();
-        let dialer = credentials.map_err(EtcdError::other)?.map_or(Dialer::Tcp, Dialer::tls);
-        let mut last = EtcdError::other("the leader was started without --follow");
+        let credentials = credentials.map_err(|it| Status::invalid_argument(it.to_string()))?;
+        let dialer = credentials.map_or(Dialer::Tcp, Dialer::tls);
+        let mut attempts = FuturesUnordered::new();
         for address in &self.addresses {
-            let connect = async {
-                let unreachable = |it| EtcdError::other(format!("{address}: {}", with_causes(&it)));
-                let endpoint = ConnectionDeadlines::ETCD.endpoint(format!("http://{address}"));
-                let endpoint = endpoint.map_err(unreachable)?.timeout(REQUEST_TIMEOUT);
-                let channel = dialer.connect(&endpoint).await.map_err(unreachable)?;
-                let (user, metadata) = (self.user.clone(), Mutex::default());
-                let client = SourceClient { channel, user, metadata, folder: folder.into() };
-                client.status().await.map(|_| client)
-            };
-            match connect.await {
+            attempts.push(self.connect_to(&dialer, address, folder));
+        }
+        let mut failure = Status::unavailable("no address");
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
                 Ok(client) => return Ok(client),
-                Err(error) => last = error,
+                // A refusal says more than a member that is down.
+                Err(status) if failure.code() == Code::Unavailable => failure = status,
+                Err(_) => {}
             }
         }
-        Err(last)
+        Err(failure)
+    }
+
+    async fn connect_to(
+        &self,
+        dialer: &Dialer,
+        address: &str,
+        folder: &Path,
+    ) -> Result<SourceClient, Status> {
+        let unreachable = |it| Status::unavailable(format!("{address}: {}", with_causes(&it)));
+        let endpoint = ConnectionDeadlines::ETCD.endpoint(format!("http://{address}"));
+        let endpoint = endpoint.map_err(unreachable)?.timeout(REQUEST_TIMEOUT);
+        let channel = dialer.connect(&endpoint).await.map_err(unreachable)?;
+        let (user, metadata) = (self.user.clone(), Mutex::default());
+        let client = SourceClient { channel, user, metadata, folder: folder.into() };
+        // Not only after a refusal: a watch without a token begins well, and is then cancelled.
+        client.log_in().await?;
+        client.auth_status().await?;
+        Ok(client)
     }
 }
 
 impl SourceClient {
-    /// Makes a call. Logs in and repeats it if the token is missing or outdated.
+    /// Gets a token, unless there is no user or authentication is disabled.
+    async fn log_in(&self) -> Result<(), Status> {
+        let Some((name, password)) = self.user.clone() else { return Ok(()) };
+        let mut client = AuthClient::new(self.channel.clone());
+        let token = match client.authenticate(AuthenticateRequest { name, password }).await {
+            Ok(response) => response.into_inner().token.parse(),
+            Err(refusal) if refusal.message() == EtcdError::AUTH_NOT_ENABLED.text => return Ok(()),
+            Err(refusal) => return Err(refusal),
+        };
+        self.metadata().insert("token", token.map_err(|_| Status::internal("invalid token"))?);
+        Ok(())
+    }
+
+    fn metadata(&self) -> MutexGuard<'_, MetadataMap> {
+        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the channel, and a request with the token.
+    pub(crate) fn request<M>(&self, message: M) -> (Channel, Request<M>) {
+        let metadata = self.metadata().clone();
+        (self.channel.clone(), Request::from_parts(metadata, Default::default(), message))
+    }
+
+    /// Makes a call. Logs in again and repeats it if the token may be outdated.
+    async fn try_call<M, T, F>(
+        &self,
+        message: impl Fn() -> M,
+        send: impl Fn(Channel, Request<M>) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let attempt = || {
+            let (channel, request) = self.request(message());
+            send(channel, request).map_ok(Response::into_inner)
+        };
+        match attempt().await {
+            Err(refusal) if self.user.is_some() && TOKEN_CODES.contains(&refusal.code()) => {}
+            answer => return answer,
+        }
+        self.log_in().await?;
+        attempt().await
+    }
+
     async fn call<M, T, F>(
         &self,
         message: impl Fn() -> M,
@@ -98,20 +177,12 @@ impl SourceClient {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let metadata = || self.metadata.lock().unwrap_or_else(PoisonError::into_inner);
-        let attempt = || {
-            let request = Request::from_parts(metadata().clone(), Default::default(), message());
-            send(self.channel.clone(), request).map_ok(Response::into_inner)
-        };
-        let (name, password) = match (attempt().await, &self.user) {
-            (Err(refusal), Some(user)) if refusal.code() != Code::Unavailable => user.clone(),
-            (answer, _) => return answer.map_err(failed),
-        };
-        let mut client = AuthClient::new(self.channel.clone());
-        let login = client.authenticate(AuthenticateRequest { name, password }).await;
-        let token = login.map_err(failed)?.into_inner().token.parse().map_err(EtcdError::other)?;
-        metadata().insert("token", token);
-        attempt().await.map_err(failed)
+        self.try_call(message, send).await.map_err(failed)
+    }
+
+    async fn auth_status(&self) -> Result<AuthStatusResponse, Status> {
+        let send = |channel, it| async move { AuthClient::new(channel).auth_status(it).await };
+        self.try_call(AuthStatusRequest::default, send).await
     }
 
     /// Downloads and verifies a snapshot, into a file without a name.
@@ -129,8 +200,7 @@ impl SourceClient {
 
 impl FollowSource for SourceClient {
     fn status(&self) -> BoxFuture<'_, EtcdResult<AuthStatusResponse>> {
-        let send = |channel, it| async move { AuthClient::new(channel).auth_status(it).await };
-        Box::pin(self.call(AuthStatusRequest::default, send))
+        Box::pin(self.auth_status().map_err(failed))
     }
 
     fn watch(&self, start_revision: i64) -> BoxStream<'_, EtcdResult<Vec<Event>>> {
@@ -144,11 +214,20 @@ impl FollowSource for SourceClient {
             WatchClient::new(channel).max_decoding_message_size(RESPONSE_SIZE_MAX).watch(it).await
         };
         let events = |response: Result<WatchResponse, Status>| match response.map_err(failed)? {
-            it if it.compact_revision != 0 => Err(EtcdError::FOLLOW_GAP),
+            it if it.compact_revision != 0 => {
+                Err(EtcdError::divergence("etcd has compacted revisions that have not arrived"))
+            }
             it if it.canceled => Err(failed(Status::cancelled(it.cancel_reason))),
             it => Ok(it.events),
         };
         self.call(requests, send).map_ok(move |it| it.map(events)).try_flatten_stream().boxed()
+    }
+
+    fn range(&self, request: RangeRequest) -> BoxFuture<'_, EtcdResult<RangeResponse>> {
+        let send = |channel, it| async move {
+            KvClient::new(channel).max_decoding_message_size(RESPONSE_SIZE_MAX).range(it).await
+        };
+        Box::pin(self.call(move || request.clone(), send))
     }
 
     fn leases(&self) -> BoxFuture<'_, EtcdResult<BTreeSet<i64>>> {
@@ -173,16 +252,8 @@ impl FollowSource for SourceClient {
         Box::pin(self.snapshot().and_then(read))
     }
 
-    /// Raises the alarm `CORRUPT`. `NOSPACE` would let deletes and the expiry of leases through.
-    fn fence(&self) -> BoxFuture<'_, EtcdResult<i64>> {
-        Box::pin(async {
-            let alarm = AlarmRequest {
-                action: alarm_request::AlarmAction::Activate.into(),
-                member_id: self.status().await?.header.unwrap_or_default().member_id,
-                alarm: AlarmType::Corrupt.into(),
-            };
-            let send = |channel, it| async move { MaintenanceClient::new(channel).alarm(it).await };
-            Ok(self.call(|| alarm, send).await?.header.unwrap_or_default().revision)
-        })
+    fn alarm(&self, request: AlarmRequest) -> BoxFuture<'_, EtcdResult<AlarmResponse>> {
+        let send = |channel, it| async move { MaintenanceClient::new(channel).alarm(it).await };
+        Box::pin(self.call(move || request, send))
     }
 }

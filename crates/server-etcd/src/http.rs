@@ -62,7 +62,10 @@ async fn unhealthy(host: &EtcdHost, query: &QueryPairs) -> Option<String> {
     let view =
         if is_local { group.member.local_view() } else { group.member.linearizable_view().await };
     match view {
-        Ok(view) if view.is_following() && !is_local => Some("FOLLOWING".to_owned()),
+        Ok(view) if view.is_following() && !is_local => Some(match view.follow_failure() {
+            Some(error) => format!("FOLLOWING STOPPED:{error}"),
+            None => "FOLLOWING".to_owned(),
+        }),
         Ok(view) => view
             .state
             .alarms
@@ -98,7 +101,9 @@ async fn check(host: &EtcdHost, name: &str) -> EtcdResult<()> {
     let view = group.member.local_view()?;
     match name {
         "data_corruption" if view.has_alarm(AlarmType::Corrupt) => Err(EtcdError::CORRUPT),
-        "linearizable_read" if view.is_following() => Err(EtcdError::FOLLOWING),
+        "linearizable_read" if view.is_following() => {
+            Err(view.follow_failure().unwrap_or(EtcdError::FOLLOWING))
+        }
         "linearizable_read" => group.member.linearizable_view().await.map(drop),
         "non_learner" if host.groups().stays_learner(group.member.id().get()) => {
             Err(EtcdError::other("is a learner"))

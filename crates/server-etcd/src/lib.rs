@@ -17,10 +17,13 @@ mod metrics;
 #[cfg(feature = "etcd")]
 mod service;
 mod start;
+mod takeover_call;
 
 pub use config::EtcdConfig;
 pub use error::status;
 pub use follow::FollowConfig;
 pub use front::{ClientFront, PeerFront};
 pub use host::{ETCD_VERSION, EtcdGroup, EtcdHandle, EtcdHost, EtcdPlace, token_key};
+pub use kiva_etcd::pb::{TakeoverPhase, TakeoverReport};
 pub use start::{EtcdStartError, RunningEtcd};
+pub use takeover_call::TakeoverCall;

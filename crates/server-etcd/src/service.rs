@@ -9,6 +9,7 @@ mod lease;
 mod list;
 mod lock;
 mod maintenance;
+mod migration;
 mod passwords;
 mod routes;
 mod watch;

@@ -210,9 +210,11 @@ fn restores_and_feeds_include_imports_and_range_deletions() {
 }
 
 #[test]
-fn a_takeover_from_etcd_loses_no_revision_and_no_lease() {
-    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Follow);
-    assert!(runs.len() < 10 || sum_of_verdicts(&runs, "revisions") > 100);
+fn a_takeover_from_etcd_loses_nothing_and_happens_only_on_request() {
+    let runs = pass(0..seeds().div_ceil(2), WorkloadKind::Follow);
+    for name in ["revisions", "takeovers", "outdated", "stopped", "disarms", "crashes"] {
+        assert!(runs.len() < 25 || sum_of_verdicts(&runs, name) > 0, "no {name}");
+    }
 }
 
 #[test]

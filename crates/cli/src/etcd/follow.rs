@@ -39,7 +39,7 @@ pub(super) fn source(
     let source = FollowConfig { addresses, tls, user };
     if !has_cluster(&config.data_dir) && config.join.is_none() {
         let hint =
-            "name client URLs of etcd 3.5 or later; it may need --follow-user or --follow-cert";
+            "name client URLs of etcd 3.5 to 3.7; it may need --follow-user or --follow-cert";
         source.check().map_err(|error| {
             CliError::refused(format!("cannot follow: {error}")).with_hint(hint)
         })?;

@@ -1,5 +1,7 @@
 //! One member in memory, with a manual clock.
 
+mod follow;
+
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
@@ -33,10 +35,13 @@ struct TestMember {
 
 impl TestMember {
     fn start(options: Options) -> Self {
+        Self::start_on(options, WriteBatch::new())
+    }
+
+    fn start_on(options: Options, mut initial: WriteBatch) -> Self {
         let store = StoreId::new(1).unwrap();
         let peers = vec![Peer { id: PeerId::new(1).unwrap(), store, role: PeerRole::Voter }];
         let region = Region { id: REGION, range: KeyRange::ALL, epoch: Epoch::FIRST, peers };
-        let mut initial = WriteBatch::new();
         save_initial_region(region, &mut initial);
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         engine.write(&initial).unwrap();

@@ -8,7 +8,7 @@ use super::Sequencer;
 use crate::auth::{self, Rights};
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
-use crate::follow::check_serving;
+use crate::follow::rules::check_serving;
 use crate::lease::lease_outcome;
 use crate::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use crate::pb::alarm_request::AlarmAction;

@@ -5,7 +5,7 @@ use prost::Message;
 use super::Sequencer;
 use crate::draft::Draft;
 use crate::error::{EtcdError, EtcdResult};
-use crate::follow::{check_serving, revision_of, stage_of};
+use crate::follow::rules::{advance, revision_of};
 use crate::limits::{AUTH_SIZE_MAX, LEASE_TTL_MAX};
 use crate::pb::*;
 use crate::records::{META, lease_key};
@@ -13,16 +13,10 @@ use crate::validate::{check_version, refuse_if};
 
 impl Sequencer<'_> {
     pub(super) fn follow(&mut self, draft: &mut Draft, step: FollowStep) -> EtcdResult<()> {
-        let moves = step.to() != FollowStage::NotFollowing;
-        let is_stale = moves && step.from() != stage_of(&draft.state);
-        refuse_if(is_stale || check_serving(&draft.state).is_ok(), EtcdError::FOLLOW_STAGE)?;
-        let (state, now) = (draft.state.follow.get_or_insert_default(), self.member.clock.now());
-        if step.source != 0 {
-            refuse_if(![0, step.source].contains(&state.source), EtcdError::WRONG_CLUSTER)?;
-            state.source = step.source;
-        }
-        if moves {
-            (state.stage, state.failure) = (step.to, step.failure.clone());
+        let state = draft.state.follow.as_ref().ok_or(EtcdError::FOLLOW_STAGE)?;
+        draft.state.follow = Some(advance(state, draft.state.revision, &step)?);
+        let now = self.member.clock.now();
+        if step.to() == FollowStage::TakenOver {
             // The source has had the renewals.
             let ids = self.member.leases().ids();
             ids.into_iter().for_each(|id| _ = self.member.renew(id));
@@ -30,7 +24,9 @@ impl Sequencer<'_> {
         step.events.iter().flat_map(|event| &event.kv).try_for_each(check_version)?;
         for events in step.events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let revision = revision_of(&events[0]);
-            refuse_if(revision > draft.state.revision + 1, EtcdError::FOLLOW_GAP)?;
+            if revision > draft.state.revision + 1 {
+                return Err(EtcdError::other("the watch of etcd has skipped a revision"));
+            }
             if revision > draft.state.revision {
                 for event in events {
                     let is_delete = event.r#type() == EventType::Delete;

@@ -40,7 +40,8 @@ impl maintenance_server::Maintenance for EtcdService {
         let alarm = |it: &AlarmMember| {
             format!("memberID:{} alarm:{} ", it.member_id, it.alarm().as_str_name())
         };
-        let no_leader = leader.is_none().then(|| EtcdError::NO_LEADER.to_string());
+        let failures = [leader.is_none().then_some(EtcdError::NO_LEADER), view.follow_failure()];
+        let failures = failures.iter().flatten().map(EtcdError::to_string);
         let size = EMPTY_SIZE + view.state.size;
         respond(Ok(StatusResponse {
             header: self.header(&view),
@@ -50,7 +51,7 @@ impl maintenance_server::Maintenance for EtcdService {
             raft_index: peer.as_ref().map_or(0, |it| it.raft.hard_state.commit.0),
             raft_term: peer.as_ref().map_or(0, |it| it.raft.hard_state.term.0),
             raft_applied_index: peer.as_ref().map_or(0, |it| it.state.applied.index.0),
-            errors: no_leader.into_iter().chain(view.state.alarms.iter().map(alarm)).collect(),
+            errors: failures.chain(view.state.alarms.iter().map(alarm)).collect(),
             db_size_in_use: size,
             is_learner: self.host.groups().stays_learner(self.member.id().get()),
             storage_version: STORAGE_VERSION.into(),

@@ -14,6 +14,7 @@ use kiva_proto::etcdserverpb::kv_server::KvServer;
 use kiva_proto::etcdserverpb::lease_server::LeaseServer;
 use kiva_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use kiva_proto::etcdserverpb::watch_server::WatchServer;
+use kiva_proto::kivaetcdpb::migration_server::MigrationServer;
 use kiva_proto::v3electionpb::election_server::ElectionServer;
 use kiva_proto::v3lockpb::lock_server::LockServer;
 use kiva_server_rpc::access::Caller;
@@ -126,6 +127,7 @@ impl EtcdApi {
                 .add_service(AuthServer::new(service.clone()).max_decoding_message_size(limit))
                 .add_service(LockServer::new(service.clone()).max_decoding_message_size(limit))
                 .add_service(ElectionServer::new(service.clone()).max_decoding_message_size(limit))
+                .add_service(MigrationServer::new(service.clone()).max_decoding_message_size(limit))
                 .prepare(),
         })
     }

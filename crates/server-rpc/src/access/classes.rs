@@ -123,6 +123,7 @@ const METHODS: &[(&str, CallClass, &str)] = &[
         "AuthEnable AuthDisable UserAdd UserDelete UserChangePassword UserGrantRole \
          UserRevokeRole RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission",
     ),
+    ("kivaetcdpb.Migration", Operate, "TakeOver"),
     ("v3lockpb.Lock", Client, "Lock Unlock"),
     ("v3electionpb.Election", Client, "Campaign Proclaim Leader Observe Resign"),
     ("echopb.Echo", Client, "Get"),

@@ -426,6 +426,9 @@ impl SimCluster {
             || (now.elapsed() > INJECTED_CRASHES_FROM && 2 * (down + 1) < self.machines.len());
         let machine = &mut self.machines[position];
         let Some(process) = &mut machine.process else { return };
+        if self.config.followed.as_ref().is_some_and(|it| it.has_just_fenced(machine.dir.id)) {
+            process.events.push("fenced etcd");
+        }
         for event in process.events.drain(..) {
             let crash = if may_crash {
                 self.crash_injector.on_event(event, now)

@@ -44,6 +44,8 @@ pub enum EtcdCall {
     },
     /// Commands of another member's clients.
     Forward(Vec<Command>),
+    /// Request of the operator of a migration, by its number.
+    Takeover(u64),
 }
 
 /// Response of a member.
@@ -55,6 +57,8 @@ pub enum EtcdReply {
     Commands(Vec<Reply>),
     /// Responses on a watch stream.
     Watch(Vec<WatchResponse>),
+    /// True after a takeover, false after its rehearsal.
+    Takeover(bool),
 }
 
 /// Workload of etcd's API.

@@ -1,135 +1,121 @@
-//! Migration from a model of etcd, which takes writes until it is fenced.
+//! Migration from a model of etcd, which takes writes unless it is fenced.
 //!
-//! An operator asks for the takeover at a random time. Afterwards each member must have every
-//! revision of the source, and its leases.
+//! An operator asks for the takeover until it succeeds, or is refused for good. The operator also
+//! rehearses, gives up waiting, disarms the source to stay there, restores it, and asks again after
+//! a success.
+//!
+//! - The source is changed only while the operator waits for an answer.
+//! - After an OK the source is fenced, and the cluster has its revisions, leases and users.
+//! - Both take writes only if the operator has disarmed the source.
+//! - A refusal for good has a cause.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod source;
+
+use std::collections::BTreeSet;
 use std::error::Error;
+use std::future::{poll_fn, ready};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::stream::{self, BoxStream};
-use kiva_base::Clock;
-use kiva_base::clock::BoxFuture;
-use kiva_etcd::follow::{FollowSource, TAKEOVER_KEY};
+use futures_util::future::select;
+use kiva_base::clock::with_timeout;
+use kiva_base::{Clock, StoreId};
+use kiva_etcd::follow::TakeoverOrder;
 use kiva_etcd::keys::prefix;
 use kiva_etcd::pb::*;
-use kiva_etcd::{EtcdError, EtcdResult};
+use kiva_etcd::{EtcdError, EtcdMember, EtcdResult};
 
 use super::etcd::{EtcdCall, EtcdReply};
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
 use crate::sim::{Probability, SimRng};
+pub(crate) use source::SourceConnection;
+use source::{SourceModel, TTLS};
 
-/// TTLs in seconds: one that would end during the run without the source, and one that outlasts it.
-const TTLS: [i64; 2] = [2, 10_000];
+/// Timeout that a put of the key announces.
+const PUT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Workload of a migration. Clones share the source.
 #[derive(Clone, Debug, Default)]
-pub struct FollowWorkload(Arc<Mutex<SourceModel>>);
+pub struct FollowWorkload(Arc<Mutex<MigrationModel>>);
+
+/// Request for a takeover, with the mishap that it meets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum TakeoverCase {
+    Put,
+    Command,
+    Rehearsal,
+    /// The operator leaves at a random time.
+    Timeout,
+    /// The operator leaves just after the source has been fenced.
+    TimeoutAtFence,
+    /// The source is restored between comparison and fence.
+    Restore,
+    /// Last resort of a cluster that has stopped following.
+    Force,
+}
+
+/// End of the operator's attempts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum MigrationEnd {
+    TakenOver,
+    /// The source has moved on after a takeover.
+    Outdated,
+    /// The source has been restored or replaced.
+    Stopped,
+}
 
 #[derive(Debug, Default)]
-struct SourceModel {
-    /// Events of each revision from 2 on, and the keys after it.
-    revisions: Vec<(Vec<Event>, Vec<KeyValue>)>,
-    keys: BTreeMap<Bytes, KeyValue>,
-    leases: BTreeMap<i64, i64>,
-    /// Number of calls, which seeds their delays and failures.
+struct MigrationModel {
+    source: SourceModel,
+    backup: SourceModel,
+    /// Number of calls of the source, which seeds their delays and failures.
     calls: u64,
-    is_fenced: bool,
+    /// Request for whose answer the operator waits, with its number.
+    asking: Option<(u64, TakeoverCase)>,
+    /// Member that has just fenced the source.
+    fenced_by: Option<StoreId>,
+    restores: u64,
+    /// Number of times that the operator has removed a fence.
+    disarms: u64,
+    /// Number of takeovers that have begun on a member and have not returned.
+    unfinished: u64,
+    end: Option<MigrationEnd>,
     is_stopped: bool,
 }
 
-impl SourceModel {
-    fn revision(&self) -> i64 {
-        self.revisions.len() as i64 + 1
+impl MigrationModel {
+    fn fence(&mut self, id: u64, member: StoreId) {
+        let (_, case) = self.asking.expect("the source is fenced while nobody asks for it");
+        let may_fence = !matches!(case, TakeoverCase::Rehearsal | TakeoverCase::Force);
+        assert!(may_fence, "the source is fenced for {case:?}");
+        self.source.fences.insert(id);
+        self.fenced_by = Some(member);
+        self.asking.take_if(|_| case == TakeoverCase::TimeoutAtFence);
     }
 
-    /// Grants a lease, revokes one, or writes two keys.
-    fn change(&mut self, rng: &mut SimRng) {
-        let (mod_revision, mut events) = (self.revision() + 1, Vec::new());
-        let lease = self.leases.keys().nth(rng.index(6)).copied().unwrap_or(0);
-        match rng.index(5) {
-            0 => _ = self.leases.insert(rng.number(1..1 << 60) as i64, TTLS[rng.index(2)]),
-            1 => {
-                self.leases.remove(&lease);
-                for (key, _) in self.keys.extract_if(.., |_, it| it.lease == lease) {
-                    let kv = Some(KeyValue { key, mod_revision, ..Default::default() });
-                    events.push(Event { r#type: EventType::Delete.into(), kv, prev_kv: None });
-                }
-            }
-            _ => {
-                for key in ["a", "b"].map(|it| Bytes::from(format!("{it}{}", rng.index(5)))) {
-                    let new = KeyValue { key, create_revision: mod_revision, ..Default::default() };
-                    let kv = self.keys.entry(new.key.clone()).or_insert(new);
-                    (kv.mod_revision, kv.version, kv.lease) = (mod_revision, kv.version + 1, lease);
-                    events.push(Event { kv: Some(kv.clone()), ..Default::default() });
-                }
-            }
+    fn lift_fence(&mut self, id: u64) {
+        assert!(self.asking.is_some(), "a fence is lifted while nobody asks for a takeover");
+        self.source.fences.remove(&id);
+    }
+
+    fn disarm(&mut self) {
+        self.disarms += u64::from(self.source.is_fenced());
+        self.source.fences.clear();
+    }
+
+    /// Restores the backup, at times as another cluster. It may overtake its former revision before
+    /// any member looks.
+    fn restore(&mut self, rng: &mut SimRng) {
+        self.disarm();
+        let undone = self.source.revisions.len().abs_diff(self.backup.revisions.len());
+        self.source = self.backup.clone();
+        self.source.replacements += u64::from(rng.happens(Probability::percent(20)));
+        self.restores += 1;
+        for _ in 0..[0, 2 * undone][rng.index(2)] {
+            self.source.change(rng);
         }
-        if !events.is_empty() {
-            self.revisions.push((events, self.keys.values().cloned().collect()));
-        }
-    }
-}
-
-/// Connection of a member to the source.
-pub(crate) struct SourceConnection(pub(crate) FollowWorkload, pub(crate) Arc<dyn Clock>);
-
-impl SourceConnection {
-    /// Executes a call. Its answer is late, and sometimes lost.
-    fn call<T: Send + 'static>(
-        &self,
-        serve: impl FnOnce(&mut SourceModel) -> T,
-    ) -> BoxFuture<'_, EtcdResult<T>> {
-        let mut source = self.0.source();
-        source.calls += 1;
-        let (mut rng, answer) = (
-            SimRng::from_seed(source.calls << 20 | source.revisions.len() as u64),
-            serve(&mut source),
-        );
-        Box::pin(async move {
-            self.1.sleep(Duration::from_millis(rng.number(1..80))).await;
-            if rng.happens(Probability::percent(1)) { Err(EtcdError::TIMEOUT) } else { Ok(answer) }
-        })
-    }
-}
-
-impl FollowSource for SourceConnection {
-    fn status(&self) -> BoxFuture<'_, EtcdResult<AuthStatusResponse>> {
-        self.call(|it| {
-            let header =
-                ResponseHeader { cluster_id: 1, revision: it.revision(), ..Default::default() };
-            AuthStatusResponse { header: Some(header), enabled: false, auth_revision: 2 }
-        })
-    }
-
-    fn watch(&self, from: i64) -> BoxStream<'_, EtcdResult<Vec<Event>>> {
-        Box::pin(stream::try_unfold(from as usize - 2, move |sent| {
-            self.call(move |source| {
-                let events = source.revisions.iter().skip(sent).flat_map(|it| it.0.clone());
-                Some((events.collect(), source.revisions.len().max(sent)))
-            })
-        }))
-    }
-
-    fn leases(&self) -> BoxFuture<'_, EtcdResult<BTreeSet<i64>>> {
-        self.call(|it| it.leases.keys().copied().collect())
-    }
-
-    fn lease(&self, id: i64) -> BoxFuture<'_, EtcdResult<LeaseRecord>> {
-        self.call(|it| LeaseRecord { id, ttl: it.leases.get(&id).copied().unwrap_or(0) })
-    }
-
-    fn auth(&self) -> BoxFuture<'_, EtcdResult<AuthState>> {
-        self.call(|_| AuthState { revision: 2, ..Default::default() })
-    }
-
-    fn fence(&self) -> BoxFuture<'_, EtcdResult<i64>> {
-        self.call(|source| {
-            source.is_fenced = true;
-            source.revision()
-        })
     }
 }
 
@@ -144,38 +130,172 @@ async fn insist(client: &mut WorkloadClient, call: EtcdCall) -> EtcdReply {
     }
 }
 
-fn put(key: &'static [u8]) -> EtcdCall {
-    let put = PutRequest { key: key.into(), value: "now".into(), ..Default::default() };
-    EtcdCall::Kv(Operation::RequestPut(put))
-}
-
 impl FollowWorkload {
-    fn source(&self) -> MutexGuard<'_, SourceModel> {
+    fn model(&self) -> MutexGuard<'_, MigrationModel> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn run(self, mut client: WorkloadClient) {
-        match client.number {
-            0 => {
-                while !self.source().is_fenced {
-                    self.source().change(&mut client.rng);
-                    client.clock.sleep(Duration::from_millis(client.rng.number(0..100))).await;
-                }
+    /// Returns true once after this member has fenced the source: a good moment for a crash.
+    pub(crate) fn has_just_fenced(&self, member: StoreId) -> bool {
+        self.model().fenced_by.take_if(|it| *it == member).is_some()
+    }
+
+    /// Serves a request of the operator. As a server does, drops it when its caller has gone.
+    pub(crate) async fn serve(
+        &self,
+        member: &EtcdMember,
+        clock: Arc<dyn Clock>,
+        number: u64,
+    ) -> EtcdResult<EtcdReply> {
+        let asked = || self.model().asking.filter(|it| it.0 == number);
+        let (_, case) = asked().ok_or(EtcdError::TIMEOUT)?;
+        let source = SourceConnection { workload: self.clone(), member: member.id(), clock };
+        let mut takeover = pin!(self.take_over(member, source, case));
+        self.model().unfinished += 1;
+        let served = poll_fn(|context| match asked() {
+            Some(_) => takeover.as_mut().poll(context),
+            None => Poll::Ready(Err(EtcdError::TIMEOUT)),
+        });
+        let served = served.await;
+        self.model().unfinished -= 1;
+        served.map(EtcdReply::Takeover)
+    }
+
+    /// Returns true for a takeover, and false for a rehearsal that has found no difference.
+    async fn take_over(
+        &self,
+        member: &EtcdMember,
+        source: SourceConnection,
+        case: TakeoverCase,
+    ) -> EtcdResult<bool> {
+        let caller = Caller::default();
+        let clock = source.clock.clone();
+        let mut rng = SimRng::from_seed(self.model().calls);
+        let connect = ready(Ok(source));
+        let confirmation = Box::pin(async move {
+            clock.sleep(Duration::from_millis(rng.number(0..300))).await;
+            if case == TakeoverCase::Restore && !self.model().source.is_fenced() {
+                self.model().restore(&mut rng);
             }
-            1 => {
-                while !self.source().is_stopped && client.rng.happens(Probability::percent(98)) {
-                    client.clock.sleep(Duration::from_millis(100)).await;
-                }
-                insist(&mut client, put(TAKEOVER_KEY)).await;
+            case != TakeoverCase::Rehearsal
+        });
+        if case == TakeoverCase::Force {
+            return member.take_over_by_key(&caller, connect, b"force", None).await.map(|_| true);
+        } else if case == TakeoverCase::Put {
+            member.take_over_by_key(&caller, connect, b"now", Some(PUT_TIMEOUT)).await?;
+        } else {
+            let order =
+                TakeoverOrder { is_forced: false, timeout: None, report: &|_| (), confirmation };
+            if member.take_over(&caller, connect, order).await?.phase() == TakeoverPhase::Planned {
+                return Ok(false);
             }
-            _ => drop(insist(&mut client, put(b"impatient")).await),
         }
-        assert!(self.source().is_fenced, "both clusters take writes");
+        let view = member.linearizable_view().await?;
+        let source = self.model().source.clone();
+        assert!(source.is_fenced(), "the takeover says OK, and the source takes writes");
+        let keys = view.range(&RangeRequest { revision: source.revision(), ..prefix("") });
+        assert_eq!(keys.map(|it| it.kvs), Ok(source.keys.into_values().collect()), "keys");
+        assert_eq!(member.auth(&view)?.users, source.users, "users");
+        Ok(true)
+    }
+
+    async fn write_to_source(self, mut client: WorkloadClient) {
+        while self.model().end.is_none() {
+            if !self.model().source.is_fenced() {
+                let mut model = self.model();
+                model.source.change(&mut client.rng);
+                if client.rng.happens(Probability::percent(5)) {
+                    model.backup = model.source.clone();
+                }
+            }
+            client.clock.sleep(Duration::from_millis(client.rng.number(0..100))).await;
+        }
+    }
+
+    async fn write_early(self, mut client: WorkloadClient) {
+        let put = PutRequest { key: "impatient".into(), ..Default::default() };
+        let put = EtcdCall::Kv(Operation::RequestPut(put));
+        while self.model().end.is_none() {
+            if client.kv.call_etcd(client.rng.next_u64(), put.clone()).await.is_ok() {
+                let model = self.model();
+                assert!(model.source.is_fenced() || model.disarms > 0, "both clusters take writes");
+                return;
+            }
+            client.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn operate(self, mut client: WorkloadClient) {
+        for number in 0.. {
+            client.clock.sleep(Duration::from_millis(client.rng.number(0..1_000))).await;
+            let end = self.ask(&mut client, number).await;
+            let mut model = self.model();
+            // At times the operator has missed the answer.
+            if end.is_some() && (model.is_stopped || client.rng.happens(Probability::percent(60))) {
+                model.end = end;
+                return;
+            }
+            match client.rng.index(12) {
+                _ if model.is_stopped => {}
+                0 => model.restore(&mut client.rng),
+                1..6 => model.disarm(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Asks a member for the takeover. Returns `None` unless the answer is final.
+    async fn ask(&self, client: &mut WorkloadClient, number: u64) -> Option<MigrationEnd> {
+        let case = match client.rng.index(12) {
+            _ if self.model().is_stopped => TakeoverCase::Command,
+            0..2 => TakeoverCase::Put,
+            2 => TakeoverCase::Command,
+            3..5 => TakeoverCase::Rehearsal,
+            5..8 => TakeoverCase::Timeout,
+            8..11 => TakeoverCase::TimeoutAtFence,
+            _ => TakeoverCase::Restore,
+        };
+        let patience = match case {
+            TakeoverCase::Timeout => Duration::from_millis(client.rng.number(0..600)),
+            _ => PUT_TIMEOUT,
+        };
+        self.model().asking = Some((number, case));
+        let call = client.kv.call_etcd(client.rng.next_u64(), EtcdCall::Takeover(number));
+        let left = async {
+            while self.model().asking.is_some() {
+                client.clock.sleep(RETRY_PAUSE).await;
+            }
+            Err(EtcdError::TIMEOUT)
+        };
+        let answer = async { select(call, pin!(left)).await.factor_first().0 };
+        let answer = with_timeout(&*client.clock, patience, answer).await;
+        let mut model = self.model();
+        model.asking = None;
+        match answer? {
+            Ok(EtcdReply::Takeover(is_done)) => is_done.then_some(MigrationEnd::TakenOver),
+            Ok(other) => panic!("unexpected reply: {other:?}"),
+            Err(error) if error.text.contains("has moved on") => {
+                assert!(model.disarms > 0, "the source has stayed fenced: {error}");
+                Some(MigrationEnd::Outdated)
+            }
+            Err(error) if error.text.contains("has stopped following") => {
+                assert!(model.restores > 0, "the source is the same: {error}");
+                Some(MigrationEnd::Stopped)
+            }
+            Err(_) => None,
+        }
     }
 
     async fn compare(self, mut client: WorkloadClient) {
-        let revisions = self.source().revisions.clone();
-        for (revision, (_, expected)) in (2..).zip(revisions) {
+        if self.model().end == Some(MigrationEnd::Stopped) {
+            self.model().asking = Some((u64::MAX, TakeoverCase::Force));
+            insist(&mut client, EtcdCall::Takeover(u64::MAX)).await;
+        }
+        if self.model().end != Some(MigrationEnd::TakenOver) {
+            return;
+        }
+        let source = self.model().source.clone();
+        for (revision, (_, expected)) in (2..).zip(source.revisions) {
             let read =
                 EtcdCall::Kv(Operation::RequestRange(RangeRequest { revision, ..prefix("") }));
             let found = insist(&mut client, read).await;
@@ -189,7 +309,7 @@ impl FollowWorkload {
             insist(&mut client, EtcdCall::Command(Op::LeaseLeases(Default::default()))).await;
         let EtcdReply::Commands(replies) = listed else { panic!("unexpected reply: {listed:?}") };
         let Some(Outcome::Leases(listed)) = &replies[0].outcome else { panic!("{replies:?}") };
-        let mut lasting = self.source().leases.clone();
+        let mut lasting = source.leases;
         lasting.retain(|_, ttl| *ttl == TTLS[1]);
         assert_eq!(
             BTreeSet::from_iter(listed.leases.iter().map(|it| it.id)),
@@ -209,11 +329,15 @@ impl Workload for FollowWorkload {
     }
 
     fn client(&self, client: WorkloadClient) -> ClientTask {
-        Box::pin(self.clone().run(client))
+        match client.number {
+            0 => Box::pin(self.clone().write_to_source(client)),
+            1 => Box::pin(self.clone().operate(client)),
+            _ => Box::pin(self.clone().write_early(client)),
+        }
     }
 
     fn stop(&self) {
-        self.source().is_stopped = true;
+        self.model().is_stopped = true;
     }
 
     /// A violation panics, which ends the run.
@@ -226,6 +350,16 @@ impl Workload for FollowWorkload {
     }
 
     fn verdict(&self) -> Result<String, Box<dyn Error>> {
-        Ok(format!("{} revisions", self.source().revisions.len()))
+        let model = self.model();
+        let count = |end| u64::from(model.end == Some(end));
+        Ok(format!(
+            "{} revisions, {} takeovers, {} outdated, {} stopped, {} disarms, {} crashes",
+            model.source.revisions.len(),
+            count(MigrationEnd::TakenOver),
+            count(MigrationEnd::Outdated),
+            count(MigrationEnd::Stopped),
+            model.disarms,
+            model.unfinished,
+        ))
     }
 }

@@ -20,7 +20,7 @@ fn send(address: &str, line: &str, body: &str) -> (u16, BufReader<TcpStream>) {
     (head[0][9..12].parse().unwrap(), reader)
 }
 
-fn call(address: &str, line: &str, body: &str) -> (u16, Value) {
+pub(super) fn call(address: &str, line: &str, body: &str) -> (u16, Value) {
     let ((status, mut reader), mut text) = (send(address, line, body), String::new());
     reader.read_to_string(&mut text).unwrap();
     (status, serde_json::from_str(&text).unwrap_or(text.into()))

@@ -211,6 +211,7 @@ impl SimConfig {
             watch_step_size: [1, 1_000, default.watch_step_size][rng.index(3)],
             pipeline_delay: [Duration::ZERO, default.pipeline_delay][rng.index(2)],
             count_block_keys: [1, 2, 3][rng.index(3)],
+            compare_page_size: [150, default.compare_page_size][rng.index(2)],
             ..default
         });
     }

@@ -19,6 +19,7 @@ use super::message::{RequestBody, StoreReply, StoreRequest};
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, SimSpawner};
 use crate::workload::etcd::{EtcdCall, EtcdReply};
+use crate::workload::follow::FollowWorkload;
 
 /// Time after which a connection without an answer counts as broken.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -66,6 +67,8 @@ impl LeaderPort for EtcdConnection {
 #[derive(Clone)]
 pub(super) struct SimEtcdMember {
     pub(super) member: Arc<EtcdMember>,
+    /// Migration that the group begins with.
+    pub(super) followed: Option<FollowWorkload>,
     clock: Arc<dyn Clock>,
     streams: Arc<Mutex<BTreeMap<usize, WatchStream>>>,
 }
@@ -75,7 +78,7 @@ impl SimEtcdMember {
         let cluster = ClusterId::new(7).expect("not zero");
         let member = EtcdMember::open(cluster, router, clock.clone(), options);
         let member = member.expect("the memory engine does not fail");
-        Self { member, clock, streams: Arc::default() }
+        Self { member, followed: None, clock, streams: Arc::default() }
     }
 
     /// Starts the work of the member, until its process ends.
@@ -113,6 +116,10 @@ impl SimEtcdMember {
             }
             EtcdCall::Forward(commands) => {
                 return Ok(EtcdReply::Commands(member.execute_forwarded(commands).await));
+            }
+            EtcdCall::Takeover(number) => {
+                let followed = self.followed.as_ref().ok_or(EtcdError::NOT_CAPABLE)?;
+                return followed.serve(member, self.clock.clone(), number).await;
             }
             EtcdCall::Watch { stream, is_new, requests } => {
                 return self.watch(stream, is_new, requests).await.map(EtcdReply::Watch);

@@ -162,11 +162,13 @@ impl SimCluster {
             process.scheduler =
                 scheduler_member::start_member(&spawner, &process.router, clock.clone(), config);
         }
-        if let Some(etcd) = &process.etcd {
+        if let Some(etcd) = &mut process.etcd {
             etcd.start(&spawner, EtcdConnection { host, calls, clock: clock.clone() });
-            if let Some(source) = config.followed.clone() {
+            etcd.followed.clone_from(&config.followed);
+            if let Some(workload) = config.followed.clone() {
                 let member = etcd.member.clone();
-                let connect = move || ready(Ok(SourceConnection(source.clone(), clock.clone())));
+                let source = SourceConnection { workload, member: id, clock: clock.clone() };
+                let connect = move || ready(Ok(source.clone()));
                 spawner.start("follow", async move { member.follow(connect).await });
             }
         }
