@@ -26,7 +26,8 @@ Examples:
   kiva ctl upgrade check       before each restart
   kiva ctl store drain 4       before the restart of a store
   kiva ctl upgrade status
-  kiva ctl upgrade finish      when all nodes have the new binary")]
+  kiva ctl upgrade finish      when all nodes have the new binary
+  kiva ctl upgrade check --schedulers a:2380      `kiva etcd` answers on its peer port")]
 pub(crate) struct UpgradeArgs {
     #[command(subcommand)]
     command: UpgradeCommand,
@@ -48,6 +49,22 @@ enum UpgradeCommand {
 
 /// Runs the command.
 pub(crate) async fn run(
+    args: &UpgradeArgs,
+    connection: &ConnectionArgs,
+    out: &mut Output,
+) -> Result<ExitStatus, CliError> {
+    execute(args, connection, out).await.map_err(add_peer_port_hint)
+}
+
+/// The client port of `kiva etcd` serves only what etcd's users and roles protect.
+fn add_peer_port_hint(failure: CliError) -> CliError {
+    if !failure.message.contains("is an etcd server") {
+        return failure;
+    }
+    failure.with_hint("for `kiva etcd`, give --schedulers its peer addresses, such as HOST:2380")
+}
+
+async fn execute(
     args: &UpgradeArgs,
     connection: &ConnectionArgs,
     out: &mut Output,

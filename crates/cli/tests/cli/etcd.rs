@@ -8,6 +8,7 @@ mod auth;
 mod backup;
 mod client;
 mod directories;
+mod directory;
 mod failover;
 mod follow;
 mod http;
@@ -17,6 +18,7 @@ mod maintenance;
 mod members;
 mod membership;
 mod recover;
+mod upgrade;
 mod wal_dir;
 mod watch;
 

@@ -31,9 +31,7 @@ pub(super) async fn run(
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let members = scheduler.list_members().await?;
-    let stores = store::all(scheduler).await?;
-    let regions = scheduler.regions(KeyRange::ALL, usize::MAX).await?;
-    let results = check(&members, &stores, &regions);
+    let results = check_cluster(scheduler, &members).await?;
     let mut table = Table::new(&["check", "result", ""]);
     for CheckResult { name, is_required, fault } in &results {
         let result = match fault {
@@ -55,42 +53,72 @@ pub(super) async fn run(
     Ok(ExitStatus::Done)
 }
 
+async fn check_cluster(
+    scheduler: &SchedulerClient,
+    members: &[MemberDetail],
+) -> Result<Vec<CheckResult>, CliError> {
+    let stores = store::all(scheduler).await?;
+    // `kiva etcd` has no stores, and so refuses to list regions.
+    if stores.is_empty() {
+        return Ok(check_without_stores(members).into());
+    }
+    let regions = scheduler.regions(KeyRange::ALL, usize::MAX).await?;
+    Ok(check(members, &stores, &regions).into())
+}
+
+fn check_without_stores(members: &[MemberDetail]) -> [CheckResult; 3] {
+    [
+        required("members", members_with(members, |it| !it.is_heard), "down"),
+        // A learner of `kiva etcd` may stay one for good.
+        warning("learners", members_with(members, |it| !it.is_voter), "no vote"),
+        member_majority(members),
+    ]
+}
+
 fn check(
     members: &[MemberDetail],
     stores: &[StoreDetail],
     regions: &[RegionInfo],
 ) -> [CheckResult; 7] {
-    let members_with = |has: fn(&MemberDetail) -> bool| {
-        listed("member", members.iter().filter(|it| has(it)).map(|it| it.id))
-    };
     let stores_with = |has: fn(&StoreDetail) -> bool| {
         listed("store", stores.iter().filter(|it| has(it)).map(|it| it.store.id.get()))
     };
     let regions_with = |has: fn(&RegionInfo) -> bool| {
         listed("region", regions.iter().filter(|it| has(it)).map(|it| it.region.id.get()))
     };
-    let required = |name, found: Option<String>, fault: &str| CheckResult {
-        name,
-        is_required: true,
-        fault: found.map(|found| format!("{fault}: {found}")),
-    };
-    let warning = |name, found, fault: &str| CheckResult {
-        is_required: false,
-        ..required(name, found, fault)
-    };
-    let few_members = members_with(|_| true).filter(|_| members.len() < VOTERS_MIN);
-    let unavailable =
-        format!("fewer than {VOTERS_MIN} voters, so a restart interrupts the service");
+    let missing = members_with(members, |it| !it.is_heard || !it.is_voter);
     let full = format!("over {DISK_PERCENT_MAX} % used");
     [
-        required("members", members_with(|it| !it.is_heard || !it.is_voter), "down or joining"),
+        required("members", missing, "down or joining"),
         required("stores", stores_with(is_silent), "no heartbeat"),
         required("leaders", regions_with(|it| it.leader.is_none()), "no leader"),
         required("replicas", stores_with(|it| it.pending > 0), "peers are catching up"),
-        warning("member majority", few_members, &unavailable),
-        warning("region majority", regions_with(|it| voters(it) < VOTERS_MIN), &unavailable),
+        member_majority(members),
+        few_voters("region majority", regions_with(|it| voters(it) < VOTERS_MIN)),
         warning("disks", stores_with(is_nearly_full), &full),
     ]
+}
+
+fn required(name: &'static str, found: Option<String>, fault: &str) -> CheckResult {
+    CheckResult { name, is_required: true, fault: found.map(|found| format!("{fault}: {found}")) }
+}
+
+fn warning(name: &'static str, found: Option<String>, fault: &str) -> CheckResult {
+    CheckResult { is_required: false, ..required(name, found, fault) }
+}
+
+fn few_voters(name: &'static str, found: Option<String>) -> CheckResult {
+    let fault = format!("fewer than {VOTERS_MIN} voters, so a restart interrupts the service");
+    warning(name, found, &fault)
+}
+
+fn member_majority(members: &[MemberDetail]) -> CheckResult {
+    let are_few = members.iter().filter(|it| it.is_voter).count() < VOTERS_MIN;
+    few_voters("member majority", members_with(members, |it| it.is_voter).filter(|_| are_few))
+}
+
+fn members_with(members: &[MemberDetail], has: fn(&MemberDetail) -> bool) -> Option<String> {
+    listed("member", members.iter().filter(|it| has(it)).map(|it| it.id))
 }
 
 /// Returns true also for a store that the current leader of the scheduler has not heard yet.

@@ -1,0 +1,45 @@
+//! `kiva ctl upgrade` on members of `kiva etcd`.
+
+use super::client::*;
+use super::members::Members;
+use crate::process::{CommandResult, kiva};
+
+fn upgrade(address: &str, words: &[&str]) -> CommandResult {
+    kiva(&[&["ctl", "--schedulers", address, "upgrade"], words].concat())
+}
+
+/// Repeats the check until it ends with `code`, and returns its table.
+async fn check_ends_with(address: &str, code: i32) -> String {
+    let attempt = async || Some(upgrade(address, &["check"])).filter(|it| it.code == Some(code));
+    eventually(attempt).await.stdout
+}
+
+#[tokio::test]
+async fn the_check_of_kiva_etcd_passes_only_while_all_members_are_up() {
+    let mut members = Members::start(3, "");
+    let peer = members.peer_address(0);
+    check_ends_with(&peer, 0).await;
+    members.kill(2);
+    let table = check_ends_with(&peer, 1).await;
+    assert!(table.contains("down: member"), "{table}");
+    members.restart();
+    let table = check_ends_with(&peer, 0).await;
+    assert!(!table.contains("stores") && !table.contains("warning"), "{table}");
+    let shown = upgrade(&peer, &["status"]).done();
+    assert!(shown.contains(&members.peer_address(2)), "{shown}");
+    assert!(upgrade(&peer, &["finish"]).done().contains("up to date"));
+
+    let mistaken = upgrade(&members.address(0), &["check", "--timeout", "2"]);
+    assert!(mistaken.stderr.contains("its peer addresses"), "{mistaken:?}");
+}
+
+#[tokio::test]
+async fn a_learner_of_kiva_etcd_neither_fails_the_check_nor_counts_for_the_majority() {
+    let mut members = Members::start(2, "");
+    let peer_ur_ls = vec![format!("http://{}", members.peer_address(2))];
+    let learner = MemberAddRequest { peer_ur_ls, is_learner: true };
+    members.client(0).await.cluster().member_add(learner).await.unwrap();
+    members.join();
+    let table = check_ends_with(&members.peer_address(0), 0).await;
+    assert!(table.contains("no vote: member 3") && table.contains("fewer than 3"), "{table}");
+}
