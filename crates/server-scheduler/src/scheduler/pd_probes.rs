@@ -20,6 +20,13 @@ pub(super) fn routes(monitor: &Monitor) -> Router {
         .with_state(monitor.routes())
 }
 
+/// Route for the peer port of `kiva etcd`. A client that waits for a leader there asks for the
+/// version, and without an answer would give up on what seems to be another kind of server.
+pub(super) fn version(version: &str) -> Router {
+    let answer = Json(json!({ "version": version }));
+    Router::new().route("/pd/api/v1/version", get(async || answer))
+}
+
 /// Returns the status of `/readyz`.
 async fn ping(State(probes): State<Router>) -> StatusCode {
     let mut request = Request::new(Body::empty());

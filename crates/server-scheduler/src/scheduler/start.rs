@@ -269,7 +269,9 @@ impl<'a> MemberStart<'a> {
         let routes = Routes::new(discovery.into_server()).add_service(members.into_server());
         let mut port_service = PortService::new(routes, HttpRouter::new());
         if self.config.etcd.is_standalone() {
-            port_service = port_service.with_grpc_fallback(scheduler);
+            port_service = port_service
+                .with_grpc_fallback(scheduler)
+                .with_http_routes(super::pd_probes::version(&self.config.reported_version));
         }
         route.send_replace(LeaderRoute::Local(port_service));
         (serving, route)
