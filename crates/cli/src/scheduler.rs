@@ -52,6 +52,9 @@ pub(crate) struct SchedulerArgs {
     /// Client addresses of an existing cluster to join with an empty data directory
     #[arg(long, value_name = "ADDR,…")]
     join: Option<String>,
+    /// Labels of stores that keep replicas apart, the outermost first, unless the cluster has some
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    location_labels: Option<Vec<String>>,
     /// Configuration file in TOML, sections [scheduler] and [security]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -78,6 +81,7 @@ impl SchedulerArgs {
             api_version: self.api_version.map(ApiVersionArg::to_setting).or(file.api_version),
             initial_cluster: self.initial_cluster.or(file.initial_cluster),
             join: self.join.or(file.join),
+            location_labels: self.location_labels.or(file.location_labels),
             ..file
         };
         let security = self.security.merge(security)?;
