@@ -1,6 +1,7 @@
 //! `kiva ctl upgrade`: the state and the end of a rolling upgrade.
 
 mod check;
+mod pods;
 
 use std::time::Duration;
 
@@ -45,6 +46,8 @@ enum UpgradeCommand {
     Hold,
     /// Let upgrades finish by themselves again
     Resume,
+    /// Restart outdated pods one by one, each after the check; the Helm chart runs this
+    Pods(pods::PodsArgs),
 }
 
 /// Runs the command.
@@ -69,13 +72,14 @@ async fn execute(
     connection: &ConnectionArgs,
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
-    let scheduler = connection.connect(connection.options()).await?.scheduler();
-    let status = match args.command {
-        UpgradeCommand::Check => return check::run(&scheduler, out).await,
-        UpgradeCommand::Status => scheduler.upgrade_status().await?,
-        UpgradeCommand::Finish => finish(&scheduler, connection.timeout).await?,
-        UpgradeCommand::Hold => scheduler.change_upgrade(UpgradeAction::Hold).await?,
-        UpgradeCommand::Resume => scheduler.change_upgrade(UpgradeAction::Resume).await?,
+    let connect = async || connection.connect(connection.options()).await.map(|it| it.scheduler());
+    let status = match &args.command {
+        UpgradeCommand::Pods(args) => return pods::run(args, connection, out).await,
+        UpgradeCommand::Check => return check::run(&connect().await?, out).await,
+        UpgradeCommand::Status => connect().await?.upgrade_status().await?,
+        UpgradeCommand::Finish => finish(&connect().await?, connection.timeout).await?,
+        UpgradeCommand::Hold => connect().await?.change_upgrade(UpgradeAction::Hold).await?,
+        UpgradeCommand::Resume => connect().await?.change_upgrade(UpgradeAction::Resume).await?,
     };
     if out.is_json() {
         out.object(&object(&status))?

@@ -53,6 +53,16 @@ pub(super) async fn run(
     Ok(ExitStatus::Done)
 }
 
+/// Runs all checks, and fails with the first fault that forbids a restart.
+pub(super) async fn require(
+    scheduler: &SchedulerClient,
+    members: &[MemberDetail],
+) -> Result<(), CliError> {
+    let results = check_cluster(scheduler, members).await?;
+    let fault = results.into_iter().filter(|it| it.is_required).find_map(|it| it.fault);
+    fault.map_or(Ok(()), |fault| Err(CliError::refused(fault)))
+}
+
 async fn check_cluster(
     scheduler: &SchedulerClient,
     members: &[MemberDetail],
