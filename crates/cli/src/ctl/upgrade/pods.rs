@@ -117,6 +117,15 @@ async fn step(
     }
     let scheduler = connection.connect(connection.options()).await?.scheduler();
     let members = scheduler.list_members().await?;
+    let stores = scheduler.stores().await?;
+    let of_members = members.iter().map(|it| it.peer_address.as_str());
+    let addresses = Vec::from_iter(of_members.chain(stores.iter().map(|it| it.address.as_str())));
+    // The check would miss such a store for 20 seconds.
+    if let Some(address) = order::without_pod(&sets, &addresses) {
+        return Err(CliError::refused(format!(
+            "{address} is in the cluster, but has no pod: raise the replicas again, or remove it"
+        )));
+    }
     check::require(&scheduler, &members).await?;
     if let Some(name) = order::learner(&sets, &members) {
         return Err(CliError::refused(format!("member {name} does not vote")));

@@ -51,6 +51,16 @@ pub(super) fn obstacle(sets: &[PodSet]) -> Option<String> {
     Some(format!("pods of {} have just started, or are still stopping", set.name))
 }
 
+/// Returns the address of a node that belongs to the pods' service, but has no pod.
+pub(super) fn without_pod<'a>(sets: &[PodSet], addresses: &[&'a str]) -> Option<&'a str> {
+    let (_, domain) = pods(sets).next()?.host.split_once('.')?;
+    addresses.iter().copied().find(|address| {
+        let host = address.rsplit_once(':').map_or(*address, |(host, _)| host);
+        host.split_once('.').is_some_and(|(_, its_domain)| its_domain == domain)
+            && pods(sets).all(|pod| pod.host != host)
+    })
+}
+
 /// Returns the name of a pod whose member does not vote.
 pub(super) fn learner<'a>(sets: &'a [PodSet], members: &[MemberDetail]) -> Option<&'a str> {
     let is_learner = |name: &&str| members.iter().any(|it| it.name == *name && !it.is_voter);
@@ -77,7 +87,7 @@ mod tests {
             let pod = |ordinal| Pod {
                 name: format!("{name}-{ordinal}"),
                 uid: String::new(),
-                host: String::new(),
+                host: format!("{name}-{ordinal}.peers.svc"),
                 state: PodState::Ready,
                 is_outdated: true,
             };
@@ -133,6 +143,13 @@ mod tests {
         assert_eq!(broken(&sets).unwrap().name, "a-0");
         sets[1].pods[0].is_outdated = false;
         assert!(broken(&sets).is_none());
+    }
+
+    #[test]
+    fn only_nodes_of_the_same_service_need_a_pod() {
+        let addresses = ["a-1.peers.svc:1", "a-2.other.svc:1", "10.0.0.1:1", "a-2.peers.svc:1"];
+        assert_eq!(without_pod(&sets(), &addresses[..3]), None);
+        assert_eq!(without_pod(&sets(), &addresses), Some("a-2.peers.svc:1"));
     }
 
     #[test]
