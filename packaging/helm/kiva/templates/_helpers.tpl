@@ -26,13 +26,48 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
+{{/* Flag for `kiva ctl` and stores. `kiva etcd` answers them on its peer port. */}}
 {{- define "kiva.schedulers" -}}
---schedulers={{ include "kiva.members" (list . "%[1]s.%[2]s:2379") }}
+{{- $port := eq .Values.mode "etcd" | ternary "2380" "2379" -}}
+--schedulers={{ include "kiva.members" (list . (print "%[1]s.%[2]s:" $port)) }}
+{{- end }}
+
+{{- define "kiva.zoneKey" -}}
+{{ .Values.zoneKey | default "topology.kubernetes.io/zone" }}
+{{- end }}
+
+{{/* The StatefulSets in the order of an upgrade, as a list in YAML. */}}
+{{- define "kiva.sets" -}}
+{{- $recover := .Values.recover | default dict }}
+- name: {{ .Release.Name }}-member
+  component: member
+  server: {{ required "mode is cluster or etcd" (get (dict "cluster" "scheduler" "etcd" "etcd") .Values.mode) }}
+  replicas: {{ .Values.members.replicas }}
+  isStopped: {{ or $recover.member $recover.fromStore | empty | not }}
+{{- if eq .Values.mode "cluster" }}
+{{- $zones := set (.Values.stores.zones | default dict | deepCopy) "" .Values.stores.replicas }}
+{{- range $zone, $replicas := $zones }}
+- name: {{ regexReplaceAll "[^a-z0-9]" (lower $zone) "-" | print $.Release.Name "-store-" | trimSuffix "-" }}
+  component: store
+  server: store
+  zone: {{ quote $zone }}
+  replicas: {{ int $replicas }}
+  isStopped: {{ $recover.fromStore | empty | not }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Claim with the data of a member or a store. */}}
+{{- define "kiva.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .storage }}}}
+{{- with .storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
 {{- end }}
 
 {{/* Fields of every pod. They meet the Pod Security Standard `restricted`. */}}
 {{- define "kiva.pod" -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 securityContext:
@@ -42,6 +77,18 @@ securityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "kiva.tlsVolume" }}
+{{- with .Values.tlsSecret }}
+- {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+{{- end }}
+{{- end }}
+
+{{- define "kiva.tlsMount" }}
+{{- if .Values.tlsSecret }}
+- {name: tls, mountPath: /etc/kiva/tls, readOnly: true}
+{{- end }}
 {{- end }}
 
 {{/* Fields of every container. The list of variables comes last, so that it can be continued. */}}
@@ -69,6 +116,9 @@ env:
 - --advertise-addr=$(POD).{{ include "kiva.domain" . }}:2379
 - --advertise-peer-addr=$(POD).{{ include "kiva.domain" . }}:2380
 - --initial-cluster={{ include "kiva.members" (list . "%[1]s=%[1]s.%[2]s:2380") }}
+{{- if and .Values.stores.zones (not (regexMatch "(?m)^ *location-labels" .Values.members.config)) }}
+- --location-labels=zone,host
+{{- end }}
 {{- end }}
 
 {{- define "kiva.args.store" -}}
@@ -89,6 +139,9 @@ env:
 - --listen-metrics-urls=http://0.0.0.0:2381
 - --advertise-client-urls={{ $scheme }}://$(POD).{{ include "kiva.domain" . }}:2379
 - --initial-cluster={{ include "kiva.members" (list . (print "%[1]s=" $scheme "://%[1]s.%[2]s:2380")) }}
+{{- with (.Values.restore).from }}
+- {{ print "--restore-from=/backups/" . | quote }}
+{{- end }}
 {{- if .Values.tlsSecret }}
 {{- range list "" "peer-" }}
 - --{{ . }}trusted-ca-file=$(KIVA_CA_PATH)

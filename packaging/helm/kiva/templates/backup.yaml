@@ -1,3 +1,17 @@
+{{- define "kiva.backupPod" }}
+{{- include "kiva.pod" . }}
+automountServiceAccountToken: false
+restartPolicy: Never
+volumes:
+  {{- include "kiva.tlsVolume" . | nindent 2 }}
+  {{- with .Values.backup.keySecret }}
+  - {name: key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+  {{- end }}
+  {{- with .Values.backup.claim }}
+  - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+  {{- end }}
+{{- end }}
+
 {{- define "kiva.backup" }}
 {{- include "kiva.container" . }}
 {{- with .Values.backup.envSecret }}
@@ -5,9 +19,7 @@ envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
 resources: {{ toJson .Values.backup.resources }}
 volumeMounts:
-  {{- if .Values.tlsSecret }}
-  - {name: tls, mountPath: /etc/kiva/tls, readOnly: true}
-  {{- end }}
+  {{- include "kiva.tlsMount" . | nindent 2 }}
   {{- if .Values.backup.keySecret }}
   - {name: key, mountPath: /etc/kiva/key, readOnly: true}
   {{- end }}
@@ -33,18 +45,7 @@ spec:
     spec:
       template:
         spec:
-          {{- include "kiva.pod" . | nindent 10 }}
-          restartPolicy: Never
-          volumes:
-            {{- with .Values.tlsSecret }}
-            - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 288}}
-            {{- end }}
-            {{- with $backup.keySecret }}
-            - {name: key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
-            {{- end }}
-            {{- with $backup.claim }}
-            - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
-            {{- end }}
+          {{- include "kiva.backupPod" . | nindent 10 }}
           {{- if eq .Values.mode "etcd" }}
           {{- if or $backup.url $backup.keySecret }}
           {{- fail "the mode etcd saves plain snapshots to backup.claim" }}
