@@ -1,224 +1,343 @@
-"""Installs the chart on a real API server, and runs the stored pods as processes.
+"""Runs the procedures of docs/kubernetes.md with Helm, each with its likely mistake.
 
-Each pod has a network namespace, and a new address after every restart. /etc/hosts stands in for
-the DNS, and rewritten paths for volumes. ../run starts this in namespaces of its own, with
-KIVA_BIN set, and helm, kubectl, kube-apiserver and etcdctl on the PATH.
+../run starts this in namespaces of its own, with KIVA_BIN set, and with helm, etcdctl, weed and
+the programs of Kubernetes on the PATH. Arguments select scenarios by name.
 """
 
-import base64
 import contextlib
-import itertools
 import json
 import os
-import re
+import shutil
 import socket
-import ssl
-import subprocess
+import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from pathlib import Path
 
-KIVA = os.environ["KIVA_BIN"]
-CHART = Path(__file__).resolve().parents[2] / "packaging/helm/kiva"
-NUMBERS = itertools.count(2)
-hosts = {"localhost": "127.0.0.1"}
-cleanup = contextlib.ExitStack()
+import control_plane
+import kubelet
+from control_plane import CORE, HOST, KIVA, ZONES, api, cleanup, eventually, run, spawn
+from release import CHART, Release
+
+ONE_STORE_PER_ZONE = {f"stores.zones.{zone}": 1 for zone in ZONES}
 
 
-def run(command, **options):
-    words = command.split() if isinstance(command, str) else command
-    done = subprocess.run(words, capture_output=True, text=True, timeout=300, **options)
-    assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
-    assert "PodSecurity" not in done.stderr, done.stderr
-    return done.stdout
-
-
-def spawn(name, words, **options):
-    with open(f"{name}.log", "a") as log:
-        process = subprocess.Popen(words, stdout=log, stderr=log, **options)
-    cleanup.callback(lambda: (process.kill(), process.wait()))
-    return process
-
-
-def eventually(attempt):
-    deadline = time.monotonic() + 180
-    while True:
-        try:
-            return attempt()
-        except (AssertionError, OSError):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.3)
-
-
-def get(kind):
-    return json.loads(run(f"kubectl get {kind} -o json"))
-
-
-def set_host(name, address):
-    """Overwrites the file in place, with lines of a fixed width, so no reader finds it empty."""
-    hosts[name] = address
-    with open("hosts", "r+") as file:
-        file.write("".join(f"{address:16}{name}\n" for name, address in hosts.items()))
-
-
-class Container:
-    """Container with its volumes and variables, as the kubelet would resolve them."""
-
-    def __init__(self, pod, spec, container):
-        self.pod, self.fields, self.mounts = pod, container, {}
-        volumes = {volume["name"]: volume for volume in spec["volumes"]}
-        for mount in container["volumeMounts"]:
-            folder, volume = Path(pod, mount["name"]), volumes.get(mount["name"], {})
-            folder.mkdir(parents=True, exist_ok=True)
-            if "secret" in volume:
-                for name, data in get("secret/" + volume["secret"]["secretName"])["data"].items():
-                    (folder / name).write_bytes(base64.b64decode(data))
-            if "configMap" in volume:
-                for name, text in get("configmap/" + volume["configMap"]["name"])["data"].items():
-                    (folder / name).write_text(text)
-            self.mounts[mount["mountPath"]] = str(folder)
-        self.env = {"PATH": os.environ["PATH"]}
-        for variable in container["env"]:
-            self.env[variable["name"]] = self.expand(variable.get("value", pod))
-        program, *words = container.get("command", [KIVA]) + container["args"]
-        self.command = [program, *map(self.expand, words)]
-
-    def expand(self, text):
-        text = re.sub("|".join(self.mounts), lambda found: self.mounts[found[0]], text)
-        return re.sub(r"\$\((\w+)\)", lambda found: self.env[found[1]], text)
-
-    def start(self, domain):
-        number = next(NUMBERS)
-        self.address = f"10.77.0.{number}"
-        run(f"ip netns add pod{number}")
-        run(f"ip link add v{number} up master pods type veth peer name eth0 netns pod{number}")
-        for setup in f"addr add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up":
-            run(f"ip -n pod{number} {setup}")
-        self.link, self.inside = f"v{number}", ["nsenter", f"--net=/run/netns/pod{number}"]
-        self.process = spawn(self.pod, self.inside + self.command, env=self.env)
-        # The DNS learns of a pod after its start.
-        time.sleep(1)
-        set_host(f"{self.pod}.{domain}", self.address)
-
-    def probe(self):
-        if self.process.poll() is not None:
-            raise RuntimeError(f"{self.pod} has exited")
-        ports = {port["name"]: port["containerPort"] for port in self.fields["ports"]}
-        for kind in "startupProbe", "livenessProbe", "readinessProbe":
-            call = self.fields[kind]["httpGet"]
-            url = f"{call['scheme']}://{self.address}:{ports[call['port']]}{call['path']}"
-            # The kubelet verifies no certificate, and presents none.
-            urllib.request.urlopen(url, timeout=5, context=ssl._create_unverified_context()).close()
-
-    def stop(self):
-        if "lifecycle" in self.fields:
-            hook = self.fields["lifecycle"]["preStop"]["exec"]["command"]
-            assert "leads no region" in run([*self.inside, KIVA, *hook[1:]], env=self.env)
-        self.process.terminate()
-        assert self.process.wait(120) == 0
-        run(f"ip link del {self.link}")
-
-
-def start_api_server():
-    run(f"{KIVA} cert ca")
-    run(f"{KIVA} cert node 127.0.0.1")
-    run(f"{KIVA} cert client admin")
-    spawn("etcd", [KIVA, "etcd"])
-    flags = """--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1
-        --advertise-address=10.77.0.1 --service-cluster-ip-range=10.78.0.0/24
-        --tls-cert-file=certs/node.pem --tls-private-key-file=certs/node-key.pem
-        --client-ca-file=certs/ca.pem --service-account-key-file=certs/node.pem
-        --service-account-signing-key-file=certs/node-key.pem --service-account-issuer=test"""
-    spawn("apiserver", ["kube-apiserver", *flags.split()])
-    for setting in [
-        "set-cluster test --server=https://127.0.0.1:6443 --certificate-authority=certs/ca.pem",
-        "set-credentials test --client-certificate=certs/admin.pem --client-key=certs/admin-key.pem",
-        "set-context test --cluster=test --user=test",
-        "use-context test",
-    ]:
-        run(f"kubectl config {setting}")
-    policy = "pod-security.kubernetes.io/warn=restricted"
-    eventually(lambda: run(f"kubectl label namespace default {policy}"))
-    run(f"kubectl create secret generic key --from-literal=backup.key={'7' * 64}")
-
-
-def install(name, mode, has_tls):
-    values = f"mode={mode},image.repository=kiva,backup.schedule=@daily,backup.claim=backups"
-    values += ",backup.etcdctlImage=etcd" if mode == "etcd" else ",backup.keySecret=key"
-    if has_tls:
-        run(f"{KIVA} cert node {name}.default.svc *.{name}-peers.default.svc --name {name}")
-        files = f"ca.crt=certs/ca.pem,tls.crt=certs/{name}.pem,tls.key=certs/{name}-key.pem"
-        run(f"kubectl create secret generic {name} --from-file={files}")
-        values += f",tlsSecret={name}"
-    Path("store.toml").write_text("[store]\nmemory-bytes = 268435456\n")
-    flags = f"{CHART} --set {values} --set-file stores.config=store.toml"
-    run(f"helm lint --strict {flags}")
-    rendered = run(f"helm template {name} {flags}")
-    run("kubectl create --dry-run=server --validate=strict -f -", input=rendered)
-    run(f"helm install {name} {flags}")
-    for servers in get(f"statefulsets -l app.kubernetes.io/instance={name}")["items"]:
-        spec = servers["spec"]["template"]["spec"]
-        for number in range(servers["spec"]["replicas"]):
-            yield Container(f"{servers['metadata']['name']}-{number}", spec, spec["containers"][0])
-
-
-def check(name, mode, has_tls):
-    domain, pods = f"{name}-peers.default.svc", list(install(name, mode, has_tls))
-    for pod in pods:
-        pod.start(domain)
-    for pod in pods:
-        eventually(pod.probe)
-    scheme = "https" if has_tls else "http"
-    members = ",".join(f"{scheme}://{name}-member-{it}.{domain}:2379" for it in range(3))
-    files = "certs/ca.pem", "certs/admin.pem", "certs/admin-key.pem"
-    if mode == "etcd":
-        tls = "--cacert {} --cert {} --key {}".format(*files) * has_tls
-        client, scan = f"etcdctl --endpoints {members} {tls}", "get --prefix key"
-    else:
-        tls = "--ca-path {} --cert-path {} --key-path {}".format(*files) * has_tls
-        ctl = f"{KIVA} ctl --schedulers {members} {tls}"
-        client, scan = f"{ctl} raw", "scan --limit 100000"
-        eventually(lambda: run(f"{ctl} upgrade check"))
-
-    written, failures, is_done = [], [], threading.Event()
+@contextlib.contextmanager
+def restarts(release):
+    """Yields the list of the pods that restart, and checks that they do so one by one."""
+    first_event, first_unclean = len(kubelet.events), len(kubelet.unclean)
+    order, failures, is_done = [], [], threading.Event()
 
     def write():
-        while not is_done.wait(0.1):
-            key = f"key{len(written):06}"
+        while not is_done.wait(0.5):
             try:
-                run(f"{client} put {key} value")
-                written.append(key)
+                release.write()
             except AssertionError as failure:
                 failures.append(failure)
 
     writer = threading.Thread(target=write, daemon=True)
     writer.start()
-    for pod in reversed(pods):
-        pod.stop()
-        pod.start(domain)
-        eventually(pod.probe)
-    is_done.set()
-    writer.join()
+    try:
+        yield order
+    finally:
+        is_done.set()
+        writer.join()
+    down = None
+    for pod, event in kubelet.events[first_event:]:
+        if event == "stop":
+            assert down is None, f"{pod} has stopped before {down} was back"
+            down = pod
+            order.append(pod)
+        elif pod == down:
+            down = None
+    assert down is None and not kubelet.unclean[first_unclean:], (down, kubelet.unclean)
     # A write that is on its way through a stopping member has an unknown outcome.
-    assert len(failures) <= (len(pods) if mode == "etcd" else 0), failures
-    assert written and set(written) <= set(run(f"{client} {scan}").split())
+    assert len(failures) <= (len(order) if release.mode == "etcd" else 0), failures
+    release.check_keys()
 
-    set_host(f"{name}.default.svc", pods[0].address)
-    job = get(f"cronjob/{name}-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-    for fields in job.get("initContainers", []) + job["containers"]:
-        container = Container(f"{name}-backup", job, fields)
-        run(container.command, env=container.env)
-    backups = Path(f"{name}-backup/backups")
-    if mode == "etcd":
-        assert written[-1].encode() in next(backups.glob("*.db")).read_bytes()
+
+def components(pods):
+    return ["member" if "-member-" in pod else "store" for pod in pods]
+
+
+def install(release, chart=CHART):
+    run(f"helm lint --strict {release.flags()}")
+    rendered = run(f"helm template {release.name} {release.flags()}")
+    run("kubectl create --dry-run=server --validate=strict -f -", input=rendered)
+    release.helm("install", chart=chart)
+    release.wait_until_ready(3, 0 if release.mode == "etcd" else 3)
+    eventually(lambda: release.ctl("upgrade check"))
+    eventually(release.write)
+
+
+def install_in_zones(release):
+    release.values |= {"stores.replicas": 0, "members.requireZones": "true", **ONE_STORE_PER_ZONE}
+    install(release)
+    assert sorted(pod.spec["nodeName"][0] for pod in release.pods("member")) == ZONES
+    check_zones(release)
+
+
+def check_zones(release):
+    stores = {it["address"].split(".")[0]: it["labels"] for it in release.ctl("store list")}
+    nodes = {pod.name: pod.spec["nodeName"] for pod in release.pods("store")}
+    assert stores == {pod: {"zone": node[0], "host": node} for pod, node in nodes.items()}, stores
+    assert sorted(labels["zone"] for labels in stores.values()) == ZONES
+    eventually(lambda: "zone,host" in release.try_ctl("config show").stdout)
+
+
+def upgrade_earlier_chart(release):
+    """Begins with StatefulSets that Kubernetes updates itself, as earlier charts have them."""
+    chart = Path(shutil.copytree(CHART, f"{release.name}-chart")).resolve()
+    servers = chart / "templates/servers.yaml"
+    lines = servers.read_text().splitlines(keepends=True)
+    servers.write_text("".join(line for line in lines if "updateStrategy" not in line))
+    (chart / "templates/restart.yaml").unlink()
+    install(release, chart)
+    path = f"/apis/apps/v1/namespaces/default/statefulsets/{release.name}-store"
+    with restarts(release) as order:
+        assert "rollingUpdate" in release.refusal("upgrade")
+        release.helm("upgrade --server-side=false")
+        # The earlier chart has no job, so Kubernetes has to take over again.
+        run(f"helm rollback {release.name} 1")
+        assert api("GET", path)["spec"]["updateStrategy"]["type"] == "RollingUpdate"
+        release.helm("upgrade --server-side=false")
+    assert order == []
+
+
+def grow(release):
+    """The members are in the flags of all pods, so this is also an upgrade of each."""
+    before = {pod.name: pod.volumes["data"] for pod in release.pods("member")}
+    stores = len(release.pods("store"))
+    release.values["members.replicas"] = 5
+    with restarts(release) as order:
+        release.helm("upgrade")
+    assert components(order) == ["member"] * 3 + ["store"] * stores, order
+    assert release.voters() == [f"{release.name}-member-{it}" for it in range(5)]
+    assert all(kubelet.pods[name].volumes["data"] == folder for name, folder in before.items())
+    with restarts(release) as order:
+        release.helm("upgrade")
+    assert order == []
+
+
+def shrink(release):
+    release.refusal("upgrade", "members.replicas=4,restartTimeoutSeconds=20")
+    assert "has no pod" in release.log("restart") and "restarting" not in release.log("restart")
+    for member in release.ctl("member list"):
+        if member["name"] >= f"{release.name}-member-3":
+            release.ctl(f"member remove {member['id']}")
+    release.values["members.replicas"] = 3
+    release.helm("upgrade")
+    assert len(release.voters()) == 3
+    release.check_keys()
+
+
+def roll_back(release):
+    with restarts(release) as order:
+        release.helm("upgrade", "members.podAnnotations.new=a,stores.podAnnotations.new=a")
+        run(f"helm rollback {release.name} --timeout 14m")
+    assert components(order) == ["member"] * 3 + ["store"] * 6 + ["member"] * 3, order
+
+
+def upgrade_with_a_wrong_flag(release):
+    """The upgrade fails after one pod, and the next one mends that pod."""
+    first_event = len(kubelet.events)
+    release.refusal("upgrade", "members.args={--no-such-flag},restartTimeoutSeconds=15")
+    [pod] = [pod for pod, event in kubelet.events[first_event:] if event == "stop"]
+    assert f"gave up: pod {pod} is not ready" in release.log("restart")
+    release.write()
+    release.helm("upgrade")
+    assert len(release.voters()) == 3
+
+
+def move_into_zones(release):
+    release.values |= ONE_STORE_PER_ZONE
+    assert "add the zones first" in release.refusal("upgrade", "stores.replicas=0")
+    assert "3 stores have NO ZONE" in release.helm("upgrade")
+    release.refusal("upgrade", "stores.replicas=2,restartTimeoutSeconds=20")
+    assert "has no pod" in release.log("restart")
+    release.helm("upgrade")
+    for store in release.ctl("store list"):
+        if not store["labels"]:
+            release.ctl(f"store remove {store['id']}")
+    eventually(lambda: len(release.ctl("store list")) == 3)
+    release.values["stores.replicas"] = 0
+    release.helm("upgrade")
+    check_zones(release)
+    release.check_keys()
+
+
+def back_up(release):
+    job = f"{release.name}-backup"
+    run(f"kubectl create job {job} --from=cronjob/{job}")
+    path = f"/apis/batch/v1/namespaces/default/jobs/{job}"
+    eventually(lambda: api("GET", path)["status"].get("conditions"))
+    assert api("GET", path)["status"].get("succeeded"), release.log("backup")
+
+
+def restore(release):
+    """Ends the release, and continues with a copy from its backup."""
+    claim = release.values["backup.claim"]
+    back_up(release)
+    release.uninstall()
+    copy = Release(f"{release.name}-copy", release.mode, release.has_tls, claim)
+    copy.written = release.written
+    if release.mode == "etcd":
+        [snapshot] = kubelet.claim_folder(claim).glob("*.db")
+        source = f"restore.from={snapshot.name}"
+        assert "members.replicas=1" in copy.refusal("install", source)
+        once = f"{source},members.replicas=1"
+        assert "instead of the snapshot" in release.refusal("install", once)
+        assert "ONE member" in copy.helm("install", once)
     else:
-        assert json.loads(run(f"{ctl} backup list {backups / name} --json"))["records"] == len(written)
-    for pod in pods:
-        pod.process.kill()
-    print(f"{name}: {len(pods)} restarts, {len(written)} writes, {len(failures)} failed", flush=True)
+        copy.refusal("install", "restore.from=misspelt")
+        assert "misspelt" in copy.log("restore")
+        copy.uninstall()
+        once = f"restore.from={release.name}"
+        copy.helm("install", once)
+        assert f"restored and verified {len(copy.written)} keys" in copy.log("restore")
+    copy.check_keys()
+
+    # Neither a restart nor the forgotten value brings the backup back.
+    copy.write()
+    with_value = kubelet.pods[f"{copy.name}-member-0"]
+    run(f"kubectl delete pod {with_value.name}")
+    eventually(lambda: kubelet.pods[with_value.name] is not with_value)
+    eventually(lambda: kubelet.pods[with_value.name].is_ready)
+    assert "only for `helm install`" in copy.refusal("upgrade", once)
+    copy.helm("upgrade")
+    assert len(copy.voters()) == 3
+    copy.check_keys()
+    copy.uninstall()
+
+
+def restore_from_url(release):
+    os.mkdir("s3")
+    key = {"accessKey": "test-key", "secretKey": "test-secret"}
+    user = {"name": "test", "actions": ["Admin", "Read", "Write", "List"], "credentials": [key]}
+    Path("s3.json").write_text(json.dumps({"identities": [user]}))
+    flags = f"""-dir=s3 -ip={HOST} -ip.bind={HOST} -master.telemetry=false
+        -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 -s3 -s3.port.iceberg=0
+        -filer.localSocket=filer.sock -s3.localSocket=s3.sock -s3.config=s3.json"""
+    server, endpoint = spawn("s3", ["weed", "server", *flags.split()]), f"http://{HOST}:8333"
+    signed = "--aws-sigv4 aws:amz:us-east-1:s3 --user test-key:test-secret"
+    signed += " --header x-amz-content-sha256:UNSIGNED-PAYLOAD"
+    eventually(lambda: run(f"curl --fail --include {signed} -X PUT {endpoint}/backups"))
+    variables = [
+        f"AWS_ENDPOINT_URL={endpoint}",
+        "AWS_ACCESS_KEY_ID=test-key",
+        "AWS_SECRET_ACCESS_KEY=test-secret",
+    ]
+    run("kubectl create secret generic s3 --from-literal=" + " --from-literal=".join(variables))
+    url = "s3://backups/shop"
+    release.helm("upgrade", f"backup.claim=,backup.url={url},backup.envSecret=s3")
+    back_up(release)
+    release.uninstall()
+
+    copy = Release(f"{release.name}-copy", release.mode, release.has_tls, claim="")
+    copy.written = release.written
+    copy.values |= {"backup.url": "s3://backups/copy", "backup.envSecret": "s3"}
+    assert "backup.claim" in copy.refusal("install", "restore.from=backups/shop")
+    copy.helm("install", f"restore.from={url}")
+    copy.check_keys()
+    copy.uninstall()
+    server.kill()
+
+
+def recover_member(release):
+    """Three of five members are lost, and the last one by ordinal continues."""
+    members = release.pods("member")
+    *others, survivor = members
+    plan = f"recover.member={survivor.name}"
+    confirmed = f"{plan},recover.confirm=true"
+    assert "nothing to recover" in release.refusal("upgrade", confirmed)
+    for pod in members[:3]:
+        pod.lose_disk()
+    path = f"/apis/apps/v1/namespaces/default/statefulsets/{release.name}-member"
+    eventually(lambda: not api("GET", path)["status"].get("readyReplicas"))
+
+    assert "recover.member" in release.refusal("upgrade", "members.args={--force-new-cluster}")
+    assert "is no pod" in release.refusal("upgrade", f"recover.member={release.name}-member-7")
+    assert "STOPPED" in release.helm("upgrade", plan)
+    assert all(pod.name in release.log("recover") for pod in others)
+    assert "recovered" not in release.log("recover")
+    # The other survivor still has its data.
+    release.delete_claims(others[:3])
+    assert f"delete the claims data-{others[3].name}" in release.refusal("upgrade", confirmed)
+    release.delete_claims(others[3:])
+    for _ in range(2):
+        release.helm("upgrade", confirmed)
+        assert "recovered" in release.log("recover")
+        assert not release.pods("member")
+
+    release.helm("upgrade")
+    assert release.voters() == [pod.name for pod in members]
+    release.check_keys()
+    release.write()
+    assert "nothing to recover" in release.refusal("upgrade", confirmed)
+
+
+def recover_scheduler(release):
+    members = release.pods("member")
+    plan = f"recover.fromStore={release.pods('store')[-1].name}"
+    confirmed = f"{plan},recover.confirm=true"
+    assert "nothing to recover" in release.refusal("upgrade", plan)
+    for pod in members:
+        pod.lose_disk()
+    path = f"/apis/apps/v1/namespaces/default/statefulsets/{release.name}-member"
+    eventually(lambda: not api("GET", path)["status"].get("readyReplicas"))
+
+    assert "delete the claims" in release.refusal("upgrade", confirmed)
+    release.helm("upgrade", plan)
+    assert "new scheduler for cluster" in release.log("recover")
+    release.delete_claims(members)
+    release.helm("upgrade", confirmed)
+    assert "delete the claims" in release.refusal("upgrade", confirmed)
+    release.helm("upgrade")
+    assert release.voters() == [pod.name for pod in members]
+    release.check_keys()
+    release.write()
+
+
+def recover_stores(release):
+    _, *gone = release.pods("store")
+    ids = {it["address"].split(".")[0]: str(it["id"]) for it in release.ctl("store list")}
+    for pod in gone:
+        pod.lose_disk()
+    # Every silent store has to be named.
+    assert release.try_ctl(f"recover stores --lost {ids[gone[0].name]} --yes").returncode != 0
+    release.ctl(f"recover stores --lost {','.join(ids[pod.name] for pod in gone)} --yes")
+    for pod in gone:
+        run(f"kubectl delete pvc data-{pod.name} --wait=false")
+        run(f"kubectl delete pod {pod.name}")
+    release.wait_until_ready(len(release.pods("member")), 3)
+    eventually(lambda: all(it["result"] == "ok" for it in release.ctl("upgrade check")))
+    release.check_keys()
+
+
+# Mode, TLS and procedures by name.
+SCENARIOS = {
+    "etcd-tls": ("etcd", True, [install, grow, recover_member, restore]),
+    "etcd-plain": ("etcd", False, [install, upgrade_with_a_wrong_flag, grow, shrink, restore]),
+    "cluster-tls": ("cluster", True, [install_in_zones, grow]),
+    "scheduler": ("cluster", True, [install, recover_scheduler, restore]),
+    "cluster-plain": ("cluster", False, [upgrade_earlier_chart, grow, recover_member]),
+    "stores": ("cluster", False, [install, roll_back, move_into_zones, recover_stores]),
+    "s3": ("cluster", False, [install, restore_from_url]),
+}
+
+
+def run_scenario(name):
+    mode, has_tls, procedures = SCENARIOS[name]
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    api("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": claim})
+    release = Release(name, mode, has_tls, claim=name)
+    for procedure in procedures:
+        began = time.monotonic()
+        procedure(release)
+        print(f"{name}: {procedure.__name__}, {time.monotonic() - began:.0f} s", flush=True)
+    if release.stored_pods():
+        release.uninstall()
 
 
 def main():
@@ -226,22 +345,22 @@ def main():
     folder = cleanup.enter_context(tempfile.TemporaryDirectory())
     os.chdir(folder)
     os.environ.update(HOME=folder, KUBECONFIG=f"{folder}/kubeconfig", no_proxy="*", NO_PROXY="*")
-    Path("hosts").write_text("127.0.0.1 localhost\n")
-    run("mount --bind hosts /etc/hosts")
-    run("mount -t tmpfs tmpfs /run")
-    bridge = "link add pods address 02:00:00:00:00:01 up type bridge"
-    for setup in "link set lo up", bridge, "addr add 10.77.0.1/24 dev pods":
-        run(f"ip {setup}")
+    kubelet.prepare_network()
     try:
-        start_api_server()
-        for mode, has_tls in itertools.product(["cluster", "etcd"], [True, False]):
-            check(f"{mode}-{'tls' if has_tls else 'plain'}", mode, has_tls)
+        control_plane.start()
+        kubelet.start()
+        run(f"{KIVA} cert client admin")
+        run(f"kubectl create secret generic key --from-literal=backup.key={'7' * 64}")
+        Path("store.toml").write_text("[store]\nmemory-bytes = 268435456\n")
+        for name in sys.argv[1:] or SCENARIOS:
+            run_scenario(name)
     except Exception:
-        for log in sorted(Path().glob("*.log"), key=os.path.getmtime)[-8:]:
+        for log in sorted(Path().glob("*.log"), key=os.path.getmtime)[-12:]:
             print(f"--- {log}", *log.read_text().splitlines()[-8:], sep="\n")
         raise
+    finally:
+        control_plane.stop()
 
 
 if __name__ == "__main__":
-    with cleanup:
-        main()
+    main()
