@@ -5,7 +5,6 @@ server, and Kiva as `etcd`.
 """
 
 import base64
-import hashlib
 import json
 import os
 import shutil
@@ -13,7 +12,6 @@ import ssl
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import unittest
 import urllib.request
@@ -92,11 +90,6 @@ def command(server, member, members, flags=""):
     )
 
 
-def digest(folder):
-    files = [file for file in Path(folder).rglob("*") if file.is_file()]
-    return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
-
-
 class OnEtcd(unittest.TestCase):
     server = "original"
 
@@ -105,9 +98,9 @@ class OnEtcd(unittest.TestCase):
         self.running = {}
         self.addCleanup(lambda: self.stop(*self.running, kill=True))
 
-    def start(self, *started, of=None, flags="", server=None):
+    def start(self, *started, of=None, flags=""):
         for member in started:
-            self.launch(member, command(server or self.server, member, of or started, flags))
+            self.launch(member, command(self.server, member, of or started, flags))
 
     def launch(self, member, line, env=None):
         program, *words = line.split()
@@ -185,19 +178,6 @@ class OnEtcd(unittest.TestCase):
         run(f"etcdutl snapshot restore snapshot.db --data-dir m4 {identity(4, [4])}")
         self.start(4)
         self.assert_state(4, keys, [4])
-
-    def test_members_of_etcd_that_stopped_one_by_one_keep_the_last_write(self):
-        self.start(0, 1, 2, server="original")
-        lease = ctl(0, "lease grant 600").split()[1]
-        ctl(0, f"put k1 leased --lease {lease}")
-        self.stop(0)
-        ctl(1, "put k2 late")
-        time.sleep(PAUSE_S)
-        self.stop(1, 2)
-        self.start(0, 1, 2)
-        ctl(2, "get k1")
-        self.assert_state(0, ["k1", "k2"], [0, 1, 2])
-        self.assertIn("[k1]", ctl(0, f"lease timetolive --keys {lease}"))
 
     def test_a_cluster_grows_by_learners_as_with_kubeadm(self):
         self.start(0)
@@ -396,11 +376,6 @@ class OnKiva(OnEtcd):
 
     server = "etcd"
 
-    def assert_refused(self, words):
-        refused = run(command(self.server, 5, [5], "--data-dir m0"), check=False)
-        self.assertEqual(refused.returncode, 1, refused.stderr)
-        self.assertIn(words, refused.stderr)
-
     def test_a_member_that_restarts_without_a_quorum_gives_a_snapshot(self):
         self.start(0, 1, 2)
         ctl(2, "put k1 kept")
@@ -410,71 +385,6 @@ class OnKiva(OnEtcd):
         self.stop(0, 1, 2, kill=True)
         self.start(2, of=[0, 1, 2])
         self.restore_from(2, ["k1"])
-
-    def test_a_takeover_loses_no_write_and_leaves_a_way_back(self):
-        self.start(0, server="original", flags="--backend-batch-interval 1h")
-        ctl(0, "put k1 logged")
-        self.assert_refused("in use")
-        self.stop(0, kill=True)
-        self.assert_refused("start etcd again")
-        self.start(0, server="original")
-        ctl(0, "get k1")
-        self.stop(0)
-        before = digest("m0/member")
-        self.start(0)
-        ctl(0, "put k2 new")
-        self.assert_state(0, ["k1", "k2"], [0])
-        self.stop(0)
-        self.assertEqual(digest("m0/member"), before)
-        self.start(0, server="original")
-        self.assert_state(0, ["k1"], [0])
-        self.stop(0)
-        self.assert_refused("has changed since")
-
-    def test_etcd_is_followed_over_tls(self):
-        tls, url = certificates(), f"https://{HOST}:12000"
-        self.start(0, server="original", flags=f"--listen-client-urls {url} {TLS_FILES}")
-        ctl(0, f"{tls} put k1 early")
-        follow = f"--follow {url} --follow-cacert ca.pem"
-        self.assertIn("--follow-cert", run(command(self.server, 1, [1], follow), check=False).stderr)
-        self.start(1, flags=f"{follow} --follow-cert node.pem --follow-key node.key")
-        ctl(0, f"{tls} put k2 late")
-        ctl(1, "put /kiva/takeover now")
-        self.assert_state(1, ["k1", "k2"], [1])
-
-    def test_a_running_etcd_is_followed_and_taken_over_under_writes(self):
-        self.start(0, 1, 2, server="original", flags="--bcrypt-cost 4")
-        for line in "user add root:secret", "user grant-role root root", "auth enable":
-            ctl(0, line)
-        root, urls = "--user root:secret", f"http://{HOST}:12000,http://{HOST}:12001"
-        refused = run(command(self.server, 3, [3], f"--follow {urls}"), check=False)
-        self.assertIn("--follow-user", refused.stderr)
-        self.start(3, 4, 5, flags=f"--follow {urls} --follow-user root:secret")
-        self.stop(0, kill=True)
-        lease = ctl(1, f"{root} lease grant 600").split()[1]
-        for line in f"put k1 leased --lease {lease}", "user add ann:late", "user grant-role ann root":
-            ctl(1, f"{root} {line}")
-        self.assertIn("follows etcd", refusal(3, f"{root} put k2 early"))
-        writes = []
-
-        def write():
-            for member in 1, 4:
-                line = f"etcdctl --endpoints {HOST}:{12000 + member} {root} put count x -w json"
-                while (done := run(line, check=False)).returncode == 0:
-                    writes.append((time.monotonic(), json.loads(done.stdout)["header"]["revision"]))
-                    if member == 4:
-                        return
-
-        (writer := threading.Thread(target=write)).start()
-        time.sleep(PAUSE_S)
-        ctl(3, f"{root} put /kiva/takeover now")
-        writer.join()
-        print(f"the writer paused for {writes[-1][0] - writes[-2][0]:.3f} s")
-        self.assertIn("corrupt", refusal(2, f"{root} put k2 stale"))
-        self.stop(1, 2, kill=True)
-        last = json.loads(ctl(5, "--user ann:late get count -w json"))["kvs"][0]
-        self.assertEqual((last["version"], last["mod_revision"]), (len(writes), writes[-2][1] + 1))
-        self.assertIn("[k1]", ctl(5, f"{root} lease timetolive --keys {lease}"))
 
 
 if __name__ == "__main__":

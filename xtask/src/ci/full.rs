@@ -12,11 +12,12 @@ use super::cargo;
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
-pub(super) const STEPS: [&str; 12] = [
+pub(super) const STEPS: [&str; 13] = [
     "doc",
     "features",
     "packages",
     "compat",
+    "migration",
     "upgrade",
     "drills",
     "limits",
@@ -54,6 +55,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "features" => run_cargo("clippy --locked -p kiva --no-default-features -- -D warnings"),
         "packages" => passes(script(root, "packaging/check")?.arg(binary(root)?)),
         "compat" => compat::run(root),
+        "migration" => migration(root),
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
         "drills" => drills(root),
         "limits" | "counts" => run_task(&[step]),
@@ -81,6 +83,13 @@ fn check_ycsb(root: &Path) -> Result<bool> {
     all(["vet", "test"], |verb| {
         passes(Command::new("go").arg(verb).current_dir(root.join("compat/ycsb")))
     })
+}
+
+/// Runs apart from `compat`, because the writers' pause is a figure of a release build.
+fn migration(root: &Path) -> Result<bool> {
+    let mut run = script(root, "compat/run")?;
+    run.env("CARGO_TARGET_DIR", compat::target_dir(root)?.join("compat"));
+    passes(run.args(["migration", "--check-pause"]))
 }
 
 fn drills(root: &Path) -> Result<bool> {
