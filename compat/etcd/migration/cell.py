@@ -254,7 +254,8 @@ class Cell:
         member = self.member(name)
         self.announce(cluster, member, *flags)
         self.start_etcd(member)
-        self.await_serving(member)
+        # After a snapshot from the leader, etcd 3.7 serves only once a further entry has arrived.
+        self.until(f"{name} serves", lambda: cluster[0].takes_writes() and member.takes_writes())
         return member
 
     def add_learner(self, cluster: Sequence[Member], name: str) -> Member:

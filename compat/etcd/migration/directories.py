@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cell import Cell, Member, expect
-from gateway import revision_of
+from gateway import put_request, revision_of
 from history import History, enable_passwords
 
 # Keeps writes out of etcd's database file until it stops, as in the 100 ms before any crash.
 NO_COMMITS = "--backend-batch-interval=1h"
+# More than a file of etcd's log holds, and than the entries that a leader keeps for followers.
+WAL_FILE_MIB = 64
+KEPT_ENTRIES = 5200
 
 
 def founded(cell: Cell) -> None:
@@ -61,6 +64,47 @@ def replaced(cell: Cell) -> None:
     cell.kill(founder)
     cell.start_kiva(*members)
     history.verify(cell, expected, members)
+
+
+def aged(cell: Cell) -> None:
+    """The log has lost its first file, and later members have begun with the leader's snapshot."""
+    flags = ["--snapshot-count=100", "--max-wals=1"]
+    [founder] = members = cell.founded("a", *flags)
+    history = History(founder)
+    # These fill the log and not the database, since the branch never runs.
+    for size in [1 << 20] * WAL_FILE_MIB + [0] * KEPT_ENTRIES:
+        founder.client.call("kv/txn", failure=[put_request("never", "x" * size)])
+    # A start deletes old files at once.
+    cell.stop(founder)
+    cell.start_etcd(founder)
+    cell.await_serving(founder)
+    wal = cell.folder / "a/member/wal"
+    cell.until("the first file is deleted", lambda: not list(wal.glob(f"{0:016}-*.wal")))
+    for name in "bc":
+        members.append(cell.add_voter(members, name, *flags))
+    history.write(founder)
+    _migrate(cell, history, members)
+
+
+def moved(cell: Cell) -> None:
+    """One member has a new URL, one was added and never started, and all have `--wal-dir`."""
+    members = cell.cluster("abc")
+    for member in members:
+        member.flags.append(f"--wal-dir={member.name}-wal")
+    cell.start_etcd(*members)
+    cell.await_serving(*members)
+    first, _, mover = members
+    history = History(first)
+    mover_id = cell.entry(first, mover)["ID"]
+    mover.peer_url = cell.member("unused").peer_url
+    first.client.call("cluster/member/update", ID=mover_id, peerURLs=[mover.peer_url])
+    cell.stop(mover)
+    mover.configure(members, "--wal-dir=c-wal")
+    cell.start_etcd(mover)
+    cell.await_serving(*members)
+    cell.announce(members, cell.member("d"))
+    history.write(mover)
+    _migrate(cell, history, members)
 
 
 def learners(cell: Cell) -> None:
@@ -140,6 +184,28 @@ def killed(cell: Cell) -> None:
     history.verify(cell, expected, members)
 
 
+def one_killed(cell: Cell) -> None:
+    """The last member is refused when the others already wait, and etcd serves once more."""
+    members = cell.cluster("abc")
+    *stopped, crashed = members
+    cell.start_etcd(*stopped)
+    cell.start_etcd(crashed, flags=[NO_COMMITS])
+    cell.await_serving(*members)
+    history = History(members[0])
+    cell.await_revision(members[0].client.put("/logged"), crashed)
+    cell.kill(crashed)
+    cell.stop(*stopped)
+    cell.start_kiva(*stopped)
+    cell.expect_no_start(crashed, "start etcd again")
+    cell.pause("two members do not serve", lambda: not stopped[0].takes_writes())
+    cell.stop(*stopped)
+
+    cell.start_etcd(*members)
+    cell.await_serving(*members)
+    history.write(members[0])
+    _migrate(cell, history, members)
+
+
 def killed_idle(cell: Cell) -> None:
     """A killed etcd whose database has all writes needs no further start."""
     members = cell.grown("abc")
@@ -187,7 +253,7 @@ def copied(cell: Cell) -> None:
     expected = history.ask(members[0])
     cell.stop(*members)
     shutil.copytree(cell.folder / "a", cell.folder / "copy")
-    cell.expect_no_start(members[1], '"a"', "--data-dir=copy")
+    cell.expect_no_start(members[1], 'member "a"', "--data-dir=copy")
     cell.start_kiva(*members)
     history.verify(cell, expected, members)
 
@@ -246,11 +312,14 @@ CASES = [
     founded,
     grown,
     replaced,
+    aged,
+    moved,
     learners,
     lone_voter,
     late_passwords,
     restarted,
     killed,
+    one_killed,
     killed_idle,
     restored,
     forced,

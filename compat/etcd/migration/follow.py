@@ -9,14 +9,16 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from cell import Cell, CellError, Member, expect, expect_words
-from gateway import CALL_ERRORS, ROOT, Json, RefusedError, revision_of
-from history import History, enable_passwords
+from gateway import CALL_ERRORS, ROOT, Json, RefusedError, put_request, revision_of
+from history import LEASE_SECONDS, History, enable_passwords
 from writer import Writer
 
 TAKEOVER_KEY = "/kiva/takeover"
 USER = ":".join(ROOT)
 # Writes on each side of a takeover.
 WRITES = 20
+LARGE_KEYS = 20_000
+LARGE_LEASES = 2_000
 
 
 def founded(cell: Cell) -> None:
@@ -25,6 +27,8 @@ def founded(cell: Cell) -> None:
     history = History(source[0])
     kiva = _follow(cell, "xyz", source)
     history.write(source[1])
+    cell.await_revision(history.revision, *kiva)
+    history.compact(source[1])
     cell.succeed(*_command(cell, kiva, "--check"))
     _expect_unchanged(cell, source[0], kiva)
 
@@ -37,6 +41,20 @@ def founded(cell: Cell) -> None:
             expect_words(output, "reads")
         # A repetition by a script does no harm.
         cell.succeed(*_command(cell, kiva, "--yes"))
+        # Compactions are not copied.
+        history.compact(kiva[0])
+
+
+def large(cell: Cell) -> None:
+    """The comparison of many keys and leases does not lengthen the pause."""
+    source, history, kiva = _single_pair(cell)
+    for batch in range(LARGE_KEYS // 100):
+        puts = [put_request(f"/large/{batch}/{count}", "x" * 200) for count in range(100)]
+        source.client.call("kv/txn", success=puts)
+    for _ in range(LARGE_LEASES):
+        source.client.call("lease/grant", TTL=LEASE_SECONDS)
+    with _under_writes(cell, history, [source], [kiva]):
+        cell.succeed(*_command(cell, [kiva], "--yes"))
 
 
 def passwords(cell: Cell) -> None:
@@ -320,5 +338,5 @@ def _certificates(cell: Cell) -> ssl.SSLContext:
 
 
 # Cases that measure the writers' pause.
-MEASURED = [founded, passwords, learner, tls_and_key, killed, abandoned]
+MEASURED = [founded, large, passwords, learner, tls_and_key, killed, abandoned]
 CASES = [*MEASURED, lost, disarmed, stalled, restored, restored_unseen, compacted]

@@ -42,6 +42,11 @@ def prefix(text: str) -> Json:
 ALL_KEYS = {"key": encode("\0"), "range_end": encode("\0")}
 
 
+def put_request(key: str, value: str) -> Json:
+    """Returns a put within a transaction."""
+    return {"request_put": {"key": encode(key), "value": encode(value)}}
+
+
 def revision_of(response: Json) -> int:
     return int(response["header"]["revision"])
 

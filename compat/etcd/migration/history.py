@@ -6,10 +6,21 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from cell import Cell, CellError, Member, expect
-from gateway import ALL_KEYS, ROOT, Client, Json, RefusedError, encode, prefix, revision_of
+from gateway import (
+    ALL_KEYS,
+    ROOT,
+    Client,
+    Json,
+    RefusedError,
+    encode,
+    prefix,
+    put_request,
+    revision_of,
+)
 
 # Longer than any cell, so that no lease ends by itself.
 LEASE_SECONDS = 3600
+KEPT_REVISIONS = 12
 
 
 @dataclass
@@ -34,8 +45,12 @@ class History:
         client.call("auth/role/add", name="root")
         client.call("auth/user/grant", user=ROOT[0], role="root")
         self.write(member)
-        self._compacted = self.revision - 12
-        client.call("kv/compaction", revision=self._compacted, physical=True)
+        self.compact(member)
+
+    def compact(self, member: Member) -> None:
+        """Compacts up to the middle of the last chapter."""
+        self._compacted = self.revision - KEPT_REVISIONS
+        member.client.call("kv/compaction", revision=self._compacted, physical=True)
 
     def write(self, member: Member) -> None:
         chapter = f"c{len(self._chapters)}"
@@ -50,7 +65,11 @@ class History:
         client = member.client
         client.put("~old", "before")
         client.put("~other", "before")
-        puts = [_put("~old", "within"), _put("~new", "within"), _put("/kept", "within")]
+        puts = [
+            put_request("~old", "within"),
+            put_request("~new", "within"),
+            put_request("/kept", "within"),
+        ]
         delete = {"request_delete_range": {"key": encode("~"), "range_end": encode("\0")}}
         client.call("kv/txn", success=[*puts, delete])
         client.put("~old", "after")
@@ -148,10 +167,6 @@ def _logs_in(client: Client) -> bool:
     return True
 
 
-def _put(key: str, value: str) -> Json:
-    return {"request_put": {"key": encode(key), "value": encode(value)}}
-
-
 def _write_keys(client: Client, folder: str) -> None:
     for value in "one", "two", "three":
         client.put(f"{folder}open/overwritten", value)
@@ -161,8 +176,11 @@ def _write_keys(client: Client, folder: str) -> None:
     client.call("kv/deleterange", key=encode(f"{folder}open/again"))
     client.put(f"{folder}open/again", "reborn")
     is_missing = {"key": encode(f"{folder}txn/b"), "target": "VERSION", "version": 0}
-    creates = [_put(f"{folder}txn/b", "created"), _put(f"{folder}txn/a", "created")]
-    changes = [_put(f"{folder}txn/b", "found"), {"request_delete_range": prefix(f"{folder}range/")}]
+    creates = [put_request(f"{folder}txn/b", "created"), put_request(f"{folder}txn/a", "created")]
+    changes = [
+        put_request(f"{folder}txn/b", "found"),
+        {"request_delete_range": prefix(f"{folder}range/")},
+    ]
     for _ in range(2):
         client.call("kv/txn", compare=[is_missing], success=creates, failure=changes)
     client.put(f"{folder}open/overwritten", "four")
@@ -219,7 +237,7 @@ def _rights(user: Client, folder: str) -> list[object]:
     for key in f"{folder}open/again", f"{folder}txn/a", f"{folder}end":
         answers.append(_answer(functools.partial(user.get, key)))
         # Rights are checked for both branches, and the one that writes never runs.
-        write = functools.partial(user.call, "kv/txn", failure=[_put(key, "never")])
+        write = functools.partial(user.call, "kv/txn", failure=[put_request(key, "never")])
         answers.append(_answer(write))
     return answers
 

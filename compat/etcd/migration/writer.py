@@ -1,5 +1,6 @@
 """A client that writes throughout a takeover, and moves to Kiva once etcd refuses."""
 
+import contextlib
 import itertools
 import threading
 import time
@@ -8,6 +9,7 @@ from typing import Self
 
 from cell import POLL_SECONDS, Member, expect
 from gateway import CALL_ERRORS, Json, decode
+from history import LEASE_SECONDS
 
 # Bounds the load, and the error of the measured pause.
 INTERVAL_SECONDS = POLL_SECONDS / 10
@@ -24,24 +26,34 @@ class Write:
 
 
 class Writer:
-    """Writes from the beginning of a `with` block to its end."""
+    """Writes during a `with` block. Beside that, leases begin and end on etcd."""
 
     def __init__(self, etcd: Member, kiva: Member) -> None:
         self.writes: list[Write] = []
         self._etcd = replace(etcd.client)
         self._kiva = replace(kiva.client)
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run)
+        self._threads = [threading.Thread(target=it) for it in (self._write, self._churn_leases)]
 
     def __enter__(self) -> Self:
-        self._thread.start()
+        for thread in self._threads:
+            thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
-        self._thread.join()
+        for thread in self._threads:
+            thread.join()
 
-    def _run(self) -> None:
+    def _churn_leases(self) -> None:
+        etcd = replace(self._etcd)
+        while not self._stopped.wait(INTERVAL_SECONDS):
+            with contextlib.suppress(*CALL_ERRORS):
+                lease = etcd.call("lease/grant", TTL=LEASE_SECONDS)["ID"]
+                etcd.put(f"/leased/{lease}", lease=lease)
+                etcd.call("lease/revoke", ID=lease)
+
+    def _write(self) -> None:
         for count in itertools.count():
             if self._stopped.wait(INTERVAL_SECONDS):
                 return
