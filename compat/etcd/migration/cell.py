@@ -8,11 +8,11 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from gateway import CALL_ERRORS, ROOT, Client, Json
+from gateway import CALL_ERRORS, ROOT, Client, Json, encode
 from launcher import Processes
 from versions import Version
 
@@ -20,6 +20,7 @@ T = TypeVar("T")
 
 DEADLINE_SECONDS = 60
 POLL_SECONDS = 0.1
+PROBE_SECONDS = 10
 # An operator's pause between two steps: longer than an election.
 PAUSE_SECONDS = 3
 # Only these differ from the defaults: they save the time of hashes, and 5 s for each new member.
@@ -84,14 +85,18 @@ class Member:
             *flags,
         ]
 
-    def takes_writes(self) -> bool:
+    def takes_writes(self, timeout_seconds: float = PROBE_SECONDS) -> bool:
         """Tries a write that changes no key."""
-        impatient = Client(self.client.port, tls=self.client.tls, timeout_seconds=2)
+        client = replace(self.client, timeout_seconds=timeout_seconds)
         try:
-            impatient.call("kv/deleterange", key="AA==")
+            client.call("kv/deleterange", key=encode("missing"))
         except CALL_ERRORS:
             return False
         return True
+
+    def raise_alarm(self, kind: str) -> None:
+        own_id = self.client.get("any")["header"]["member_id"]
+        self.client.call("maintenance/alarm", action="ACTIVATE", memberID=own_id, alarm=kind)
 
 
 class Cell:
@@ -184,6 +189,10 @@ class Cell:
         """Lets an operator's pause pass, in which a condition must hold."""
         for _ in polls(PAUSE_SECONDS):
             expect(holds(), f"expected that {subject}")
+
+    def expect_waiting(self, member: Member) -> None:
+        """Lets a pause pass, in which a member must not serve."""
+        self.pause(f"{member.process} waits", lambda: not member.takes_writes(PAUSE_SECONDS))
 
     def await_serving(self, *members: Member) -> None:
         for member in members:

@@ -1,12 +1,13 @@
 """Cases in which Kiva starts on the directories of a stopped etcd, with the same flags."""
 
+import contextlib
 import hashlib
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 from cell import Cell, Member, expect
-from gateway import put_request, revision_of
+from gateway import RefusedError, put_request, revision_of
 from history import History, enable_passwords
 
 # Keeps writes out of etcd's database file until it stops, as in the 100 ms before any crash.
@@ -37,9 +38,9 @@ def grown(cell: Cell) -> None:
     # The operator goes from machine to machine. Any may have the newest data, so all wait.
     first, second, third = members
     cell.start_kiva(third)
-    cell.pause("one member does not serve", lambda: not third.takes_writes())
+    cell.expect_waiting(third)
     cell.start_kiva(second)
-    cell.pause("two members do not serve", lambda: not second.takes_writes())
+    cell.expect_waiting(second)
     cell.start_kiva(first)
     history.verify(cell, expected, members)
 
@@ -60,7 +61,7 @@ def replaced(cell: Cell) -> None:
 
     # It may refuse or wait, since it has not heard of its removal.
     cell.start_kiva(founder)
-    cell.pause("the removed member does not serve", lambda: not founder.takes_writes())
+    cell.expect_waiting(founder)
     cell.kill(founder)
     cell.start_kiva(*members)
     history.verify(cell, expected, members)
@@ -163,6 +164,19 @@ def restarted(cell: Cell) -> None:
     _migrate(cell, history, [member])
 
 
+def full(cell: Cell) -> None:
+    """etcd has exceeded its quota, and has refused the last puts."""
+    [member] = cell.founded("a")
+    history = History(member)
+    expected = history.ask(member)
+    member.raise_alarm("NOSPACE")
+    with contextlib.suppress(RefusedError):
+        member.client.put("/refused")
+    cell.stop(member)
+    cell.start_kiva(member)
+    history.verify(cell, expected, [member])
+
+
 def killed(cell: Cell) -> None:
     """Writes that are only in the log are not lost, and the advice of the refusal works."""
     members = cell.founded("abc")
@@ -197,7 +211,7 @@ def one_killed(cell: Cell) -> None:
     cell.stop(*stopped)
     cell.start_kiva(*stopped)
     cell.expect_no_start(crashed, "start etcd again")
-    cell.pause("two members do not serve", lambda: not stopped[0].takes_writes())
+    cell.expect_waiting(stopped[0])
     cell.stop(*stopped)
 
     cell.start_etcd(*members)
@@ -318,6 +332,7 @@ CASES = [
     lone_voter,
     late_passwords,
     restarted,
+    full,
     killed,
     one_killed,
     killed_idle,

@@ -131,6 +131,20 @@ def lost(cell: Cell) -> None:
     history.verify(cell, expected, [kiva])
 
 
+def alarmed(cell: Cell) -> None:
+    """An etcd that reports corruption is refused; one that has exceeded its quota is not."""
+    source, history, kiva = _single_pair(cell)
+    expected = history.ask(source)
+    source.raise_alarm("CORRUPT")
+    _expect_refusals(cell, kiva, "CORRUPT")
+    expect(len(_alarms(source)) == 1, "a refused takeover has changed etcd's alarms")
+    _disarm(source)
+    source.raise_alarm("NOSPACE")
+    cell.succeed(*_command(cell, [kiva], "--yes"))
+    expect(not source.takes_writes(), "etcd takes deletes after the takeover")
+    history.verify(cell, expected, [kiva])
+
+
 def disarmed(cell: Cell) -> None:
     """The operator returns to etcd after a takeover, and later repeats it."""
     source, history, kiva = _single_pair(cell)
@@ -339,4 +353,4 @@ def _certificates(cell: Cell) -> ssl.SSLContext:
 
 # Cases that measure the writers' pause.
 MEASURED = [founded, large, passwords, learner, tls_and_key, killed, abandoned]
-CASES = [*MEASURED, lost, disarmed, stalled, restored, restored_unseen, compacted]
+CASES = [*MEASURED, lost, alarmed, disarmed, stalled, restored, restored_unseen, compacted]
