@@ -136,6 +136,8 @@ class Cell:
             self._launch(member, "kiva", self.kiva, "etcd", *member.flags, *flags)
 
     def _launch(self, member: Member, server: str, *command: str | Path) -> None:
+        # A restored etcd would wait for the index in an earlier token.
+        member.client.token = ""
         self._starts += 1
         member.process = f"{self._starts:02}-{server}-{member.name}"
         self._processes.launch(member.process, *command)

@@ -173,6 +173,10 @@ def full(cell: Cell) -> None:
     with contextlib.suppress(RefusedError):
         member.client.put("/refused")
     cell.stop(member)
+    if cell.version.name == "3.4":
+        # Its database does not record refused requests, so this looks like a crash.
+        cell.expect_no_start(member, "--restore-from DIR/member/snap/db --skip-hash-check")
+        member.flags += ["--restore-from=a/member/snap/db", "--skip-hash-check"]
     cell.start_kiva(member)
     history.verify(cell, expected, [member])
 
@@ -184,18 +188,14 @@ def killed(cell: Cell) -> None:
     cell.stop(*members)
     cell.start_etcd(*members, flags=[NO_COMMITS])
     cell.await_serving(*members)
-    history.revision = members[0].client.put("/logged", "only")
-    cell.await_revision(history.revision, *members)
-    expected = history.ask(members[0])
+    cell.await_revision(members[0].client.put("/logged"), *members)
     cell.kill(*members)
     for member in members:
         cell.expect_no_start(member, "start etcd again")
 
     cell.start_etcd(*members)
     cell.await_serving(*members)
-    cell.stop(*members)
-    cell.start_kiva(*members)
-    history.verify(cell, expected, members)
+    _migrate(cell, history, members)
 
 
 def one_killed(cell: Cell) -> None:
