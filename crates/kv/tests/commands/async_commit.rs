@@ -28,7 +28,7 @@ pub(crate) fn leader_store() -> Store {
     store
 }
 
-fn deliver_timestamp(store: &Store, ts: u64) {
+pub(crate) fn deliver_timestamp(store: &Store, ts: u64) {
     let router = store.executor.router();
     router.on_timestamp(store.clock.now(), Timestamp(ts));
     (0..3).for_each(|_| drop(block_on(router.inspect(REGION))));

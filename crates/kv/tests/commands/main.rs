@@ -9,6 +9,7 @@ mod raw;
 mod raw_and_txn;
 mod raw_snapshot;
 mod request_checks;
+mod serializable;
 mod stale_read;
 mod support;
 mod txn;

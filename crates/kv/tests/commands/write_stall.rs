@@ -19,9 +19,9 @@ use kiva_txn::{Commit, CommitMode, MutationOp, Prewrite, ScanLock};
 use crate::support::{Store, block_on, lock_request, prewrite};
 
 /// Engine that fails the test if it is written to during a write stall.
-struct StallableEngine {
+pub(crate) struct StallableEngine {
     engine: MemoryEngine,
-    is_stalled: AtomicBool,
+    pub(crate) is_stalled: AtomicBool,
 }
 
 impl Engine for StallableEngine {
@@ -52,7 +52,7 @@ impl Engine for StallableEngine {
 }
 
 /// Returns a store with the pair `k=old`, whose engine is in a write stall.
-fn stalled_store() -> (Store, Arc<StallableEngine>) {
+pub(crate) fn stalled_store() -> (Store, Arc<StallableEngine>) {
     let before = Store::new();
     before.put("k", "old");
     let Store { engine, disk, threads, .. } = before;
