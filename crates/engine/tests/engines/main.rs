@@ -6,4 +6,5 @@ mod crash_points;
 mod damage;
 mod differential;
 mod memory;
+mod stepped;
 mod tree;
