@@ -1,5 +1,6 @@
 //! Serializable transactions, on stores that leave the validation to the client.
 
+use kiva_api::store::SerializablePrewrite;
 use kiva_client::IsolationLevel::{Serializable, Snapshot};
 use kiva_client::{CommitError, KeyRange, RunError, Transaction};
 
@@ -46,6 +47,63 @@ fn exactly_the_keys_and_gaps_that_were_read_conflict() {
         txn.get("d").await.unwrap();
     };
     assert_eq!(conflicts(beside_a_lock), "d");
+}
+
+#[test]
+fn one_changed_value_among_many_scanned_ones_conflicts() {
+    const KEYS: usize = 200;
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    let committed = world.run(async {
+        let mut fill = client.begin().await.expect("a timestamp");
+        for number in 0..KEYS {
+            fill.put(format!("k{number}"), "old");
+        }
+        fill.commit().await.expect("no contention");
+        let mut txn = client.begin_with(Serializable).await.expect("a timestamp");
+        assert_eq!(txn.scan(KeyRange::prefix("k"), KEYS).await.expect("no lock").len(), KEYS);
+        commit_puts(&client, &["k7"], "new").await.expect("readers block nobody");
+        txn.put("z", "result");
+        txn.commit().await
+    });
+    assert!(matches!(committed, Err(CommitError::Conflict(_))), "{committed:?}");
+}
+
+/// Returns the reads that the commit of a write to `z` asks its store to validate, if it does.
+fn offered_reads(read: impl AsyncFn(&mut Transaction)) -> Option<Vec<KeyRange>> {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    world.run(async {
+        let mut txn = client.begin_with(Serializable).await.expect("a timestamp");
+        read(&mut txn).await;
+        txn.put("z", "result");
+        txn.commit().await.expect("no contention");
+    });
+    world.state().offered_reads.pop()
+}
+
+/// A store commits in one phase if these are unchanged, so a missing one would allow write skew.
+#[test]
+fn a_store_is_asked_to_validate_all_reads_or_none() {
+    let key_and_range = offered_reads(async |txn| {
+        txn.get("a").await.unwrap();
+        txn.scan(KeyRange::prefix("c"), 9).await.unwrap();
+    });
+    let key = KeyRange::new("a", "a\0").unwrap();
+    assert_eq!(key_and_range, Some(vec![key, KeyRange::prefix("c")]));
+    let only_the_written_key = offered_reads(async |txn| drop(txn.get("z").await));
+    assert_eq!(only_the_written_key, None, "the prewrite checks that one");
+
+    let count_with_a_scan = |keys: usize| {
+        let offered = offered_reads(async |txn| {
+            let keys = (0..keys).map(|number| format!("k{number}").into());
+            txn.batch_get(keys.collect()).await.unwrap();
+            txn.scan(KeyRange::prefix("c"), 9).await.unwrap();
+        });
+        offered.map(|reads| reads.len())
+    };
+    let most = SerializablePrewrite::READS_MAX;
+    assert_eq!([most - 1, most].map(count_with_a_scan), [Some(most), None]);
 }
 
 #[test]

@@ -16,7 +16,8 @@ use kiva_api::store::{
     BatchGet, BufferBatchGet, CheckSecondaries, CheckStatus, Commit, CommitMode, Get, Heartbeat,
     KvReply, KvRequest, LargeTxnStatus, PessimisticRollback, PutPair, RawBatchDelete, RawBatchGet,
     RawBatchPut, RawChecksum, RawCompareAndSwap, RawDelete, RawDeleteRange, RawGet, RawGetTtl,
-    RawPair, RawPut, RawScan, ResolveLocks, Rollback, Scan, ScanLock, SwapReply,
+    RawPair, RawPut, RawScan, ResolveLocks, Rollback, Scan, ScanLock, SerializablePrewrite,
+    SwapReply,
 };
 use kiva_base::clock::BoxFuture;
 use kiva_base::{
@@ -62,6 +63,8 @@ pub(crate) struct State {
     /// Expiry of each GC barrier.
     pub(crate) barriers: BTreeMap<String, Duration>,
     pub(crate) raw: BTreeMap<Bytes, Bytes>,
+    /// Reads that a store was asked to validate, by request. It leaves them to the client.
+    pub(crate) offered_reads: Vec<Vec<KeyRange>>,
     data: Data,
 }
 
@@ -477,6 +480,17 @@ impl StorePort for Network {
             world.await_latency().await;
             world.state().serve(&store, &context, &command)
         })
+    }
+
+    fn prewrite_serializable(
+        &self,
+        store: &Arc<StoreInfo>,
+        context: &Context,
+        request: SerializablePrewrite,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        self.world.state().offered_reads.push(request.reads.clone());
+        self.send(store, context, &KvRequest::Prewrite(request.into_two_phases()), timeout)
     }
 
     fn broadcast_status(
