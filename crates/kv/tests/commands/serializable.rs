@@ -136,9 +136,12 @@ fn write_skew_across_two_stores_commits_neither_transaction() {
 fn write_skew_with_a_commit_in_flight_commits_only_that_one() {
     let (store, stallable) = stalled_store();
     let set_stalled = |is_stalled| stallable.is_stalled.store(is_stalled, Ordering::SeqCst);
-    // A timestamp, too, waits for the end of a stall.
+    // The timestamp and the renewal of the lease, too, would wait for the end of the stall.
     set_stalled(false);
+    // After the restart the region may be about to hibernate, and would then ignore the timestamp.
+    store.put("k", "awake");
     sync_max_ts(&store);
+    write_keys(&store, &["x"], 15);
     set_stalled(true);
     let request = |read, key, start_ts| {
         store.executor.write(&store.ctx, serializable(&[single(read)], key, start_ts))
