@@ -4,6 +4,7 @@ use std::fs;
 
 use kiva_engine::EngineError;
 use kiva_engine::limits::{BLOB_SIZE_MIN, L0_RUNS_TRIGGER, TABLE_BYTES_FULL_CHECK};
+use lsm_tree::{AbstractTree, Config, SequenceNumberCounter};
 
 use super::*;
 
@@ -55,6 +56,38 @@ fn a_range_stays_removed_when_a_compaction_from_before_ends() {
     assert_eq!((tree.numbers(), tree.get(5)), (vec![0, 1, 5, 8, 9], Some("new".into())));
 }
 
+#[test]
+fn a_table_skips_l0_unless_a_running_compaction_may_write_across_it() {
+    let tree = SteppedTree::new(options());
+    for first in [0, 0, 900, 900] {
+        tree.ingest(&pairs([first], 8));
+    }
+    tree.step(TreeStep::StartCompaction);
+    let in_last_level = || tree.engine.stats().levels[6].tables;
+    let table = |first| pairs(first..first + 100, 200);
+    tree.flush(|batch| put_all(batch, Cf::Default, &table(100)));
+    assert_eq!(in_last_level(), 0, "between the inputs");
+    tree.flush(|batch| put_all(batch, Cf::Default, &table(1_000)));
+    assert_eq!(in_last_level(), 1, "beside the inputs");
+    tree.replace(300..400, &table(300));
+    assert_eq!(in_last_level(), 2, "in a range that is excised from the output");
+    let before = tree.scan();
+    tree.step(TreeStep::FinishCompaction(0));
+    assert_eq!(tree.engine.stats().compactions, 1);
+    assert!(before.len() == 302 && tree.scan() == before);
+}
+
+/// A table that seems to have no entries seems to have no tombstones either, and so keeps them.
+#[test]
+fn a_rest_within_one_block_does_not_count_as_empty() {
+    let tree = SteppedTree::new(options());
+    tree.ingest(&pairs(0..4, 8));
+    for left in (1..4).rev() {
+        tree.replace(left..4, &[]);
+        assert!(tree.engine.approximate_size(Cf::Default, &KeyRange::ALL).keys > 0, "{left} keys");
+    }
+}
+
 /// Splits and garbage collection rely on the estimates. The keys are spread unevenly, so that the
 /// bounds of a part do not tell its size.
 #[test]
@@ -69,8 +102,8 @@ fn the_rest_of_a_table_counts_with_its_own_size() {
         assert_size(&tree, Cf::Default, 3_600, SIZE);
         assert_near(tree.engine.stats().garbage_bytes, 2_400 * SIZE as u64);
         // The second cut meets a table that begins in the middle of its file.
-        tree.replace(uneven(4_200)..uneven(6_000), &[]);
-        assert_size(&tree, Cf::Default, 1_800, SIZE);
+        tree.replace(uneven(5_400)..uneven(6_000), &[]);
+        assert_size(&tree, Cf::Default, 3_000, SIZE);
     }
 }
 
@@ -78,14 +111,12 @@ fn the_rest_of_a_table_counts_with_its_own_size() {
 fn of_the_blob_files_of_a_table_only_those_within_the_range_become_garbage() {
     const SIZE: usize = 4 * BLOB_SIZE_MIN;
     const KEYS_PER_FILE: u32 = 25;
-    let tree = SteppedTree::new(options());
+    // Each flush is large enough for a blob file, and too small to go straight to the last level.
+    let tree = SteppedTree::new(Options { table_bytes: 16 << 20, ..options() });
     for first in (0..L0_RUNS_TRIGGER as u32).map(|run| KEYS_PER_FILE * run) {
-        let mut run = pairs(first..first + KEYS_PER_FILE, SIZE);
-        // Makes the runs overlap, so that they are merged.
-        run.push((1_000, Bytes::new()));
-        tree.ingest(&run);
+        let run = pairs(first..first + KEYS_PER_FILE, SIZE);
+        tree.flush(|batch| put_all(batch, Cf::Default, &run));
     }
-    tree.ingest(&[(1_000, Bytes::new())]);
     tree.compact_once();
     let stats = tree.engine.stats();
     assert_eq!((stats.levels[6].tables, stats.blob_files), (1, 4));
@@ -94,18 +125,28 @@ fn of_the_blob_files_of_a_table_only_those_within_the_range_become_garbage() {
     let stats = tree.engine.stats();
     assert_eq!(stats.blob_files, 3);
     assert_near(stats.garbage_bytes, 10 * SIZE as u64);
+    assert_near(stats.levels[6].bytes, 65 * SIZE as u64);
 }
 
 #[test]
 fn an_upgrade_divides_a_legacy_table_by_the_size_of_its_families() {
     const SIZE: usize = 500;
     let families = [(Cf::Default, 100), (Cf::Write, 400)];
-    let tree = SteppedTree::legacy(one_table());
-    tree.flush(|batch| {
-        for (cf, keys) in families {
-            put_all(batch, cf, &pairs(0..keys, SIZE));
+    // Only the library's tree, which older binaries use, writes a table with several families.
+    let directory = SteppedTree::legacy(one_table()).close();
+    let seqno = SequenceNumberCounter::new(1);
+    let config = Config::new(directory.path().join("tree"), seqno.clone(), Default::default());
+    let old = config.open().expect("opens");
+    for (cf, keys) in families {
+        for (number, value) in pairs(0..keys, SIZE) {
+            old.insert([&[cf.byte()], &key(number)[..]].concat(), &value[..], seqno.next());
         }
-    });
+    }
+    old.flush_active_memtable(0).expect("flushes");
+    drop(old);
+
+    let tree = SteppedTree::open(directory, one_table());
+    assert_eq!(tree.engine.stats().levels.iter().map(|level| level.tables).sum::<u64>(), 1);
     tree.engine.upgrade_format().expect("upgrades");
     for (cf, keys) in families {
         assert_size(&tree, cf, keys.into(), SIZE);
