@@ -161,6 +161,17 @@ fn a_calculated_commit_timestamp_is_above_all_reads() {
     assert_eq!(read(&store, "l", 35), None, "invisible below its commit timestamp");
 }
 
+/// The decision then runs on the pool.
+#[test]
+fn a_commit_that_needs_the_disk_is_above_all_reads_too() {
+    let store = leader_store();
+    deliver_timestamp(&store, 20);
+    assert_eq!(read(&store, "k", 30), None);
+    store.engine.set_cache_cold(true);
+    assert_eq!(write(&store, "k", 25, CommitMode::OnePhase).one_pc_commit_ts, Timestamp(31));
+    assert_eq!(read(&store, "k", 30), None);
+}
+
 /// With concurrent readers and writers of one key, a repeated read at the same timestamp returns
 /// the same value.
 #[test]
