@@ -16,8 +16,10 @@ use super::repo::{File, Repo};
 use crate::ci;
 
 /// Commands of cargo, its plugins and aliases.
-const COMMANDS: [&str; 11] =
-    ["bench", "build", "check", "clippy", "doc", "fmt", "fuzz", "install", "run", "test", "update"];
+const COMMANDS: [&str; 12] = [
+    "bench", "build", "check", "clippy", "doc", "fmt", "fuzz", "install", "mutants", "run", "test",
+    "update",
+];
 
 /// Flags that select a target, and the folder with such targets.
 const TARGETS: [(&str, &str, &str); 4] = [
