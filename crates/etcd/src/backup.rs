@@ -293,3 +293,45 @@ fn checksum(file: &mut (impl Read + Seek), size: u64) -> io::Result<[u8; 32]> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kiva_engine::memory::MemoryEngine;
+
+    use super::*;
+
+    /// Restores changes of revision, key and value. An empty value is a delete.
+    fn restored(changes: &[(i64, &'static str, &'static str)]) -> MvccView {
+        let mut file = io::Cursor::new(Vec::new());
+        let mut bolt = BoltWriter::new(&mut file).unwrap();
+        for (position, &(revision, key, value)) in (0..).zip(changes) {
+            let mut at = revision_key(revision, position);
+            at.extend(value.is_empty().then_some(b't'));
+            let version = KeyValue { key: key.into(), value: value.into(), ..Default::default() };
+            bolt.put(&at, &version.encode_to_vec()).unwrap();
+        }
+        bolt.end_bucket("key").unwrap();
+        bolt.finish().unwrap();
+        let engine = MemoryEngine::new();
+        restore(file, &engine, Bytes::new()).unwrap();
+        MvccView::open(engine.snapshot()).unwrap()
+    }
+
+    #[test]
+    fn of_several_changes_of_a_key_in_one_revision_the_last_is_kept() {
+        let before = [(2, "a", "old"), (2, "b", "old")];
+        let replaced = [(3, "a", "put"), (3, "b", ""), (3, "c", "put")];
+        let last = [(3, "a", ""), (3, "b", "new"), (3, "c", "")];
+        let view = restored(&[&before[..], &replaced, &last].concat());
+        let value = |key: &'static str, revision| {
+            view.get(&key.into(), revision).unwrap().map(|version| version.value)
+        };
+        let old = Some(Bytes::from("old"));
+        assert_eq!(["a", "b", "c"].map(|key| value(key, 2)), [old.clone(), old, None]);
+        assert_eq!(["a", "b", "c"].map(|key| value(key, 3)), [None, Some("new".into()), None]);
+        // Watches read the same changes as the hash.
+        let expected = restored(&[&before[..], &last].concat());
+        assert_eq!((view.hash(0), view.state.size), (expected.hash(0), expected.state.size));
+        save(&view, &mut io::Cursor::new(Vec::new())).unwrap();
+    }
+}

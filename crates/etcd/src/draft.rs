@@ -123,15 +123,23 @@ impl Draft {
         })
     }
 
-    /// Adds a change of a backup, with its own revision.
+    /// Adds a change of a backup, with its own revision. It replaces an earlier change of the key in
+    /// that revision: etcd lets a transaction put a key and delete an open range over it.
     pub(crate) fn replay(&mut self, version: KeyValue, is_delete: bool) -> EtcdResult<()> {
         let (key, revision) = (version.key.clone(), version.mod_revision);
         // `etcdutl --bump-revision` leaves a version without a key.
         if !key.is_empty() {
-            let previous = PreviousVersion::Known(self.get(&key)?);
             let version = (!is_delete).then_some(version);
             self.state.size += version.as_ref().map_or(0, size_of);
-            self.push(KeyChange { key, revision, version, previous });
+            let last = self.overlay.get(&key).map(|at| &mut self.changes[*at]);
+            if let Some(earlier) = last.filter(|it| it.revision == revision) {
+                self.size += version.as_ref().map_or(0, size_of) as usize;
+                self.state.size -= earlier.version.as_ref().map_or(0, size_of);
+                earlier.version = version;
+            } else {
+                let previous = PreviousVersion::Known(self.get(&key)?);
+                self.push(KeyChange { key, revision, version, previous });
+            }
         }
         self.state.revision = revision;
         Ok(())
