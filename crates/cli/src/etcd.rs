@@ -7,7 +7,6 @@ mod recovery;
 mod takeover;
 mod tls;
 
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
 
@@ -15,11 +14,12 @@ use clap::{Args, Subcommand};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 use kiva_server::config::{ConnectionConfig, EtcdConfig, SchedulerConfig, ServerConfigError};
 use kiva_server::etcd::ETCD_VERSION;
 use kiva_server::runtime::RunningServer;
 use kiva_server::scheduler::{self, RunningScheduler};
-use kiva_server::takeover::has_cluster;
+use kiva_server::takeover::{data_origin, has_cluster};
 
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
@@ -58,13 +58,11 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     // Clap sees a request for help only before the first of etcd's flags.
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--help" | "-help" | "-h")) {
         let help = crate::command().try_get_matches_from(["kiva", "etcd", "--help"]);
-        help.expect_err("clap returns the help as an error").print()?;
-        return Ok(ExitStatus::Done);
+        return crate::print_help(&help.expect_err("clap returns the help as an error"));
     }
     if args.flags.iter().any(|flag| matches!(flag.as_str(), "--version" | "-version")) {
         let own = env!("CARGO_PKG_VERSION");
-        writeln!(std::io::stdout(), "etcd Version: {ETCD_VERSION}\nKiva Version: {own}")?;
-        return Ok(ExitStatus::Done);
+        return Output::print(format!("etcd Version: {ETCD_VERSION}\nKiva Version: {own}\n"));
     }
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -88,6 +86,10 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     }
     api.wal_dir = wal_dir(&flags, &data_dir)?;
     let mut config = settings(&flags, data_dir, api)?;
+    config.etcd.data_origin = data_origin(&config.data_dir);
+    // etcd has ignored the URL in the flags since its first start, so that may be outdated.
+    let had_peers = config.etcd.data_origin.as_ref().is_some_and(|it| it.has_peers);
+    config.etcd.keeps_peer_url |= had_peers && !flags.is_set("force-new-cluster")?;
     config.validate().map_err(with_flag_name)?;
     config.etcd.follow = follow::source(&flags, &config)?;
     let peers = tls::PEER.secure(&flags, &config.data_dir, peers)?.remove(0);

@@ -4,7 +4,7 @@
 //! revision; the others have leases, users, roles and the compacted revision.
 
 mod bolt;
-mod wal;
+pub mod directory;
 
 use std::io::{self, Read, Seek, Write};
 
@@ -22,7 +22,6 @@ use crate::pb::{AuthState, FollowStage, KeyValue, LeaseRecord, LoggedChange, Rol
 use crate::records::{self, META};
 use crate::view::MvccView;
 use bolt::{BoltReader, BoltWriter};
-pub use wal::WalSummary;
 
 /// Version of etcd's storage format.
 pub const STORAGE_VERSION: &str = "3.6.0";
@@ -147,8 +146,6 @@ pub struct BackupFacts {
     pub revision: i64,
     /// Index of the last entry of etcd's log that the file includes.
     pub applied_index: u64,
-    /// Members of etcd, each in JSON.
-    pub members: Vec<Bytes>,
 }
 
 /// Reads the facts, from a few pages.
@@ -156,17 +153,13 @@ pub fn describe(mut file: impl Read + Seek) -> BackupResult<BackupFacts> {
     let size = file.seek(io::SeekFrom::End(0))?;
     let mut bolt = BoltReader::open(file, size)?;
     let revision = bolt.last_key("key")?.map_or(Ok(1), |key| number(&key))?;
-    let mut facts = BackupFacts { revision, applied_index: 0, members: Vec::new() };
+    let mut facts = BackupFacts { revision, applied_index: 0 };
     bolt.bucket("meta", |key, value| {
         if key.ends_with(b"CompactRev") {
             facts.revision = facts.revision.max(number(&value)?);
         } else if key == "consistent_index" {
             facts.applied_index = number(&value)?.unsigned_abs();
         }
-        Ok(())
-    })?;
-    bolt.bucket("members", |_, member| {
-        facts.members.push(member);
         Ok(())
     })?;
     Ok(facts)
@@ -242,7 +235,7 @@ fn restore_versions(
             write(std::mem::replace(&mut draft, new_draft()?))?;
             draft = new_draft()?;
         }
-        Ok(draft.replay(version, key.get(17) == Some(&b't'))?)
+        Ok(draft.replay(version, is_tombstone(&key))?)
     })?;
     write(draft)
 }
@@ -272,6 +265,10 @@ fn read_auth(bolt: &mut BoltReader<impl Read + Seek>) -> BackupResult<AuthState>
 
 fn revision_key(revision: i64, position: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
+}
+
+fn is_tombstone(revision_key: &[u8]) -> bool {
+    revision_key.get(17) == Some(&b't')
 }
 
 /// Decodes a leading revision, with room to count on.

@@ -123,8 +123,8 @@ impl Draft {
         })
     }
 
-    /// Adds a change of a backup, with its own revision. It replaces an earlier change of the key in
-    /// that revision: etcd lets a transaction put a key and delete an open range over it.
+    /// Adds a change of a backup, with its own revision. It replaces an earlier change of the key
+    /// in that revision: etcd lets a transaction put a key and delete an open range over it.
     pub(crate) fn replay(&mut self, version: KeyValue, is_delete: bool) -> EtcdResult<()> {
         let (key, revision) = (version.key.clone(), version.mod_revision);
         // `etcdutl --bump-revision` leaves a version without a key.
@@ -366,7 +366,7 @@ impl Draft {
 }
 
 /// Evaluates a compare. An operand of another kind than the target counts as zero or empty.
-fn satisfies(version: &KeyValue, compare: &Compare) -> bool {
+pub(crate) fn satisfies(version: &KeyValue, compare: &Compare) -> bool {
     use {CompareTarget as Target, TargetUnion as Operand};
     let target = compare.target();
     let (number, bytes) = match (target, &compare.target_union) {

@@ -82,6 +82,8 @@ pub const FENCE_TIME_MAX: Duration = Duration::from_secs(2);
 pub const TAKEOVER_EXPIRY: Duration = Duration::from_secs(5);
 /// Longest wait of a forced takeover for its source: well within the 5 s of `etcdctl`.
 pub const FORCE_PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+/// Bytes of the requests in etcd's log that an import tries on the database. More count as writes.
+pub const UNAPPLIED_SIZE_MAX: usize = 64 * 1024 * 1024;
 /// Shortest TTL of a lease in seconds: longer than an election.
 pub const LEASE_TTL_MIN: i64 = 2;
 /// Longest TTL of a lease in seconds, as in etcd.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kiva_etcd::auth::TokenExpiry;
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_server_rpc::config::{ServerConfigError, check_range, invalid};
 use kiva_server_rpc::limits::ETCD_REQUEST_SIZE_MAX;
 use kiva_server_rpc::resources::MemoryLimit;
@@ -46,6 +47,9 @@ pub struct EtcdConfig {
     /// True if no flag names the peer URL, so that a stored one stays.
     #[serde(skip)]
     pub keeps_peer_url: bool,
+    /// Origin of `restore_from`, if that is or was the database in a directory of etcd.
+    #[serde(skip)]
+    pub data_origin: Option<DataOrigin>,
     /// Origins of other sites whose pages may use such a member; `*` for all.
     #[serde(skip)]
     pub cors_origins: Vec<String>,
@@ -90,6 +94,7 @@ impl Default for EtcdConfig {
             standalone_urls: Vec::new(),
             cluster_token: String::new(),
             keeps_peer_url: false,
+            data_origin: None,
             cors_origins: Vec::new(),
             learners_max: None,
             follow: None,

@@ -12,6 +12,7 @@ use kiva_base::{Clock, ClusterId, Feature};
 use kiva_control::member::MemberGroups;
 use kiva_engine::tree::{self, TreeEngine};
 use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_etcd::{EtcdMember, backup};
 use kiva_net::Listener;
@@ -238,12 +239,13 @@ impl EtcdConfig {
         Ok(Log::open(disk, kiva_raftlog::Options { segment_size: ETCD_SEGMENT_BYTES })?)
     }
 
-    /// Returns the revision of the backup to restore; 0 without one. A member that has a cluster
-    /// still reports it, for those that have yet to join, but does not depend on the file.
-    pub fn initial_revision(&self, data_dir: &Path) -> Result<i64, EtcdStartError> {
+    /// Returns the revision of the backup to restore, 0 without one, and its origin. A member that
+    /// has a cluster still reports them, for those that have yet to join, but does not depend on
+    /// the file.
+    pub fn initial_data(&self, data_dir: &Path) -> Result<(i64, DataOrigin), EtcdStartError> {
         let Some(path) = &self.restore_from else {
             // A member that follows becomes the founder rather than one that has forgotten to.
-            return Ok(self.follow.is_some().into());
+            return Ok((self.follow.is_some().into(), DataOrigin::default()));
         };
         let has_cluster = data_dir.join(ETCD_FOLDER).exists();
         let read = || {
@@ -251,9 +253,11 @@ impl EtcdConfig {
             if !has_cluster && !self.skips_hash_check {
                 backup::verify(&mut file)?;
             }
-            Ok(backup::describe(file)?.revision)
+            let backup::BackupFacts { revision, applied_index } = backup::describe(file)?;
+            let of_snapshot = DataOrigin { applied_index, ..DataOrigin::default() };
+            Ok((revision, self.data_origin.clone().unwrap_or(of_snapshot)))
         };
-        read().or_else(|error| if has_cluster { Ok(0) } else { Err(error) })
+        read().or_else(|error| if has_cluster { Ok(Default::default()) } else { Err(error) })
     }
 }
 

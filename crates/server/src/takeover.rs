@@ -1,6 +1,7 @@
 //! Start of `kiva etcd` on a directory with etcd's folder `member`, which is only ever read.
 //!
-//! The file `origin` identifies the database of etcd that was there when Kiva's data was created.
+//! The file `origin` identifies the database of etcd that was there when Kiva's data was created,
+//! and `origin-cluster` has its place in etcd's cluster.
 //!
 //! | Kiva's data | `member` | start |
 //! |---|---|---|
@@ -14,11 +15,15 @@ use std::io::{self, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use kiva_etcd::backup::{self, BackupFacts, EtcdBackupError, WalSummary};
+pub use kiva_etcd::backup::directory::StoredCluster;
+use kiva_etcd::backup::directory::{DataOrigin, EtcdDirectoryError, EtcdLog};
+use kiva_etcd::backup::{self, BackupFacts, EtcdBackupError};
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, LOG_FOLDER, SNAPSHOT_FOLDER};
 
 const DATABASE: &str = "member/snap/db";
+const OWN_WAL: &str = "member/wal";
 const ORIGIN: &str = "origin";
+const ORIGIN_CLUSTER: &str = "origin-cluster";
 
 /// Reasons why a member does not start on a directory.
 #[derive(Debug, thiserror::Error)]
@@ -32,13 +37,21 @@ pub enum TakeoverError {
     /// Another process has the files.
     #[error("it is in use: stop the server that runs on it")]
     InUse,
-    /// Log of etcd with requests that its database lacks.
+    /// Files of etcd that leave a doubt.
+    #[error(transparent)]
+    Directory(#[from] EtcdDirectoryError),
+    /// Log of etcd in `--wal-dir`, and no database.
     #[error(
-        "etcd's log has requests from index {0} on that its database lacks, as after a crash: \
-         start etcd again, and stop its clients and then etcd. To do without these requests, add \
-         --restore-from DIR/{DATABASE} --skip-hash-check"
+        "--wal-dir has a log of etcd, but {DATABASE} is missing: check --data-dir. To start \
+         without etcd's data, move the files *.wal away"
     )]
-    Unapplied(u64),
+    NoDatabase,
+    /// Logs of etcd in both places.
+    #[error(
+        "both --wal-dir and {OWN_WAL} have a log of etcd: move the files *.wal of the outdated one \
+         away. After a restore that is the one in --wal-dir"
+    )]
+    TwoLogs,
     /// Data of both, and no way to tell which is meant.
     #[error(
         "it has data of Kiva, and etcd's folder `member` has changed since: to continue with \
@@ -47,17 +60,15 @@ pub enum TakeoverError {
     Ambiguous,
 }
 
-/// Member as etcd has stored it.
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-pub struct StoredMember {
-    /// Name; empty if it has never started.
-    pub name: String,
-    /// URLs for other members.
-    #[serde(rename = "peerURLs")]
-    pub peer_urls: Vec<String>,
-    #[serde(rename = "isLearner")]
-    is_learner: bool,
+/// Part of etcd's folder that a new member takes.
+#[derive(Clone, Copy, PartialEq)]
+pub enum ImportScope {
+    /// Nothing: the user has named a snapshot.
+    Nothing,
+    /// The data, for a member that continues alone.
+    Data,
+    /// The data and the voters.
+    Cluster,
 }
 
 /// Database of etcd in a member's directory.
@@ -66,10 +77,8 @@ pub struct EtcdDatabase {
     pub path: PathBuf,
     /// True for a snapshot that was copied there.
     pub has_checksum: bool,
-    /// Started voters of its cluster; empty once Kiva has a cluster of its own.
-    pub members: Vec<StoredMember>,
-    /// True if the directory may be that of a learner.
-    pub has_learners: bool,
+    /// Cluster to form. `None` if the flags decide, and once Kiva has a cluster of its own.
+    pub cluster: Option<StoredCluster>,
 }
 
 /// Returns true if Kiva has a cluster in a directory.
@@ -77,12 +86,17 @@ pub fn has_cluster(directory: &Path) -> bool {
     directory.join(ETCD_FOLDER).exists()
 }
 
+/// Returns the origin of the data, if the directory was imported with etcd's voters.
+pub fn data_origin(directory: &Path) -> Option<DataOrigin> {
+    serde_json::from_slice(&fs::read(directory.join(ORIGIN_CLUSTER)).ok()?).ok()
+}
+
 /// Prepares a directory for a start, and returns the source of its first data. `wal` is the folder
-/// of etcd's log. With `has_snapshot` the user has named another source.
+/// of etcd's log.
 pub fn prepare(
     directory: &Path,
     wal: &Path,
-    has_snapshot: bool,
+    scope: ImportScope,
 ) -> Result<Option<EtcdDatabase>, TakeoverError> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     for folder in fs::read_dir(directory)?.flatten().map(|entry| entry.path()) {
@@ -93,74 +107,100 @@ pub fn prepare(
             );
         }
     }
-    let (path, origin) =
-        (directory.join(DATABASE), fs::read_to_string(directory.join(ORIGIN)).ok());
-    if !path.try_exists()? && !directory.join("member/wal").exists() {
+    if !has_cluster(directory) {
+        forget_cluster(directory)?;
+    }
+    let path = directory.join(DATABASE);
+    let origin = fs::read_to_string(directory.join(ORIGIN)).ok();
+    if !path.try_exists()? && !directory.join(OWN_WAL).exists() {
+        if scope != ImportScope::Nothing && !has_cluster(directory) && !wal_files(wal)?.is_empty() {
+            return Err(TakeoverError::NoDatabase);
+        }
         if origin.as_deref() != Some("")
-            && let Err(error) = save_origin(directory, "")
+            && let Err(error) = save(directory, ORIGIN, b"")
         {
             tracing::warn!(%error, "cannot write the file `origin`");
         }
         return Ok(None);
     }
-    if has_snapshot || has_cluster(directory) && origin.is_none() {
+    if scope == ImportScope::Nothing || has_cluster(directory) && origin.is_none() {
         tracing::warn!("ignoring etcd's folder `member`: to import it, start on it alone");
         return Ok(None);
     }
     let file = File::open(&path).map_err(EtcdBackupError::Io)?;
     check_unlocked(&file)?;
-    let BackupFacts { revision, applied_index, members } = backup::describe(&file)?;
+    let BackupFacts { revision, applied_index } = backup::describe(&file)?;
     let metadata = file.metadata()?;
     let content = format!("{revision} {applied_index} {} ", metadata.len());
     // The time tells a second restore of the same snapshot, but changes in a copy as well.
     let identity = format!("{content}{}", metadata.mtime());
     let has_checksum = backup::has_checksum(metadata.len());
-    let mut database =
-        EtcdDatabase { path, has_checksum, members: Vec::new(), has_learners: false };
+    let mut database = EtcdDatabase { path, has_checksum, cluster: None };
     let origin = origin.filter(|_| has_cluster(directory));
     if origin.as_ref() == Some(&identity) {
         return Ok(Some(database));
     }
-    let log = read_wal(wal, applied_index)?;
-    if let Some(origin) = origin {
-        if origin.starts_with(&content) || log.as_ref().is_none_or(|log| log.has_requests) {
-            return Err(TakeoverError::Ambiguous);
-        }
-        move_aside(directory, &directory.join(format!("replaced-{}", metadata.mtime())))?;
+    let log = read_log(directory, wal, applied_index)?;
+    let is_restored = log.as_ref().is_some_and(EtcdLog::is_newly_restored);
+    if origin.as_ref().is_some_and(|origin| origin.starts_with(&content) || !is_restored) {
+        return Err(TakeoverError::Ambiguous);
     }
     match log {
-        Some(WalSummary { first_unapplied: Some(index), .. }) => {
-            return Err(TakeoverError::Unapplied(index));
+        Some(log) => {
+            log.check_database(&file)?;
+            if scope == ImportScope::Cluster {
+                let read = |name: &str| fs::read(database.path.with_file_name(name));
+                database.cluster = Some(log.cluster(read)?);
+            }
         }
-        Some(_) => {
-            let stored = members.iter().map(|json| serde_json::from_slice(json));
-            database.members = stored.collect::<Result<_, _>>().map_err(io::Error::other)?;
-            database.has_learners = database.members.iter().any(|member| member.is_learner);
-            database.members.retain(|member| !member.is_learner && !member.name.is_empty());
-        }
+        // A snapshot is complete without a log.
+        None if has_checksum => {}
+        None if scope == ImportScope::Cluster => return Err(EtcdDirectoryError::NoLog.into()),
         None => tracing::warn!(?wal, "found no log of etcd: writes just before a crash are lost"),
     }
-    save_origin(directory, &identity)?;
+    if origin.is_some() {
+        move_aside(directory, &directory.join(format!("replaced-{}", metadata.mtime())))?;
+        forget_cluster(directory)?;
+    }
+    if let Some(cluster) = &database.cluster {
+        let json = serde_json::to_vec(&cluster.origin).map_err(io::Error::other)?;
+        save(directory, ORIGIN_CLUSTER, &json)?;
+    }
+    save(directory, ORIGIN, identity.as_bytes())?;
     tracing::info!(revision, "taking over the data of etcd; its files stay unchanged");
     Ok(Some(database))
 }
 
-/// Reads the log; `None` if it has no files.
-fn read_wal(folder: &Path, applied_index: u64) -> io::Result<Option<WalSummary>> {
-    if !folder.try_exists()? {
-        return Ok(None);
+/// Reads etcd's log; `None` if it has no files.
+fn read_log(
+    directory: &Path,
+    wal: &Path,
+    applied_index: u64,
+) -> Result<Option<EtcdLog>, TakeoverError> {
+    // A restore writes it into `member`, unless it is given the flag too.
+    let files = match (wal_files(wal)?, wal_files(&directory.join(OWN_WAL))?) {
+        (named, own) if own.is_empty() => named,
+        (named, own) if named.is_empty() || named == own => own,
+        _ => return Err(TakeoverError::TwoLogs),
+    };
+    let mut log = None;
+    for file in files {
+        let log = log.get_or_insert_with(|| EtcdLog::new(applied_index));
+        log.add_file(BufReader::new(File::open(file)?))?;
     }
-    let mut files =
-        fs::read_dir(folder)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+    Ok(log)
+}
+
+/// Lists the files of etcd's log in a folder, in their order.
+fn wal_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    if !folder.try_exists()? {
+        return Ok(Vec::new());
+    }
+    let entries = fs::read_dir(folder.canonicalize()?)?;
+    let mut files = entries.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|ending| ending == "wal"));
     files.sort();
-    let mut summary = None::<WalSummary>;
-    for file in files {
-        summary
-            .get_or_insert_default()
-            .add_file(BufReader::new(File::open(file)?), applied_index)?;
-    }
-    Ok(summary)
+    Ok(files)
 }
 
 fn check_unlocked(file: &File) -> Result<(), TakeoverError> {
@@ -186,10 +226,16 @@ fn move_aside(directory: &Path, target: &Path) -> Result<(), TakeoverError> {
     Ok(())
 }
 
-fn save_origin(directory: &Path, identity: &str) -> io::Result<()> {
+/// Removes what an earlier import has recorded about etcd's cluster.
+fn forget_cluster(directory: &Path) -> io::Result<()> {
+    let path = directory.join(ORIGIN_CLUSTER);
+    if path.try_exists()? { fs::remove_file(path) } else { Ok(()) }
+}
+
+fn save(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(identity.as_bytes())?;
+    file.write_all(content)?;
     file.as_file().sync_all()?;
-    file.persist(directory.join(ORIGIN))?;
+    file.persist(directory.join(name))?;
     File::open(directory)?.sync_all()
 }

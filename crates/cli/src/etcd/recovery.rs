@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kiva_console::exit::CliError;
 use kiva_server::recovery::LastMember;
-use kiva_server::takeover::{self, EtcdDatabase};
+use kiva_server::takeover::{self, EtcdDatabase, ImportScope, StoredCluster};
 
 use super::flags::EtcdFlags;
 
@@ -22,36 +22,68 @@ pub(super) fn prepare(
         path => path.into(),
     };
     let has_snapshot = !flags.text("restore-from").is_empty();
-    let found = takeover::prepare(directory, &wal, has_snapshot).map_err(|it| refused(&it))?;
+    let is_forced = flags.is_set("force-new-cluster")?;
+    let scope = match (has_snapshot, is_forced) {
+        (true, _) => ImportScope::Nothing,
+        (false, true) => ImportScope::Data,
+        (false, false) => ImportScope::Cluster,
+    };
+    let found = takeover::prepare(directory, &wal, scope).map_err(|it| refused(&it))?;
     let has_cluster = takeover::has_cluster(directory);
     if has_snapshot && has_cluster {
         tracing::warn!("ignoring --restore-from: it applies to an empty directory only");
     }
-    let members = found.as_ref().map_or(&[][..], |found| &found.members);
-    if flags.is_set("force-new-cluster")? {
+    if is_forced {
         if has_cluster {
             force_new_cluster(directory).map_err(|it| refused(&*it))?;
         } else if found.is_none() && !has_snapshot {
             tracing::warn!("--force-new-cluster has found no data: the new cluster is empty");
         }
         flags.set_initial_members(&[]);
-    } else if let [only] = members
-        && found.as_ref().is_some_and(|it| only.name == flags.text("name") || !it.has_learners)
-    {
-        flags.set_initial_members(&[]);
-    } else if !members.is_empty() {
-        let urls = members.iter().filter_map(|it| Some((&*it.name, &**it.peer_urls.first()?)));
-        let (urls, name) = (Vec::from_iter(urls), flags.text("name"));
-        if urls.iter().all(|member| member.0 != name) {
-            let names = Vec::from_iter(urls.iter().map(|member| member.0));
-            return Err(CliError::usage(format!(
-                "--name is {name:?}, but etcd's voters are {names:?}"
-            ))
-            .with_hint("give one of these names, or continue alone with --force-new-cluster"));
-        }
-        flags.set_initial_members(&urls);
+    } else if let Some(cluster) = found.as_ref().and_then(|it| it.cluster.as_ref()) {
+        adopt_cluster(flags, cluster)?;
     }
     Ok(found)
+}
+
+/// Makes etcd's voters the initial members.
+fn adopt_cluster(flags: &mut EtcdFlags, cluster: &StoredCluster) -> Result<(), CliError> {
+    let name = flags.text("name");
+    let is_alone = cluster.voters.len() == 1;
+    let mut listed = flags.list("initial-cluster").filter_map(|member| member.split_once('='));
+    // As in etcd a single member may be renamed. But if the flags name others, each of them may
+    // have a copy of this directory, and would become a cluster of its own.
+    if name != cluster.name && (!is_alone || listed.any(|member| member.0 != name)) {
+        let names = Vec::from_iter(cluster.voters.iter().map(|voter| &voter.name));
+        let message = format!(
+            "--name is {name:?}, but the directory is that of etcd's member {:?}, whose voters \
+             are {names:?}",
+            cluster.name
+        );
+        return Err(CliError::usage(message).with_hint(
+            "correct --name or --data-dir, or continue alone with --force-new-cluster",
+        ));
+    }
+    drop(listed);
+    if cluster.has_v2_keys {
+        if flags.is_set("enable-v2")? {
+            return Err(CliError::refused(
+                "etcd has keys of the v2 API, which Kiva does not serve",
+            )
+            .with_hint("move them to v3 first, or drop --enable-v2 to start without them"));
+        }
+        tracing::warn!("leaving out etcd's keys of the v2 API");
+    }
+    for member in &cluster.left_out {
+        tracing::warn!(
+            member = member.name,
+            peer_urls = member.peer_urls.join(","),
+            "leaving out a learner or unstarted member of etcd: `etcdctl member add` it again"
+        );
+    }
+    let voters = cluster.voters.iter().filter(|_| !is_alone);
+    flags.set_initial_members(&Vec::from_iter(voters.map(|it| (&*it.name, &*it.peer_urls[0]))));
+    Ok(())
 }
 
 /// Makes this member the only one.

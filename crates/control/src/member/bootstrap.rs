@@ -14,10 +14,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kiva_base::{Clock, ClusterId, Moment, StoreId};
 use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
 use kiva_scheduler::flaw::{SchedulerFlaw, SchedulerFlaws};
 use kiva_scheduler::limits::{JOIN_TIMEOUT, SCHEDULER_RETRY_PAUSE};
@@ -30,7 +32,7 @@ use kiva_scheduler::{
 };
 
 use super::directory::{MemberDirectory, MemberLogFacts};
-use super::founder::{InitialStep, next_step};
+use super::founder::{InitialMember, InitialStep, next_step};
 use super::port::{EnrolError, Enrolled, MemberCalls};
 use crate::limits::FOUNDING_WAIT;
 
@@ -111,6 +113,8 @@ pub struct MemberConfig {
     pub bootstrap_mode: BootstrapMode,
     /// Revision of the data of etcd that it was given for a new cluster; 0 without any.
     pub initial_revision: i64,
+    /// Origin of that data.
+    pub origin: DataOrigin,
     /// Token in `kiva etcd`, where only initial and added members may join. Empty matches any.
     pub cluster_token: Option<String>,
     /// Seeded bugs.
@@ -151,6 +155,7 @@ pub struct MemberBootstrap {
     /// Checks of its directory.
     pub directory: Arc<MemberDirectory>,
     cluster: Arc<OnceLock<ClusterId>>,
+    is_asked: Arc<AtomicBool>,
     /// Set if this process has created a cluster without other initial members.
     pub(super) founded_alone: Arc<OnceLock<Moment>>,
 }
@@ -170,7 +175,16 @@ impl MemberBootstrap {
             .filter(|_| !config.flaws.has(SchedulerFlaw::DiscoveryBeforeIdentity));
         let cluster = Arc::new(ident.map_or_else(OnceLock::new, |it| it.cluster.into()));
         let directory = Arc::new(MemberDirectory::new(config.name.clone(), engine.clone(), logs));
-        Ok(Self { config, engine, clock, calls, directory, cluster, founded_alone: Arc::default() })
+        Ok(Self {
+            config,
+            engine,
+            clock,
+            calls,
+            directory,
+            cluster,
+            is_asked: Arc::default(),
+            founded_alone: Arc::default(),
+        })
     }
 
     pub(super) fn join_request(&self, id: Option<StoreId>) -> JoinRequest {
@@ -192,6 +206,11 @@ impl MemberBootstrap {
     /// Returns the cluster to name when other members ask. It is set once this one has joined.
     pub fn cluster(&self) -> Arc<OnceLock<ClusterId>> {
         self.cluster.clone()
+    }
+
+    /// Returns the flag to set when another member asks, which shows that it reaches this process.
+    pub fn is_asked(&self) -> Arc<AtomicBool> {
+        self.is_asked.clone()
     }
 
     /// Loads the identity of this member, joins a cluster, or creates one with the id `new`. Safe
@@ -329,17 +348,17 @@ impl MemberBootstrap {
                     Ok(answer) => answers[at].1 = Some(answer),
                     Err(_) => missing.push((name, address)),
                 }
-                match next_step(&self.config.name, revision, &answers) {
+                let me = InitialMember {
+                    name: &self.config.name,
+                    revision,
+                    origin: &self.config.origin,
+                    is_asked: self.is_asked.load(Ordering::Relaxed),
+                };
+                match next_step(&me, &answers) {
                     InitialStep::Create => return Ok(None),
                     InitialStep::Join(address) => return Ok(Some(vec![address])),
                     InitialStep::Wait => {}
-                    InitialStep::Refuse => {
-                        return Err(MemberError::Refused(format!(
-                            "the others run a cluster that was not created from this member's \
-                             data (revision {revision}): to restore it, stop all members first; \
-                             to join them, start on an empty directory, without --restore-from"
-                        )));
-                    }
+                    InitialStep::Refuse(why) => return Err(MemberError::Refused(why.to_string())),
                 }
             }
             if others.is_empty() {
@@ -351,8 +370,13 @@ impl MemberBootstrap {
                     waits_for
                         .push(format!("{name}: {address} {}", self.calls.describe(address).await));
                 }
-                let waits_for =
-                    if missing.is_empty() { "the cluster".into() } else { waits_for.join("; ") };
+                let waits_for = if !missing.is_empty() {
+                    waits_for.join("; ")
+                } else if self.is_asked.load(Ordering::Relaxed) {
+                    "the cluster".into()
+                } else {
+                    format!("the cluster, or a call of the others at {}", self.config.peer_address)
+                };
                 tracing::warn!(waits_for, "waiting for all initial members to create the cluster");
                 last_missing = Some(missing);
             }

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use kiva_api::placement::VersionReport;
 use kiva_base::{ClusterId, Moment, StoreId};
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::wire::WireError;
@@ -41,6 +42,8 @@ pub struct Introduction {
     pub client_address: Option<String>,
     /// Its [`initial_revision`](super::MemberConfig::initial_revision), unless it is too old.
     pub initial_revision: Option<i64>,
+    /// Its [`origin`](super::MemberConfig::origin), unless it is too old.
+    pub origin: Option<DataOrigin>,
 }
 
 /// Entry of one member in the list of another, which is the sender.

@@ -7,6 +7,7 @@ use kiva_base::{ClusterId, ClusterVersion, Moment, StoreId};
 use kiva_control::member::{
     ClaimAnswer, EnrolError, Enrolled, Introduction, MemberCalls, MemberClaim,
 };
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_net::Dialer;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::meeting_client::MeetingClient;
@@ -67,6 +68,13 @@ impl MemberCalls for GrpcMemberCalls {
         Ok(Introduction {
             client_address: (answer.cluster_id != 0).then_some(answer.client_address),
             initial_revision: answer.initial_revision,
+            origin: answer.origin.map(|it| DataOrigin {
+                applied_index: it.applied_index,
+                cluster: it.cluster_id,
+                member: it.member_id,
+                removed: it.removed_ids,
+                ..DataOrigin::default()
+            }),
         })
     }
 

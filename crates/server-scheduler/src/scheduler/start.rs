@@ -100,6 +100,7 @@ impl<'a> MemberStart<'a> {
             &config.peer_addr,
             peer_address,
         );
+        let (initial_revision, origin) = config.etcd.initial_data(&config.data_dir)?;
         let mut member_config = MemberConfig {
             name: config.name.clone(),
             client_address: if config.etcd.is_standalone() {
@@ -110,7 +111,8 @@ impl<'a> MemberStart<'a> {
                 advertised_address(config.advertise_addr.as_deref(), &config.addr, address)
             },
             peer_address,
-            initial_revision: config.etcd.initial_revision(&config.data_dir)?,
+            initial_revision,
+            origin,
             cluster_token: config.etcd.is_standalone().then(|| config.etcd.cluster_token.clone()),
             flaws: SchedulerFlaws::NONE,
             settings: config.settings()?,

@@ -1,12 +1,13 @@
 //! `kivapb.Meeting`: tells other members about this one, before and after it belongs to a cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kiva_base::{ClusterId, StoreId};
 use kiva_control::member::{MemberBootstrap, MemberClaim, MemberConfig, MemberDirectory};
 use kiva_proto::kivapb::meeting_server::{Meeting as Service, MeetingServer};
 use kiva_proto::kivapb::{
-    self, CheckMemberRequest, CheckMemberResponse, IntroduceRequest, IntroduceResponse,
+    self, CheckMemberRequest, CheckMemberResponse, EtcdOrigin, IntroduceRequest, IntroduceResponse,
 };
 use tonic::{Request, Response, Status};
 
@@ -15,6 +16,7 @@ use tonic::{Request, Response, Status};
 pub(crate) struct DiscoveryService {
     member: Arc<MemberConfig>,
     cluster: Arc<OnceLock<ClusterId>>,
+    is_asked: Arc<AtomicBool>,
     directory: Arc<MemberDirectory>,
 }
 
@@ -23,6 +25,7 @@ impl DiscoveryService {
         Self {
             member: member.config.clone().into(),
             cluster: member.cluster(),
+            is_asked: member.is_asked(),
             directory: member.directory.clone(),
         }
     }
@@ -53,11 +56,21 @@ impl Service for DiscoveryService {
         request: Request<IntroduceRequest>,
     ) -> Result<Response<IntroduceResponse>, Status> {
         tracing::debug!(name = request.get_ref().name, "discovery request from another member");
+        if request.get_ref().name != self.member.name {
+            self.is_asked.store(true, Ordering::Relaxed);
+        }
+        let origin = &self.member.origin;
         Ok(Response::new(IntroduceResponse {
             name: self.member.name.clone(),
             cluster_id: self.cluster.get().map_or(0, |cluster| cluster.get()),
             client_address: self.member.client_address.clone(),
             initial_revision: Some(self.member.initial_revision),
+            origin: Some(EtcdOrigin {
+                applied_index: origin.applied_index,
+                cluster_id: origin.cluster,
+                member_id: origin.member,
+                removed_ids: origin.removed.clone(),
+            }),
         }))
     }
 }

@@ -3,6 +3,7 @@
 //! Each group is a [`SimCluster`] without store agents. Their machines share hosts, clocks and
 //! faults. A member's name and both its addresses derive from its host.
 
+mod etcd_data;
 mod operator;
 mod process;
 
@@ -15,6 +16,7 @@ use kiva_control::limits::MEMBER_TICK;
 use kiva_control::member::BootstrapMode;
 use kiva_raftstore::options::Options;
 
+use self::etcd_data::EtcdData;
 use self::process::{MemberNetwork, MemberProcess};
 use super::handle::ClusterHandle;
 use super::{SimCluster, SimConfig};
@@ -33,6 +35,8 @@ pub(super) struct MemberCluster {
     /// Command lines of the machines that are switched on.
     services: BTreeMap<Host, BootstrapMode>,
     processes: BTreeMap<Host, MemberProcess>,
+    /// Data of etcd that the initial members find in their directories.
+    etcd_data: EtcdData,
     handle: ClusterHandle<Self>,
     /// Id of the first cluster that was created.
     id: Option<ClusterId>,
@@ -80,6 +84,7 @@ impl MemberCluster {
             groups: [scheduler, etcd],
             services: BTreeMap::new(),
             processes: BTreeMap::new(),
+            etcd_data: EtcdData::new(sim.rng.stream("etcd's data")),
             handle: ClusterHandle::new(),
             id: None,
             wrong_directory: None,

@@ -46,6 +46,8 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) 
         version: 0,
         timestamp: Timestamp::ZERO,
     };
+    let initial = voters.clone();
+    operator.network.handle.run(move |it, _| it.etcd_data.place(&initial)).await;
     for host in voters {
         operator.switch_on(host).await;
     }
@@ -322,6 +324,7 @@ impl MemberOperator {
 
     async fn erase(&self, host: Host) {
         let erase = self.network.handle.run(move |it, _| {
+            it.etcd_data.erase(host);
             for machine in it.groups.iter_mut().map(|group| group.machine(host)) {
                 machine.dir = machine.empty_directory();
             }

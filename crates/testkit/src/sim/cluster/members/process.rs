@@ -1,6 +1,7 @@
 //! Process of a member, and calls between members.
 
 use std::future::{pending, ready};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use kiva_control::member::{
 };
 use kiva_engine::WriteBatch;
 use kiva_etcd::EtcdMember;
+use kiva_etcd::backup::directory::DataOrigin;
 use kiva_kv::InlinePool;
 use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident};
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
@@ -39,6 +41,9 @@ const RETENTION_MS: u64 = 5_000;
 #[derive(Clone)]
 pub(super) struct MemberProcess {
     cluster: Arc<OnceLock<ClusterId>>,
+    is_asked: Arc<AtomicBool>,
+    /// Initial revision, and the origin of that data.
+    data: (i64, DataOrigin),
     directory: Arc<MemberDirectory>,
     pub(super) scheduler: MemberScheduler,
     pub(super) groups: Option<Arc<MemberGroups>>,
@@ -65,13 +70,15 @@ impl MemberCluster {
         let facts = MemberLogFacts::read(&logs[SCHEDULER_GROUP], Some(&logs[ETCD_GROUP]));
         let group = &mut self.groups[SCHEDULER_GROUP];
         let flaws = group.config.scheduler_flaws;
+        let data = self.etcd_data.of(host);
         let config = MemberConfig {
             name: name(host),
             peer_address: host.to_string(),
             client_address: host.to_string(),
             settings: Default::default(),
             bootstrap_mode,
-            initial_revision: 0,
+            initial_revision: data.0,
+            origin: data.1.clone(),
             cluster_token: Some("token".into()),
             flaws,
         };
@@ -84,6 +91,8 @@ impl MemberCluster {
                 .expect("the memory engine does not fail");
         let process = MemberProcess {
             cluster: member.cluster(),
+            is_asked: member.is_asked(),
+            data,
             directory: member.directory.clone(),
             scheduler: Default::default(),
             groups: None,
@@ -162,6 +171,7 @@ impl MemberNetwork {
         let mut first_records = WriteBatch::new();
         save_ident(&ident, &mut first_records);
         if groups.is_founder().await? {
+            self.handle.run(move |it, _| it.etcd_data.check_founder(host)).await;
             groups.found(&mut first_records);
         }
         let open = move |it: &mut MemberCluster, _: &mut _| {
@@ -240,10 +250,15 @@ impl MemberNetwork {
 impl MemberCalls for MemberNetwork {
     async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError> {
         let host = host_at(address).expect("initial members have addresses");
-        let answer =
-            self.call(host, move |it| ready(Some(it.cluster.get().map(|_| host.to_string()))));
-        let client_address = answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))?;
-        Ok(Introduction { client_address, initial_revision: Some(0) })
+        let answer = self.call(host, move |it| {
+            it.is_asked.store(true, Ordering::Relaxed);
+            ready(Some(Introduction {
+                client_address: it.cluster.get().map(|_| host.to_string()),
+                initial_revision: Some(it.data.0),
+                origin: Some(it.data.1),
+            }))
+        });
+        answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))
     }
 
     async fn check_member(&self, address: &str, claim: MemberClaim) -> Option<ClaimAnswer> {
