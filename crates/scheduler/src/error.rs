@@ -149,6 +149,17 @@ pub enum RequestError {
         /// Transaction safe point.
         safe_point: Timestamp,
     },
+    /// A safe point would pass the transactions that begin now.
+    #[error(
+        "the safe point {target} is in the future: the scheduler is at {now}; check the client's \
+         clock"
+    )]
+    FutureSafePoint {
+        /// Requested safe point.
+        target: Timestamp,
+        /// Time of the scheduler.
+        now: Timestamp,
+    },
     /// The transaction safe point never decreases. Clients match the first word.
     #[error(
         "[PD:gc:ErrDecreasingTxnSafePoint] the transaction safe point cannot decrease from {at} to \

@@ -68,6 +68,16 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Rejects a safe point in the future. It never decreases, and stores refuse reads below it, so
+    /// one request of a client with a wrong clock would stop all transactions until then.
+    fn check_safe_point(&self, target: Timestamp) -> Result<(), RequestError> {
+        let now = Timestamp::new(self.with_oracle(TimestampOracle::now_ms), 0);
+        if target.physical_ms() > now.physical_ms() {
+            return Err(RequestError::FutureSafePoint { target, now });
+        }
+        Ok(())
+    }
+
     pub(super) fn local_safe_point(&self) -> Timestamp {
         self.shared.state().safe_points().safe_point()
     }
@@ -98,6 +108,7 @@ impl Scheduler {
     /// A client that leaves more old versions than the scheduler would drives garbage collection
     /// from now on.
     pub async fn update_safe_point(&self, safe_point: Timestamp) -> Result<Timestamp, Error> {
+        self.check_safe_point(safe_point)?;
         let mut writer = self.writer().await?;
         if self.shared.flaws.has(SchedulerFlaw::UnsavedSafePoint) {
             self.apply(StateCommand::AdvanceSafePoint(safe_point));
@@ -123,6 +134,7 @@ impl Scheduler {
         target: Timestamp,
     ) -> Result<SafePointAdvance, Error> {
         self.wait_for_time().await;
+        self.check_safe_point(target)?;
         let mut writer = self.writer().await?;
         // Also if the request is rejected: the client has its own idea of how long versions are
         // kept.
@@ -224,6 +236,9 @@ impl Scheduler {
             return Err(RequestError::GcWorkerIsPermanent.into());
         }
         self.wait_for_time().await;
+        if is_collector {
+            self.check_safe_point(safe_point)?;
+        }
         let mut writer = self.writer().await?;
         let now = self.now_s();
         if is_collector {

@@ -170,6 +170,25 @@ fn kv_gc_advances_the_safe_point_as_far_as_its_collector_was_allowed() {
 }
 
 #[test]
+fn no_client_moves_a_safe_point_into_the_future() {
+    let cluster = Collected::new();
+    let scheduler = cluster.scheduler();
+    let now = done(scheduler.timestamps(1)).unwrap();
+    let ahead = Timestamp::new(now.physical_ms() + 1, 0);
+    let errors = [
+        done(scheduler.update_safe_point(ahead)).err(),
+        done(scheduler.advance_txn_safe_point(ahead)).err(),
+        done(scheduler.update_service_safe_point(GC_WORKER.into(), i64::MAX, ahead)).err(),
+    ];
+    for error in errors {
+        assert!(error.is_some_and(|error| error.to_string().contains("is in the future")));
+    }
+    assert!(done(scheduler.advance_safe_point(ahead)).is_err());
+    assert_eq!(cluster.kv_gc(ahead), Timestamp::ZERO);
+    assert_eq!(done(scheduler.update_safe_point(now)).unwrap(), now);
+}
+
+#[test]
 fn collection_stalls_four_hours_after_its_client_has_stopped_advancing() {
     let cluster = Collected::new();
     let after = |time| {

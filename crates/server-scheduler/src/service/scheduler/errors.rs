@@ -34,6 +34,7 @@ pub(crate) fn header_error(refusal: &RequestError) -> pdpb::Error {
         | RequestError::GcWorkerIsPermanent
         | RequestError::ServiceName { .. }
         | RequestError::BarrierBehindSafePoint { .. }
+        | RequestError::FutureSafePoint { .. }
         | RequestError::DecreasingTxnSafePoint { .. }
         | RequestError::DecreasingSafePoint { .. }
         | RequestError::SafePointExceedsTxnSafePoint { .. }
