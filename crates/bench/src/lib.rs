@@ -262,15 +262,14 @@ pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
     let measured = load_generator::run(&plan, &mut out)?;
     let verified = verify::run(&plan, &measured)?;
     report::summary(&plan, &measured, &verified, &mut out)?;
-    out.flush()?;
-    match (verified.first, measured.first_error) {
+    out.finish(match (verified.first, measured.first_error) {
         (Some(mismatch), _) => Err(CliError::refused(format!(
             "verification failed, {} of {}: {mismatch}",
             verified.mismatches, verified.checked
         ))),
         (None, Some(error)) if measured.total.operations == 0 => Err(error),
         _ => Ok(ExitStatus::Done),
-    }
+    })
 }
 
 impl BenchPlan {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use kiva_base::Clock;
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 use kiva_net::{CertificateAuthority, CertificateUse, IssuedCertificate, Validity};
 use kiva_server::clock::SystemClock;
 
@@ -127,10 +128,7 @@ pub(crate) fn run(args: CertArgs) -> Result<ExitStatus, CliError> {
         }
         CertCommand::Revoke { file } => vec![ca.revoke(&file)?],
     };
-    for path in written {
-        writeln!(io::stdout(), "{}", path.display())?;
-    }
-    Ok(ExitStatus::Done)
+    Output::print(String::from_iter(written.iter().map(|path| format!("{}\n", path.display()))))
 }
 
 /// Directory with the files of a CA.

@@ -1,11 +1,11 @@
 //! `--check-config`: checks of valid settings against this machine. Changes nothing, so it can run
 //! beside the server that it is meant for.
 
-use std::io::Write;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 use rustix::fs::{Access, access};
 
 /// Checks the data directory and the listening addresses of a section of the configuration.
@@ -24,8 +24,7 @@ pub(crate) fn run(
         }
         taken.push((address, field));
     }
-    writeln!(std::io::stdout(), "the configuration of the {section} is valid")?;
-    Ok(ExitStatus::Done)
+    Output::print(format!("the configuration of the {section} is valid\n"))
 }
 
 /// Checks that this user can write to the directory, or create it.

@@ -159,9 +159,7 @@ pub(crate) fn run(args: CtlArgs) -> Result<ExitStatus, CliError> {
                  for transactions",
             )),
         };
-        // Also prints the results from before an error.
-        out.flush()?;
-        status.map_err(add_api_version_hint)
+        out.finish(status.map_err(add_api_version_hint))
     })?
 }
 

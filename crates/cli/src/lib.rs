@@ -40,6 +40,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::{Output, wants_colour};
 
 /// Distributed transactional key-value store, compatible with TiKV
 #[derive(Debug, Parser)]
@@ -97,9 +98,13 @@ pub fn main() -> ExitCode {
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
         words.insert(1, "etcd".into());
     }
-    let kiva = Kiva::from_arg_matches(&command().get_matches_from(words));
-    let kiva = kiva.unwrap_or_else(|error| error.exit());
-    match run(kiva) {
+    let matches = command().try_get_matches_from(words);
+    let result = match matches.and_then(|matches| Kiva::from_arg_matches(&matches)) {
+        Ok(kiva) => run(kiva),
+        Err(error) if error.use_stderr() => error.exit(),
+        Err(help) => print_help(&help),
+    };
+    match result {
         Ok(status) => status.into(),
         Err(failure) => {
             logs::copy_to_file(&failure);
@@ -111,6 +116,13 @@ pub fn main() -> ExitCode {
 
 fn command() -> clap::Command {
     Kiva::command().mut_subcommand("ctl", ctl::help::with_groups)
+}
+
+/// Prints the help or the version, which clap returns as an error.
+fn print_help(help: &clap::Error) -> Result<ExitStatus, CliError> {
+    let text = help.render();
+    let is_coloured = wants_colour(&std::io::stdout());
+    Output::print(if is_coloured { text.ansi().to_string() } else { text.to_string() })
 }
 
 fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
@@ -147,9 +159,7 @@ fn run(kiva: Kiva) -> Result<ExitStatus, CliError> {
 fn report(failure: &CliError) {
     let mut err = std::io::stderr().lock();
     // An error of stderr itself cannot be reported.
-    if !failure.message.is_empty() {
-        let _ = writeln!(err, "kiva: {}", failure.message);
-    }
+    let _ = writeln!(err, "kiva: {}", failure.message);
     if let Some(advice) = &failure.hint {
         let _ = writeln!(err, "      {advice}");
     }

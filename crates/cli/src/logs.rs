@@ -103,7 +103,7 @@ pub(crate) fn reopen() {
 
 /// Repeats the error that ends the process in the log file, whose reader does not see stderr.
 pub(crate) fn copy_to_file(failure: &CliError) {
-    if FILE.get().is_some() && !failure.message.is_empty() {
+    if FILE.get().is_some() {
         tracing::error!("{}", failure.message);
     }
 }

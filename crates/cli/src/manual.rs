@@ -1,11 +1,11 @@
 //! `kiva completion` and `kiva man`: files that are generated from the command line's definition.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::Output;
 
 /// Flags of `kiva completion`.
 #[derive(Debug, Args)]
@@ -32,8 +32,7 @@ pub(crate) fn print_completion(
     // The generator would panic at a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut kiva, "kiva", &mut script);
-    io::stdout().write_all(&script)?;
-    Ok(ExitStatus::Done)
+    Output::print(script)
 }
 
 /// Writes a manual page for each command.

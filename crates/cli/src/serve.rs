@@ -1,6 +1,7 @@
 //! Lifecycle of server commands: a `ready` line on stdout, then no further output there, then a
 //! clean shutdown after a signal.
 
+use std::convert::Infallible;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -10,7 +11,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::note;
 use kiva_server::config::Config;
 use kiva_server::runtime::{self, Shutdown};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::runtime::block_on;
 use crate::signals::ServerSignals;
@@ -68,15 +69,13 @@ pub(crate) fn until_signal<R: ServerHandle>(
             if let Some(hint) = started.hint() {
                 note(&hint);
             }
-            match announce(&started.addresses()) {
-                Ok(()) => std::future::pending().await,
-                Err(failure) => failure,
-            }
+            announce(&started.addresses());
+            std::future::pending::<Infallible>().await
         };
         let mut failed = started.failed();
         let outcome = tokio::select! {
             () = signals.stop_requested(|| started.reload()) => Ok(()),
-            failure = serving => Err(failure),
+            never = serving => match never {},
             // Synced data is safe, and a supervisor can restart the process.
             () = &mut failed => started.outcome().unwrap_or_else(|| {
                 Err(CliError::refused("the server has failed; see the log above")
@@ -93,13 +92,14 @@ pub(crate) fn until_signal<R: ServerHandle>(
 }
 
 /// Prints the `ready` line, for which scripts wait.
-fn announce(addresses: &[SocketAddr]) -> Result<(), CliError> {
+fn announce(addresses: &[SocketAddr]) {
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let mut out = std::io::stdout().lock();
-    writeln!(out, "ready {}", addresses.join(","))?;
-    out.flush()?;
+    // Clients do not depend on a reader of this line.
+    if let Err(error) = writeln!(out, "ready {}", addresses.join(",")).and_then(|()| out.flush()) {
+        warn!(%error, "cannot print the ready line; serving anyway");
+    }
     systemd::notify("READY=1");
-    Ok(())
 }
 
 /// Loads the configuration file; returns the defaults without one.

@@ -45,7 +45,7 @@ impl From<ExitStatus> for ExitCode {
 pub struct CliError {
     /// Exit status.
     pub status: ExitStatus,
-    /// Error message; empty if there is nothing to report, as after a closed pipe.
+    /// Error message.
     pub message: String,
     /// Suggestion for a solution.
     pub hint: Option<String>,
@@ -177,11 +177,7 @@ impl From<ConnectError> for CliError {
 
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
-        match error.kind() {
-            // The reader of the output has closed the pipe, which is no error.
-            io::ErrorKind::BrokenPipe => Self::new(ExitStatus::Done, ""),
-            _ => Self::refused(error),
-        }
+        Self::refused(error)
     }
 }
 
@@ -233,8 +229,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_no_failure() {
+    fn a_closed_pipe_that_stops_a_command_is_a_failure() {
         let failure = CliError::from(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert_eq!(failure.status, ExitStatus::Done);
+        assert_eq!(failure.status, ExitStatus::Refused);
     }
 }

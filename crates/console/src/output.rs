@@ -1,5 +1,13 @@
 //! Output of commands: aligned tables or text, or one JSON object per line with `--json`. Coloured
 //! only on a terminal.
+//!
+//! A command does its work even if nobody reads its output. So a failed write is only remembered,
+//! and [`Output::finish`] decides about the exit status:
+//!
+//! | result of the command | output closed | output failed otherwise, as on a full disk |
+//! |---|---|---|
+//! | success | success | an error that says that only the output is lost |
+//! | other | unchanged | unchanged |
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 
@@ -7,18 +15,49 @@ use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
 use crate::encoding::Encoding;
+use crate::exit::{CliError, ExitStatus};
 
 /// Standard output as text or JSON.
 pub struct Output {
     out: BufWriter<io::Stdout>,
     json: bool,
     is_coloured: bool,
+    on_error: OnOutputError,
+    /// First error of a write. Nothing is written after it, so that the output has no gap.
+    error: Option<io::Error>,
+}
+
+/// Reaction to a failed write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnOutputError {
+    /// Discard the rest of the output, and go on.
+    GoOn,
+    /// Return the error: the work is useless without a reader.
+    Stop,
 }
 
 impl Output {
     /// Returns the output; JSON if `json` is set.
     pub fn new(json: bool) -> Self {
-        Self { out: BufWriter::new(io::stdout()), json, is_coloured: wants_colour(&io::stdout()) }
+        Self {
+            out: BufWriter::new(io::stdout()),
+            json,
+            is_coloured: wants_colour(&io::stdout()),
+            on_error: OnOutputError::GoOn,
+            error: None,
+        }
+    }
+
+    /// Prints the whole output of a command that has done its work.
+    pub fn print(text: impl AsRef<[u8]>) -> Result<ExitStatus, CliError> {
+        let mut out = Self::new(false);
+        out.bytes(text.as_ref())?;
+        out.finish(Ok(ExitStatus::Done))
+    }
+
+    /// Sets the reaction to failed writes, which is to go on by default.
+    pub fn set_on_error(&mut self, on_error: OnOutputError) {
+        self.on_error = on_error;
     }
 
     /// True for JSON output.
@@ -28,8 +67,8 @@ impl Output {
 
     /// Writes a line of text.
     pub fn line(&mut self, line: &str) -> io::Result<()> {
-        self.out.write_all(line.as_bytes())?;
-        self.out.write_all(b"\n")
+        self.bytes(line.as_bytes())?;
+        self.bytes(b"\n")
     }
 
     /// Writes a line of text, bold and in a colour on a terminal.
@@ -43,7 +82,7 @@ impl Output {
 
     /// Writes bytes verbatim.
     pub fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.out.write_all(bytes)
+        self.write(|out| out.write_all(bytes))
     }
 
     /// True if standard output is a terminal.
@@ -53,8 +92,8 @@ impl Output {
 
     /// Writes a JSON object.
     pub fn object(&mut self, object: &impl Serialize) -> io::Result<()> {
-        serde_json::to_writer(&mut self.out, object)?;
-        self.out.write_all(b"\n")
+        self.write(|out| Ok(serde_json::to_writer(out, object)?))?;
+        self.bytes(b"\n")
     }
 
     /// Writes the object in JSON output, else the line.
@@ -83,7 +122,37 @@ impl Output {
 
     /// Flushes the buffer.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.write(Write::flush)
+    }
+
+    /// Flushes the buffer, also after an error of the command, and returns the final result.
+    pub fn finish(mut self, result: Result<ExitStatus, CliError>) -> Result<ExitStatus, CliError> {
+        self.on_error = OnOutputError::GoOn;
+        self.flush()?;
+        // A reader that closes its pipe, as `head` does, has all that it wants.
+        let lost = self.error.filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
+        match (result, lost) {
+            (Ok(ExitStatus::Done), Some(error)) => Err(CliError::refused(format!(
+                "the command has succeeded, but its output is lost: {error}"
+            ))),
+            (result, _) => result,
+        }
+    }
+
+    fn write(
+        &mut self,
+        write: impl FnOnce(&mut BufWriter<io::Stdout>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if self.error.is_none() {
+            self.error = write(&mut self.out).err();
+        }
+        match &self.error {
+            Some(error) if self.on_error == OnOutputError::Stop => {
+                let message = format!("stopped early, because the output failed: {error}");
+                Err(io::Error::new(error.kind(), message))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -244,7 +244,10 @@ impl ExportTarget {
             CliError::refused(format!("cannot write {}: {error}", path.display()))
         };
         match self {
-            Self::Stdout => copy(source, range, layout, &mut io::stdout().lock(), bar).await,
+            Self::Stdout => {
+                let copied = copy(source, range, layout, &mut io::stdout().lock(), bar).await;
+                copied.map_err(|error| error.with_context("the export is incomplete"))
+            }
             Self::Stream(path) => {
                 let opened = File::options().write(true).open(path);
                 let mut stream = opened.map_err(|error| cannot(path, error))?;

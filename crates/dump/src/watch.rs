@@ -1,5 +1,6 @@
 //! `kiva ctl watch`: the change feed of a range.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use kiva_client::{CommittedTxn, Feed, FeedError, FeedEvent, KeyChange, KvPair};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs, PairLine, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note};
+use kiva_console::output::{OnOutputError, Output, note};
 use kiva_console::range::RangeArgs;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -145,13 +146,19 @@ async fn run(
         resolved: Timestamp::ZERO,
         resolved_due: Timestamp::ZERO,
     };
+    out.set_on_error(OnOutputError::Stop);
     while let Some(event) = next_event(&mut feed).await? {
         // A raw feed begins with all pairs.
         let is_initial = args.raw_interval.is_some()
             && printer.resolved.is_zero()
             && matches!(event, FeedEvent::Commit(_));
-        if args.snapshot || !is_initial {
-            printer.print(&event, out)?;
+        if is_initial && !args.snapshot {
+            continue;
+        }
+        match printer.print(&event, out) {
+            // A watch without an end is over when its reader has had enough.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe && args.until.is_none() => break,
+            printed => printed?,
         }
     }
     Ok(ExitStatus::Done)

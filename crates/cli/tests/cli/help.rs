@@ -3,7 +3,7 @@
 use crate::process::kiva;
 
 /// Returns the subcommands listed in a help text.
-fn commands(help: &str) -> Vec<&str> {
+pub(crate) fn commands(help: &str) -> Vec<&str> {
     let is_list = |part: &&str| {
         part.lines().next().is_some_and(|it| it.to_lowercase().ends_with("commands:"))
     };

@@ -8,6 +8,7 @@
 //! | `connecting` | wrong addresses |
 //! | `tls` | certificates, authorization, the change to TLS under load |
 //! | `ctl` | commands, output and exit statuses |
+//! | `output` | every command with a closed and with a full output |
 //! | `etcd` | etcd's API |
 //! | `files` | import and export |
 //! | `watch` | change feed |
@@ -34,6 +35,7 @@ mod help;
 mod inspect;
 mod limits;
 mod monitoring;
+mod output;
 mod process;
 mod readme;
 mod recover;

@@ -184,7 +184,7 @@ pub(crate) fn kiva_with_input(args: &[&str], write: impl FnOnce(&mut ChildStdin)
 
 /// Returns the command for `kiva`, started by a shell that ignores SIGXFSZ. The process inherits
 /// that, so exceeding the file size limit is an error instead of a crash.
-fn command(args: &[&str]) -> Command {
+pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = Command::new("sh");
     let script = r#"trap "" XFSZ; exec "$@""#;
     command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_kiva")]);

@@ -7,7 +7,7 @@ use kiva_base::Key;
 use kiva_client::Transaction;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note};
+use kiva_console::output::{OnOutputError, Output, note};
 use kiva_server::runtime::blocking;
 
 use crate::ctl::scan::{self, PlainArgs, ScanArgs, Style};
@@ -57,12 +57,17 @@ pub(super) async fn statements(
     if is_interactive {
         note(HELP);
     }
+    // The caller may rely on what it reads, so nothing is committed after a lost answer.
+    out.set_on_error(OnOutputError::Stop);
     let (mut number, mut has_writes) = (0, false);
     while let Some(line) = blocking(read_line).await? {
         number += 1;
         let executed = match parse(&line) {
             Ok(None) => continue,
-            Ok(Some(TxnStatement::Commit)) => return Ok(Some(txn)),
+            Ok(Some(TxnStatement::Commit)) => {
+                out.set_on_error(OnOutputError::GoOn);
+                return Ok(Some(txn));
+            }
             Ok(Some(TxnStatement::Rollback)) => return Ok(None),
             Ok(Some(statement)) => execute(statement, &mut txn, encoding, out).await,
             Err(error) => Err(error),
