@@ -31,6 +31,10 @@
 //! also exceed those of all transactions committed before, in any region, so a timestamp is fetched
 //! first as its lower bound.
 //!
+//! **Commit wait.** A calculated timestamp can be ahead of the scheduler, if some client has read
+//! there. Transactions that begin then would miss the commit, so it is reported only when this
+//! client has received a timestamp that proves the opposite. Mostly it has one already.
+//!
 //! **Serializable transactions** validate their reads at the commit timestamp, before the primary
 //! is committed. Readers wait for their locks instead of pushing them, or a long validation would
 //! never end. In 1PC the store validates, and falls back to two phases when in doubt. Async commit
@@ -55,6 +59,7 @@
 //! | the commit of the primary | a retry succeeds | committed |
 //! | the same | the primary has neither lock nor write record | not committed |
 //! | any of these but the first | refused by a region, timeout, no timestamp | unknown |
+//! | none | no timestamp for the commit wait | unknown |
 //!
 //! - Write and rollback records are permanent: the record that refuses the retry also refuses a
 //!   delayed original. A lock may disappear without a record, and then a delayed original succeeds.
@@ -169,7 +174,8 @@ impl Committer {
         let mut retry = self.core.retry_state(self.timeout);
         let outcome = self.lock_and_commit(&primary, mutations, is_check_only, &mut retry);
         let (error, has_locks) = match outcome.await {
-            Ok(committed) => return Ok(committed),
+            Ok(None) => return Ok(None),
+            Ok(Some(committed)) => return self.commit_wait(committed).await.map(Some),
             Err(failed) => (failed.error, failed.has_locks),
         };
         // The locks stay if the transaction may be committed: the primary decides about them.
@@ -303,6 +309,17 @@ impl Committer {
             _ => std::iter::once(prewriter.primary.clone()).chain(primary_batch).collect(),
         };
         Ok(Committed { commit_ts, secondaries: self.commit_secondaries(commit_ts, remaining) })
+    }
+
+    /// Waits until every transaction that begins is sure to see a commit.
+    async fn commit_wait(&self, committed: Committed) -> Result<Committed, CommitError> {
+        let Err(failure) = self.core.wait_until_past(committed.commit_ts).await else {
+            return Ok(committed);
+        };
+        if let Some(secondaries) = committed.secondaries {
+            self.core.spawn.spawn(secondaries);
+        }
+        Err(CommitError::Undetermined { start_ts: self.start_ts, last: retry_cause(&failure) })
     }
 
     /// Runs a commit and extends the TTL of the primary lock meanwhile.

@@ -291,8 +291,9 @@ impl Client {
         Ok(LargeTransaction::new(self.snapshot(self.timestamp().await?)))
     }
 
-    /// Returns a snapshot at `version`, a timestamp from [`Client::timestamp`]. A timestamp from
-    /// the future would miss later writes.
+    /// Returns a snapshot at `version`, a timestamp from [`Client::timestamp`]. Stores hold or
+    /// refuse a read in the future, unless it is only a few milliseconds ahead: then it may miss
+    /// writes that a repetition finds.
     pub fn snapshot(&self, version: Timestamp) -> Snapshot {
         Snapshot::new(self.core.clone(), version)
     }

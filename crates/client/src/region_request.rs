@@ -462,6 +462,21 @@ impl ClientCore {
         }
     }
 
+    /// Waits until all timestamps that the scheduler has yet to hand out are at least `ts`.
+    pub(crate) async fn wait_until_past(
+        self: &Arc<Self>,
+        ts: Timestamp,
+    ) -> Result<(), ClientRequestError> {
+        if ts.prev() <= self.tso.newest() {
+            return Ok(());
+        }
+        let mut retry = self.retry_state(self.timeout);
+        while ts.prev() > self.timestamp(&mut retry).await? {
+            self.back_off(BackoffKind::Soon, RetryCause::CommitTsPushed, &mut retry).await?;
+        }
+        Ok(())
+    }
+
     async fn handle_scheduler_error(
         &self,
         error: SchedulerCallError,

@@ -32,7 +32,8 @@ pub trait StorePort: Send + Sync {
     /// Sends a command to a store and waits for the reply, at most `timeout`.
     ///
     /// Never retries, because only the caller knows if the command is idempotent. The error tells
-    /// if the command may have been executed, see [`CallError`].
+    /// if the command may have been executed, see [`CallError`]. The reply to a commit may arrive
+    /// before the scheduler has reached its timestamp.
     fn send(
         &self,
         store: &Arc<StoreInfo>,

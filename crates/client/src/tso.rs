@@ -45,6 +45,11 @@ pub(crate) enum TsoFailure {
 }
 
 impl TsoBatcher {
+    /// Returns the newest timestamp that this client has received.
+    pub(crate) fn newest(&self) -> Timestamp {
+        self.state().last
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

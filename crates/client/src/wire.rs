@@ -35,6 +35,7 @@ pub(crate) fn encode_context(context: &Context, timeout: Duration) -> kv::Contex
             ApiVersion::V2 => kv::ApiVersion::V2,
         } as i32,
         asks_for_less: true,
+        awaits_commit_ts: true,
         ..Default::default()
     }
 }

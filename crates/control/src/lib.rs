@@ -26,4 +26,5 @@ pub mod registration;
 pub mod report_queue;
 mod signal;
 pub mod status;
+pub mod timestamps;
 pub mod wire;

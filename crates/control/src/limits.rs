@@ -83,3 +83,7 @@ pub(crate) const RECOVERY_SETTLE_TIME: Duration = Duration::from_secs(2);
 pub(crate) const RECOVERY_SURVEYS_MAX: u32 = 15;
 
 const _: () = assert!(STORE_DOWN_MS_MIN as u128 > STORE_HEARTBEAT_INTERVAL.as_millis());
+
+/// Timeout for a fresh timestamp, with which a store checks that another one is not in the future.
+/// Reads go on without a scheduler.
+pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);

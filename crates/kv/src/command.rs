@@ -48,6 +48,9 @@ pub struct CommandContext {
     pub is_sql: bool,
     /// True if the client requests fewer keys after a response was too large, and needs no split.
     pub asks_for_less: bool,
+    /// True if the client reports a commit only after the scheduler has reached its timestamp, so
+    /// that the store need not [wait](crate::future_ts) for that.
+    pub awaits_commit_ts: bool,
 }
 
 impl CommandContext {
@@ -281,8 +284,22 @@ pub trait WriteCommand: Command {
         None
     }
 
+    /// Returns true if such a command validates reads as of `commit_ts`, and its client cannot tell
+    /// that the scheduler has got that far.
+    fn validates_ahead_of_client(&self, _commit_ts: Timestamp) -> bool {
+        false
+    }
+
     /// Lets such a command check that ranges of keys are unchanged since its start.
     fn validate_reads(&mut self, _are_unchanged: &dyn Fn(&[KeyRange]) -> bool) {}
+
+    /// Makes such a command lock its keys for a two-phase commit instead.
+    fn fall_back_to_two_phases(&mut self) {}
+
+    /// Returns the timestamp of the commit that a reply acknowledges; zero if there is none.
+    fn acknowledged_ts(_reply: &Self::Reply) -> Timestamp {
+        Timestamp::ZERO
+    }
 
     /// Returns the batch to write, and the reply to send once it is applied.
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error>;

@@ -404,7 +404,6 @@ impl RegionObserver for ConcurrencyManager {
         // The order matters, see `safe_ts`. Writes that are no longer in flight have left their
         // locks.
         self.max_ts().raise(fresh);
-        self.future_ts().observe(fresh);
         self.recent_commits().on_timestamp(region.id, term, fresh);
         let in_flight = self.in_flight().oldest_start_ts(&region.range);
         let mut all = self.leader_regions();

@@ -8,6 +8,7 @@
 //! for the metrics and the slow query log.
 
 mod admission;
+mod commit_wait;
 mod delete_range;
 mod flow_control;
 mod large_response;
@@ -17,7 +18,7 @@ mod raw_snapshot;
 mod serializable;
 
 use std::collections::BTreeSet;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -176,6 +177,12 @@ impl Executor {
     /// are accepted.
     pub fn set_timestamp_source(&self, source: Arc<dyn TimestampSource>) {
         self.shared.concurrency.future_ts().set_source(source, self.shared.clock.clone());
+    }
+
+    /// Records a timestamp that the scheduler has handed out after `requested_at`, which saves
+    /// commands the question whether theirs are in the future.
+    pub fn observe_timestamp(&self, ts: Timestamp, requested_at: Moment) {
+        self.shared.concurrency.future_ts().observe(ts, requested_at);
     }
 
     /// Sets the journal of imports and range deletions. Later calls have no effect.
@@ -405,10 +412,13 @@ impl Executor {
         };
         C::visit_locks(&reply, &mut |lock| self.shared.concurrency.on_lock_met(lock));
         timer.enter_stage(CommandStage::Replication);
-        let Some(guard) = self.shared.prepare_proposal(ctx, &view, &batch, latches)? else {
-            return Ok(reply);
+        let commit_ts = C::acknowledged_ts(&reply);
+        self.shared.check_commit_wait(ctx, commit_ts).await?;
+        let replication = match self.shared.prepare_proposal(ctx, &view, &batch, latches)? {
+            Some(guard) => Either::Left(replica.propose(view.term, batch, guard)),
+            None => Either::Right(ready(Ok(()))),
         };
-        replica.propose(view.term, batch, guard).await?;
+        self.shared.with_commit_wait(ctx, commit_ts, replication).await?;
         Ok(reply)
     }
 
@@ -437,8 +447,9 @@ impl Executor {
             }
             let keys = command.latches(self.api()).into_vec();
             let registration = manager.in_flight().begin(keys, start_ts, manager.max_ts());
-            command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
             let min_commit_ts = registration.min_commit_ts();
+            self.shared.limit_commit_ts(&mut command, min_commit_ts).await;
+            command.validate_reads(&|it| self.shared.are_unchanged(it, &view.region, start_ts));
             let max_ts = min_commit_ts.prev();
             let outcome;
             (command, outcome) = match self.try_decide(ctx, &command, &view, max_ts) {
@@ -448,15 +459,19 @@ impl Executor {
             let Outcome { batch, reply } = outcome?;
             C::visit_locks(&reply, &mut |lock| manager.on_lock_met(lock));
             self.shared.check_batch(&view, &batch)?;
+            let commit_ts = C::acknowledged_ts(&reply);
             if batch.is_empty() {
+                drop((registration, latches));
+                self.shared.with_commit_wait(ctx, commit_ts, ready(Ok(()))).await?;
                 return Ok(reply);
             }
+            self.shared.check_commit_wait(ctx, commit_ts).await?;
             self.shared.proposed.fetch_add(1, Ordering::Relaxed);
             let replacement = manager.begin_replacement(view.region.id, &batch);
             let guard = Box::new((registration, replacement, latches));
             timer.enter_stage(CommandStage::Replication);
-            let proposed =
-                replica.propose_async_commit(view.term, batch, guard, min_commit_ts).await;
+            let replication = replica.propose_async_commit(view.term, batch, guard, min_commit_ts);
+            let proposed = self.shared.with_commit_wait(ctx, commit_ts, replication).await;
             let Err(ProposalError::CommitTsTooSmall { read_ts }) = proposed else {
                 proposed?;
                 return Ok(reply);

@@ -81,7 +81,7 @@ impl Executor {
         if commit_ts <= request.start_ts {
             return Err(Refusal::Flashback("its commit timestamp must be above its start".into()))?;
         }
-        self.concurrency_manager().future_ts().check(commit_ts).await?;
+        self.concurrency_manager().future_ts().check_past(commit_ts).await?;
         if replica.flashback() == Some(request.start_ts) {
             self.roll_back_locks(ctx, request).await?;
             self.restore_values(ctx, request, commit_ts).await?;

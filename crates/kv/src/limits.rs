@@ -59,10 +59,27 @@ pub const FLOW_CONTROL_WAIT_MAX: Duration = Duration::from_secs(1);
 /// writes and responses release theirs in milliseconds, unless a disk or a client has stopped.
 pub const MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
 
-/// Largest distance in milliseconds between a timestamp and the newest known one of the scheduler.
-/// A store with active regions receives one every second or two, and a store with hibernated
-/// regions requests one when they wake up.
-pub const TIMESTAMP_AHEAD_MS: u64 = 10_000;
+/// Largest distance in milliseconds by which a request's timestamp may be ahead of the scheduler.
+/// The request is held that long, which covers the error of a synchronised clock many times.
+pub const TIMESTAMP_AHEAD_MS: u64 = 1_000;
+
+/// Margin in milliseconds of the estimate of the scheduler's time, for rounding and clock drift. A
+/// client with a wrong clock can delay the commits of others by this, plus a trip to the scheduler.
+pub const HORIZON_SLACK_MS: u64 = 5;
+
+/// Largest distance in milliseconds between that estimate and the newest known timestamp, and so
+/// between a stored commit and the scheduler. A store with active regions fetches a timestamp every
+/// second or two.
+pub const HORIZON_AHEAD_MAX_MS: u64 = 2_000;
+
+/// Longest wait for the scheduler to reach a timestamp. It outlasts an election of the scheduler.
+pub const FUTURE_TS_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Delay before a scheduler that has not answered is asked for a timestamp again.
+pub const TIMESTAMP_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+const _: () = assert!(TIMESTAMP_AHEAD_MS <= HORIZON_AHEAD_MAX_MS);
+const _: () = assert!((HORIZON_AHEAD_MAX_MS as u128) < FUTURE_TS_WAIT_MAX.as_millis());
 
 /// Memory for in-memory pessimistic locks per region, in bytes of keys and records: some thousand
 /// locks. On a leader transfer all of them go into one log entry.

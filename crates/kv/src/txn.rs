@@ -84,7 +84,11 @@ macro_rules! write_command {
     ($command:ty, $decide:path) => {
         write_command!($command, |view, this| $decide(view.snapshot, this)?);
     };
-    ($command:ty, |$view:ident, $decided:ident| $decide:expr) => {
+    (
+        $command:ty,
+        |$view:ident, $decided:ident| $decide:expr
+        $(, acknowledges: $acknowledged_ts:expr)?
+    ) => {
         impl WriteCommand for $command {
             fn latches(&self, _api: ApiVersion) -> LatchKeys {
                 self.keys().into()
@@ -102,6 +106,10 @@ macro_rules! write_command {
                 let $decided = self;
                 Ok($decide)
             }
+
+            $(fn acknowledged_ts(reply: &Self::Reply) -> Timestamp {
+                $acknowledged_ts(reply)
+            })?
         }
     };
 }
@@ -161,7 +169,7 @@ write_command!(Commit, |view, this| {
         (Err(KeyError::TxnLockNotFound { .. }), Err(error)) => Outcome::refused(error),
         _ => outcome,
     }
-});
+}, acknowledges: |reply: &Self::Reply| reply.as_ref().copied().unwrap_or_default());
 
 /// Rejects a transaction that started so early that conflicting records may be missing. This
 /// includes the GC watermark itself, where its rollback record would be.
@@ -248,6 +256,15 @@ impl WriteCommand for Prewrite {
 
     fn calculates_commit_ts(&self) -> Option<Timestamp> {
         self.mode.calculates_commit_ts().then_some(self.start_ts)
+    }
+
+    fn fall_back_to_two_phases(&mut self) {
+        // No timestamp fits now, so the keys are locked, unless this repeats a commit.
+        self.max_commit_ts = self.start_ts;
+    }
+
+    fn acknowledged_ts(reply: &Self::Reply) -> Timestamp {
+        reply.as_ref().map_or(Timestamp::ZERO, |reply| reply.commit_ts())
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {

@@ -39,10 +39,6 @@ pub const READ_QUEUE_MAX: usize = kiva_kv::limits::LONG_READS_MAX;
 /// healthy store needs some milliseconds.
 pub const SLOW_QUERY_MS: u64 = 1_000;
 
-/// Timeout for a fresh timestamp, with which a store checks that a read timestamp is not in the
-/// future. Reads go on without a scheduler.
-pub const TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(500);
-
 /// Time without an answer of a scheduler after which a store is not ready: three heartbeats.
 pub const SCHEDULER_SILENCE_MAX: Duration = Duration::from_secs(30);
 

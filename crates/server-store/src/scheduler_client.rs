@@ -21,7 +21,6 @@ use kiva_control::error::SchedulerCallResult;
 use kiva_control::failover::MemberFailover;
 use kiva_control::port::{LogVerdict, NodeVerdict, OperatorSteps, SchedulerCalls};
 use kiva_control::wire::{report_to_wire, split_ids_from_wire, step_from_wire};
-use kiva_kv::future_ts::TimestampSource;
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::kivapb::{
     IsRangeServedRequest, RecordRangeChangeRequest, ReportLogRequest, ReportVersionRequest,
@@ -39,7 +38,6 @@ use kiva_scheduler::{Store, wire};
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
-use crate::limits::TIMESTAMP_TIMEOUT;
 use error::{check_header, rpc_error};
 
 pub(crate) use activity::ActivityTask;
@@ -55,16 +53,6 @@ pub(crate) use users::PolicyPoller;
 #[derive(Clone)]
 pub struct SchedulerConnection {
     channel: MemberChannel,
-}
-
-impl TimestampSource for SchedulerConnection {
-    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
-        let scheduler = self.clone();
-        Box::pin(async move {
-            let timestamp = timeout(TIMESTAMP_TIMEOUT, scheduler.timestamp()).await;
-            timestamp.ok().and_then(Result::ok)
-        })
-    }
 }
 
 fn header(cluster: ClusterId) -> RequestHeader {

@@ -46,6 +46,8 @@ pub mod manual_large_txn;
 pub mod raw_snapshots;
 pub mod register;
 pub mod scheduler;
+#[cfg(feature = "cluster")]
+mod wrong_clock;
 
 use std::error::Error;
 use std::fmt;

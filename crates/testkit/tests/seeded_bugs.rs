@@ -101,9 +101,9 @@ fn every_seeded_bug_of_transactions_is_found() {
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
             TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
-            TxnFlaw::ValidationIgnoresLocks | TxnFlaw::ValidationIgnoresInFlight => {
-                WorkloadKind::Serializable
-            }
+            TxnFlaw::ValidationIgnoresLocks
+            | TxnFlaw::ValidationIgnoresInFlight
+            | TxnFlaw::ValidationInTheFuture => WorkloadKind::Serializable,
             _ => WorkloadKind::Bank,
         };
         let found = failure(seed, workload, Duration::from_secs(12), |_| {});

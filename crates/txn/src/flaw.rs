@@ -59,6 +59,10 @@ pub enum TxnFlaw {
     ValidationIgnoresLocks,
     /// They count as valid despite commits that are not applied yet.
     ValidationIgnoresInFlight,
+    /// They are validated before the scheduler has reached the commit timestamp.
+    ValidationInTheFuture,
+    /// A store acknowledges a commit before the scheduler has reached its timestamp.
+    NoCommitWait,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -87,7 +91,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -111,5 +115,7 @@ impl TxnFlaw {
         Self::RawSnapshotWithoutPause,
         Self::ValidationIgnoresLocks,
         Self::ValidationIgnoresInFlight,
+        Self::ValidationInTheFuture,
+        Self::NoCommitWait,
     ];
 }

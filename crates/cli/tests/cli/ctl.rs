@@ -70,8 +70,14 @@ fn transactions_write_all_their_keys_and_read_old_versions() {
     let refused = server.ctl(&["txn", "get", "alice", "--at", &(1_u64 << 62).to_string()]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("is in the future"), "{refused:?}");
+    let committed_at = committed["commit_ts"].as_u64().expect("a number");
+    for lead_ms in [900, 9_000] {
+        let ahead = committed_at + lead_ms * kiva_base::Timestamp::PER_MS;
+        server.ctl(&["txn", "get", "bob", "--at", &ahead.to_string()]);
+        server.ctl(&["txn", "put", "alice", &lead_ms.to_string()]).done();
+        assert_eq!(server.ctl(&["txn", "get", "alice"]).done(), format!("{lead_ms}\n"));
+    }
     server.ctl(&["txn", "put", "alice", "80"]).done();
-    assert_eq!(server.ctl(&["txn", "get", "alice"]).done(), "80\n");
     assert_eq!(server.ctl(&["txn", "scan"]).done(), "alice\t80\nbob\t110\n");
     assert_eq!(server.ctl(&["txn", "scan", "--reverse", "--keys-only"]).done(), "bob\nalice\n");
     server.ctl(&["txn", "delete", "alice"]).done();

@@ -228,3 +228,34 @@ fn a_permanent_refusal_is_not_undetermined() {
     assert!(matches!(error, CommitError::Region(_)), "{error}");
     assert!(world.elapsed() - before < Duration::from_secs(1));
 }
+
+/// The stores of this test accept any timestamp, as TiKV and older ones of Kiva do.
+#[test]
+fn a_commit_after_a_read_in_the_future_is_visible_once_it_is_reported() {
+    for keys in [&["a"][..], &["a", "z"]] {
+        let world = World::txn(&["g"]);
+        let client = world.fast_client();
+        let ahead = read_ahead(&world, &client);
+        assert!(world.run(commit(&client, keys)).unwrap() > ahead);
+        let later = world.run(world.fast_client().begin()).unwrap();
+        assert_eq!(world.run(later.get("a")), Ok(Some("new".into())));
+    }
+}
+
+#[test]
+fn a_commit_in_the_future_is_undetermined_without_a_scheduler() {
+    let world = World::txn(&[]);
+    let client = world.fast_client();
+    read_ahead(&world, &client);
+    world.fault("KvPrewrite", Fault::First(Box::new(|state| state.scheduler_down = true)));
+    let error = world.run(commit(&client, &["a"])).unwrap_err();
+    assert!(error.is_unknown(), "{error}");
+}
+
+/// Reads a key a second ahead of the scheduler, and returns that timestamp.
+fn read_ahead(world: &World, client: &Client) -> kiva_base::Timestamp {
+    let now = world.run(client.timestamp()).unwrap();
+    let ahead = kiva_base::Timestamp::new(now.physical_ms() + 1_000, 0);
+    assert_eq!(world.run(client.snapshot(ahead).get("other")), Ok(None));
+    ahead
+}

@@ -39,8 +39,12 @@ impl StoreAgent {
     pub(super) async fn fetch_timestamps(&self) -> SchedulerCallResult<Infallible> {
         loop {
             let requested_at = self.queue.timestamp_wanted.next(Option::take).await;
+            let sent_at = self.executor.clock().now();
             match self.scheduler.timestamp().await {
-                Ok(ts) => self.executor.router().on_timestamp(requested_at, ts),
+                Ok(ts) => {
+                    self.executor.observe_timestamp(ts, sent_at);
+                    self.executor.router().on_timestamp(requested_at, ts);
+                }
                 // The store loops ask again; heartbeats go on meanwhile.
                 Err(error) => tracing::debug!(%error, "no timestamp"),
             }

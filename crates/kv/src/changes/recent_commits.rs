@@ -6,7 +6,7 @@
 //!
 //! | event | new floor |
 //! |---|---|
-//! | first timestamp after an election or a merge | that timestamp: other leaders wrote below it |
+//! | first timestamp after an election or a merge | a little above it: other leaders wrote below |
 //! | commit in a region that no feed watches | its commit timestamp; the key is not kept |
 //! | eviction of a key, for its age or for memory | its commit timestamp |
 //!
@@ -26,7 +26,9 @@ use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::RegionEvent;
 use kiva_txn::flaw::{self, TxnFlaw};
 
-use crate::limits::{RECENT_COMMIT_OVERHEAD, RECENT_COMMITS_AGE_MS, RECENT_COMMITS_STEP};
+use crate::limits::{
+    HORIZON_AHEAD_MAX_MS, RECENT_COMMIT_OVERHEAD, RECENT_COMMITS_AGE_MS, RECENT_COMMITS_STEP,
+};
 
 /// Region, commit timestamp and stored key of a write record.
 type CommitEntry = (RegionId, Timestamp, Bytes);
@@ -134,8 +136,9 @@ impl RecentCommits {
         let mut index = self.index();
         let unsynced = index.regions.get_mut(&region).filter(|it| it.term == term && !it.is_synced);
         if let Some(region) = unsynced {
-            // Calculated commit timestamps can be some logical steps ahead of the scheduler.
-            let above_others = Timestamp(fresh.0.saturating_add(Timestamp::PER_MS));
+            // Other leaders may have committed as far ahead as their horizon, plus a few steps.
+            let ahead = (HORIZON_AHEAD_MAX_MS + 1) * Timestamp::PER_MS;
+            let above_others = Timestamp(fresh.0.saturating_add(ahead));
             (region.floor, region.is_synced) = (region.floor.max(above_others), true);
         }
         let oldest_ms = fresh.physical_ms().saturating_sub(RECENT_COMMITS_AGE_MS);
@@ -198,6 +201,11 @@ mod tests {
     }
 
     fn ms(ms: u64) -> Timestamp {
+        Timestamp::new(HORIZON_AHEAD_MAX_MS + ms, 0)
+    }
+
+    /// Returns the timestamp of an election after which other leaders' commits end before `ms + 1`.
+    fn election(ms: u64) -> Timestamp {
         Timestamp::new(ms, 0)
     }
 
@@ -206,7 +214,7 @@ mod tests {
         let recent = RecentCommits::default();
         recent.set_size_max(keys_max * (17 + RECENT_COMMIT_OVERHEAD));
         recent.on_event(&RegionEvent::BecameLeader { region: region(), term: TERM });
-        recent.on_timestamp(region(), TERM, ms(9));
+        recent.on_timestamp(region(), TERM, election(9));
         recent
     }
 
@@ -257,7 +265,7 @@ mod tests {
         recent.on_event(&RegionEvent::Grown { region: region() });
         recent.on_timestamp(region(), RaftTerm(5), ms(20));
         assert_eq!(count(&recent, 90, 99), None);
-        recent.on_timestamp(region(), TERM, ms(50));
+        recent.on_timestamp(region(), TERM, election(50));
         assert_eq!((count(&recent, 50, 99), count(&recent, 51, 99)), (None, Some(0)));
         recent.on_event(&RegionEvent::BecameFollower { region: region() });
         assert_eq!(count(&recent, 90, 99), None);

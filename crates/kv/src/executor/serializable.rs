@@ -7,6 +7,9 @@
 //! A write to a read key is either found by one of the two checks, or gets its timestamp after
 //! them, and so not below this commit. At an equal timestamp it is ordered behind this transaction:
 //! if it validates its own reads, it finds the writes registered here.
+//!
+//! That holds for a two-phase write only if the scheduler has reached the commit timestamp before
+//! the checks. So if another client's read has raised it, the store asks the scheduler first.
 
 use kiva_api::store::{Prewrite, SerializablePrewrite};
 use kiva_base::api_version::{ApiVersion, KeyMode};
@@ -105,14 +108,28 @@ impl WriteCommand for SerializablePrewrite {
         Some(self.prewrite.start_ts)
     }
 
+    fn validates_ahead_of_client(&self, commit_ts: Timestamp) -> bool {
+        // The lower bound is the last timestamp that the client has received.
+        !self.reads.is_empty() && commit_ts.prev() > self.prewrite.min_commit_ts
+    }
+
     fn validate_reads(&mut self, are_unchanged: &dyn Fn(&[KeyRange]) -> bool) {
         let Self { prewrite, reads } = self;
         // A pessimistic lock can raise the commit timestamp beyond max-ts.
         let is_eligible = prewrite.for_update_ts.is_zero() && reads.len() <= Self::READS_MAX;
         if !(is_eligible && are_unchanged(reads)) {
-            // No timestamp fits now, so the keys are locked, unless this repeats a commit.
-            (prewrite.min_commit_ts, prewrite.max_commit_ts) = (Timestamp::ZERO, prewrite.start_ts);
+            self.fall_back_to_two_phases();
         }
+    }
+
+    fn fall_back_to_two_phases(&mut self) {
+        // Readers wait for such locks instead of pushing them.
+        self.prewrite.min_commit_ts = Timestamp::ZERO;
+        self.prewrite.fall_back_to_two_phases();
+    }
+
+    fn acknowledged_ts(reply: &Self::Reply) -> Timestamp {
+        Prewrite::acknowledged_ts(reply)
     }
 
     fn decide(&self, view: &RegionView<'_>) -> Result<Outcome<Self::Reply>, Error> {

@@ -70,7 +70,7 @@ impl Upload {
             return Err(Refusal::Upload("all its pairs need one commit timestamp above zero"))?;
         }
         if earlier.is_zero() {
-            self.executor.concurrency_manager().future_ts().check(commit_ts).await?;
+            self.executor.concurrency_manager().future_ts().check_past(commit_ts).await?;
         }
         for (key, value) in pairs {
             self.push(key, value)?;

@@ -1,18 +1,13 @@
 //! Transactions with a calculated commit timestamp: async commit and 1PC.
 
-use std::future::ready;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::clock::BoxFuture;
 use kiva_base::error::DEADLINE_EXCEEDED;
 use kiva_base::{Clock, Key, RegionError, RegionId, Timestamp};
-use kiva_kv::future_ts::TimestampSource;
-use kiva_kv::limits::TIMESTAMP_AHEAD_MS;
-use kiva_kv::{CommandContext, Error, Refusal};
+use kiva_kv::{CommandContext, Error};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
 use kiva_txn::{CommitMode, Get, MutationOp, Prewrite, PrewriteReply};
 
@@ -48,57 +43,6 @@ fn read(store: &Store, key: &'static str, version: u64) -> Option<Bytes> {
     let get = Get { key: key.into(), version: Timestamp(version) };
     let reply = store.read(get).expect("the store works");
     reply.expect("no lock")
-}
-
-/// Timestamp source that returns this timestamp, or none if the scheduler is unavailable.
-struct FixedTimestamp(Option<Timestamp>);
-
-impl TimestampSource for FixedTimestamp {
-    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
-        Box::pin(ready(self.0))
-    }
-}
-
-/// A single read years ahead would make all later commits visible only in years.
-#[test]
-fn a_timestamp_from_the_future_is_rejected_without_raising_max_ts() {
-    let at = |physical_ms| Timestamp::new(physical_ms, 0);
-    let store = leader_store();
-    store.executor.set_timestamp_source(Arc::new(FixedTimestamp(Some(at(100_000)))));
-    let read = |version| {
-        let get = Get { key: "k".into(), version };
-        store.read(get).map(|_| ())
-    };
-    let refused = |reply| matches!(reply, Err(Error::Refused(Refusal::FutureTimestamp { .. })));
-    read(at(100_000)).expect("at the newest timestamp");
-    read(at(100_000 + TIMESTAMP_AHEAD_MS)).expect("within the tolerance");
-    read(Timestamp::MAX).expect("the largest timestamp means the newest version");
-    assert!(refused(read(at(100_001 + TIMESTAMP_AHEAD_MS))));
-    assert!(refused(read(Timestamp::MAX.prev())));
-    let insert = prewrite(&[("k", MutationOp::Insert("v".into()))], u64::MAX - 2);
-    let reply = store.write(insert).map(|_| ());
-    assert!(refused(reply), "an insert reads the key");
-    assert_eq!(
-        store.executor.concurrency_manager().max_ts().get(),
-        at(100_000 + TIMESTAMP_AHEAD_MS)
-    );
-}
-
-/// Without the scheduler, the time since its last timestamp tells which ones can exist.
-#[test]
-fn reads_continue_while_the_scheduler_is_unavailable() {
-    let store = leader_store();
-    store.executor.set_timestamp_source(Arc::new(FixedTimestamp(None)));
-    let at = |physical_ms| Timestamp::new(physical_ms, 0).0;
-    assert_eq!(read(&store, "k", at(store.clock.wall_ms())), None);
-    // The scheduler's clock is far ahead of that of the store.
-    deliver_timestamp(&store, at(9_000_000));
-    store.clock.advance(Duration::from_secs(60));
-    assert_eq!(read(&store, "k", at(9_060_000)), None);
-
-    let get = Get { key: "k".into(), version: Timestamp(1 << 60) };
-    let reply = store.read(get);
-    assert!(matches!(reply, Err(Error::Region(RegionError::ServerIsBusy { .. }))), "{reply:?}");
 }
 
 /// Writes a key. The write waits until the scheduler has handed out `ts`.

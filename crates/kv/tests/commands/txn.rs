@@ -1,6 +1,7 @@
 //! Transactions on one store: requirements of the transaction rules on the executor.
 
 mod changes;
+mod commit_wait;
 mod flashback;
 mod future_ts;
 mod import;

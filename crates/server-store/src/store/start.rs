@@ -17,6 +17,7 @@ use kiva_control::port::{ClientFactory, LogVerdict};
 use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
 use kiva_control::report_queue::ReportQueue;
+use kiva_control::timestamps::SchedulerTimestamps;
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
 use kiva_kv::import::Importer;
@@ -262,7 +263,8 @@ impl<'a> StoreStart<'a> {
             .map(Arc::new)
             .map_err(io_error("start", "the read threads"))?;
         let executor = self.executor(api, version, opened.router.clone(), pool.clone());
-        executor.set_timestamp_source(Arc::new(store.scheduler.clone()));
+        let timestamps = SchedulerTimestamps(Arc::new(store.scheduler.clone()), clock.clone());
+        executor.set_timestamp_source(Arc::new(timestamps));
         let journal = SchedulerJournal(Arc::new(store.scheduler.clone()), Arc::new(SystemClock));
         executor.set_range_journal(Box::new(journal));
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());

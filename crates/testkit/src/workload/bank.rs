@@ -195,11 +195,12 @@ impl Workload for Bank {
         }
         Box::pin(async move {
             while !bank_client.shared.is_stopped() {
-                match bank_client.client.rng.number(0..12) {
+                match bank_client.client.rng.number(0..13) {
                     0..=6 => bank_client.transfer().await,
                     7 => bank_client.transfer_by_manual_large_txn().await,
                     8 => bank_client.transfer_by_large_txn().await,
                     9 | 10 => bank_client.audit(None).await,
+                    11 => bank_client.read_ahead().await,
                     _ => {
                         let timestamps: Vec<_> =
                             bank_client.shared.lock().audits.keys().copied().collect();
@@ -279,6 +280,12 @@ impl BankClient {
     fn random_read_from(&mut self) -> ReadFrom {
         let replicas = [ReadFrom::Leader, ReadFrom::AnyReplica, ReadFrom::StaleReplica];
         replicas[self.client.rng.index(replicas.len())]
+    }
+
+    /// Reads an account in the future, and ignores the result.
+    async fn read_ahead(&mut self) {
+        let key = account(self.client.rng.number(0..self.shared.accounts));
+        self.client.read_ahead(&self.txn_client(), key).await;
     }
 
     /// Reads all accounts, now or at an earlier timestamp.

@@ -4,6 +4,9 @@
 //! read a snapshot, others lock the keys they read. Another transaction may write a key that this
 //! one reads but does not write, so write skew occurs, and is counted.
 //!
+//! Now and then a client uses timestamps from a clock that is ahead. No other transaction may
+//! notice, and its own commits must be visible once they are acknowledged.
+//!
 //! In the variant [`Lists::serializable`] most transactions are serializable, and some scan. The
 //! lists are replaced by a new generation all the time, so that scans meet phantoms.
 
@@ -12,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kiva_base::{Key, KeyRange};
-use kiva_client::{IsolationLevel, Transaction};
+use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_client::{CommitError, IsolationLevel, Transaction};
 
 use super::{ClientTask, Workload, WorkloadClient};
 use crate::check::Value;
@@ -91,6 +94,16 @@ fn decode_list(value: Option<&Value>) -> Vec<u64> {
     text.split_whitespace().map(|word| word.parse().expect("lists contain numbers")).collect()
 }
 
+/// Returns true for a committed transaction, false for an aborted one, and `None` for an unknown
+/// outcome.
+fn outcome(committed: &Option<Result<Option<Timestamp>, CommitError>>) -> Option<bool> {
+    match committed {
+        Some(Ok(_)) => Some(true),
+        Some(Err(error)) if !error.is_unknown() => Some(false),
+        Some(Err(_)) | None => None,
+    }
+}
+
 impl Workload for Lists {
     fn name(&self) -> &'static str {
         if self.shared.serializable_as.is_some() { "serializable" } else { "lists" }
@@ -104,7 +117,11 @@ impl Workload for Lists {
         let mut list_client = ListClient { client, shared: self.shared.clone() };
         Box::pin(async move {
             while !list_client.shared.is_stopped.load(Ordering::Relaxed) {
-                let _ = list_client.transact().await;
+                let _ = match list_client.client.rng.number(0..20) {
+                    0..=2 => list_client.read_ahead().await,
+                    3 => list_client.write_ahead().await,
+                    _ => list_client.transact().await,
+                };
                 let pause = list_client.client.rng.duration(&PAUSE);
                 list_client.client.clock.sleep(pause).await;
             }
@@ -147,11 +164,16 @@ impl ListClient {
 
     /// Reads all lists at one timestamp.
     async fn read_all(&mut self) -> Result<(), NotCommitted> {
+        self.read((0..self.shared.first_list() + LISTS).map(list_key)).await
+    }
+
+    /// Reads some lists at one timestamp.
+    async fn read(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<(), NotCommitted> {
         let mut record =
             ListAppendTxn { begin_event: self.shared.event(), ..ListAppendTxn::default() };
         let now = self.txn_client().timestamp().await.map_err(|_| NotCommitted)?;
         let snapshot = self.txn_client().snapshot(now);
-        for key in (0..self.shared.first_list() + LISTS).map(list_key) {
+        for key in keys {
             let value = snapshot.get(key.clone()).await.map_err(|_| NotCommitted)?;
             record.reads.push((key, decode_list(value.as_ref())));
         }
@@ -159,6 +181,30 @@ impl ListClient {
         record.end_event = self.shared.event();
         self.shared.lock().history.push(record);
         Ok(())
+    }
+
+    /// Reads a list in the future, and ignores the result.
+    async fn read_ahead(&mut self) -> Result<(), NotCommitted> {
+        let key = list_key(self.shared.first_list() + self.client.rng.number(0..LISTS));
+        self.client.read_ahead(&self.txn_client(), key).await;
+        Ok(())
+    }
+
+    /// Creates a list in a transaction that starts in the future, and reads it back in the present.
+    async fn write_ahead(&mut self) -> Result<(), NotCommitted> {
+        let client = self.txn_client();
+        let ahead = self.client.timestamp_ahead(&client).await.ok_or(NotCommitted)?;
+        let begin_event = self.shared.event();
+        let key = Key::from(format!("ahead-{begin_event}"));
+        let mut txn = client.begin_at(ahead).with_commit_modes(self.client.random_commit_modes());
+        txn.put(key.clone(), "0");
+        let is_committed = outcome(&self.client.commit(txn).await);
+        let end_event = self.shared.event();
+        let appends = vec![(key.clone(), 0)];
+        let record =
+            ListAppendTxn { begin_event, end_event, is_committed, appends, ..Default::default() };
+        self.shared.lock().history.push(record);
+        self.read([key]).await
     }
 
     /// Scans a generation from one of its ends. Missing lists count as read and empty.
@@ -235,11 +281,7 @@ impl ListClient {
             }
         }
         let committed = self.client.commit(txn).await;
-        record.is_committed = match &committed {
-            Some(Ok(_)) => Some(true),
-            Some(Err(error)) if !error.is_unknown() => Some(false),
-            Some(Err(_)) | None => None,
-        };
+        record.is_committed = outcome(&committed);
         // A lock may have been lost before later keys were locked. Only a committed write proves
         // that all reads were valid.
         if locks && !matches!(committed, Some(Ok(Some(_)))) {

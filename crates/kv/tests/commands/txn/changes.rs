@@ -2,13 +2,14 @@
 
 use kiva_api::store::{ChangePage, KeyVersion, ScanChanges, VersionPosition};
 use kiva_base::{Clock, RegionId};
+use kiva_kv::limits::HORIZON_AHEAD_MAX_MS;
 use kiva_txn::CommitMode;
 
 use super::*;
 
-/// Timestamp of the election; the index covers the commits from a millisecond later on.
+/// Timestamp of the election; the index covers the commits beyond the horizon of other leaders.
 const ELECTED: u64 = 1;
-const COVERED: u64 = ELECTED + Timestamp::PER_MS;
+const COVERED: u64 = ELECTED + (HORIZON_AHEAD_MAX_MS + 1) * Timestamp::PER_MS;
 
 pub(super) fn request(after: u64, until: u64) -> ScanChanges {
     ScanChanges {
@@ -50,7 +51,10 @@ pub(super) fn pages(store: &Store, base: u64, mut request: ScanChanges) -> Vec<S
 
 /// Returns a store whose region is watched from [`COVERED`] on.
 pub(super) fn watched_store() -> Store {
-    let store = Store::new();
+    watch(Store::new())
+}
+
+fn watch(store: Store) -> Store {
     let (router, region) = (store.executor.router(), RegionId::new(2).expect("not zero"));
     store.clock.advance(std::time::Duration::from_secs(1));
     // The safe timestamp needs what the hints need: a timestamp, and a scan of the locks.
@@ -123,6 +127,15 @@ fn a_one_phase_commit_lands_above_the_intervals_that_were_read() {
         let expected = format!("a@{} ->1", commit_ts - t);
         assert_eq!(pages(store, t, request(t + 20, COVERED + 30)), [expected]);
     });
+}
+
+#[test]
+fn a_commit_that_an_earlier_leader_has_written_ahead_is_found() {
+    let earlier = Store::new();
+    let ahead = HORIZON_AHEAD_MAX_MS * Timestamp::PER_MS;
+    put(&earlier, "a", "1", ahead);
+    let store = watch(earlier.crash(kiva_kv::Options::new(7)));
+    assert_ne!(pages(&store, 0, request(ahead - 1, COVERED)), [""]);
 }
 
 /// Records and a lock are written behind the executor, so that only a scan meets them.

@@ -81,6 +81,7 @@ fn target(context: &Context, clock: &dyn Clock) -> CommandContext {
         is_sql: (context.resource_control_context.as_ref())
             .is_some_and(|control| !control.resource_group_name.is_empty()),
         asks_for_less: context.asks_for_less,
+        awaits_commit_ts: context.awaits_commit_ts,
     }
 }
 
@@ -104,6 +105,7 @@ mod tests {
             replica_read: true,
             stale_read: true,
             asks_for_less: true,
+            awaits_commit_ts: true,
             resource_control_context: Some(Box::new(kvrpcpb::ResourceControlContext {
                 resource_group_name: "default".into(),
                 ..Default::default()
@@ -124,6 +126,7 @@ mod tests {
             flashback: Timestamp::ZERO,
             is_sql: true,
             asks_for_less: true,
+            awaits_commit_ts: true,
         };
         assert_eq!(format!("{:?}", target(&sent, &clock)), format!("{expected:?}"));
         let empty = target(&Context::default(), &clock);

@@ -110,13 +110,31 @@ impl SimPorts {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<KvReply, CallError>> {
+        let ports = self.clone();
+        let store_waits = !request.target.awaits_commit_ts;
         let reply = self.call_store(store, request, timeout);
         Box::pin(async move {
-            match reply.await? {
-                StoreReply::ClientCommand(reply) => *reply,
+            let reply = match reply.await? {
+                StoreReply::ClientCommand(reply) => (*reply)?,
                 reply => panic!("unexpected reply to a command: {reply:?}"),
+            };
+            if store_waits {
+                ports.check_commit_wait(&reply).await;
             }
+            Ok(reply)
         })
+    }
+
+    /// Checks that a store has not acknowledged a commit in the future. The history cannot show
+    /// that, because the product's client waits too.
+    async fn check_commit_wait(&self, reply: &KvReply) {
+        let commit_ts = match reply {
+            KvReply::Prewrite(Ok(reply)) => reply.commit_ts(),
+            KvReply::Commit(Ok(commit_ts)) => *commit_ts,
+            _ => return,
+        };
+        let newest = self.handle.run(|cluster, _| cluster.tso.newest()).await;
+        assert!(commit_ts.prev() <= newest, "a commit at {commit_ts} is acknowledged at {newest}");
     }
 
     /// Waits for the reply to a command; returns an unknown outcome when the connection breaks.
@@ -260,6 +278,8 @@ fn target(context: &Context) -> CommandContext {
         api: context.api_version,
         replica_read: context.read_from == ReadFrom::AnyReplica,
         stale_read: context.read_from == ReadFrom::StaleReplica,
+        // The other replicas treat the client like an official one, which does not wait.
+        awaits_commit_ts: context.peer.id.get().is_multiple_of(2),
         ..CommandContext::default()
     }
 }

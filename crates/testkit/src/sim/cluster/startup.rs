@@ -12,6 +12,7 @@ use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
 use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
+use kiva_control::timestamps::SchedulerTimestamps;
 use kiva_kv::{ApiVersion, InlinePool};
 use kiva_raftlog::disk::Space;
 use kiva_raftlog::{Log, OpenedLog};
@@ -200,6 +201,8 @@ impl SimCluster {
         };
         let journal = SchedulerJournal(agent.scheduler.clone(), Arc::new(ports.clock.clone()));
         agent.executor.set_range_journal(Box::new(journal));
+        let timestamps = SchedulerTimestamps(agent.scheduler.clone(), agent.machine.clock.clone());
+        agent.executor.set_timestamp_source(Arc::new(timestamps));
         agent.machine.add_log(Path::new("log"), process.log.clone());
         machine.process = Some(process);
         let has_transactions = config.version_lifetime.is_some();

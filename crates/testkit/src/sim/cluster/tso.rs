@@ -27,6 +27,11 @@ impl SimTso {
         Self { last: Arc::default(), step_ms: (step.as_millis() as u64).max(1) }
     }
 
+    /// Returns the newest allocated timestamp.
+    pub(super) fn newest(&self) -> Timestamp {
+        Timestamp(self.last.load(Ordering::SeqCst))
+    }
+
     /// Allocates `count` timestamps, none earlier than the last clock step, and returns the last
     /// one.
     pub(super) fn draw(&self, now: Moment, count: u32) -> Timestamp {

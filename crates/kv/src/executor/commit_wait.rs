@@ -1,0 +1,67 @@
+//! Commit wait: the reply to a commit waits until later transactions are sure to see it. The reason
+//! is in [`crate::future_ts`].
+
+use futures_util::future::try_join;
+use kiva_base::Timestamp;
+use kiva_raftstore::proposal::ProposalError;
+use kiva_txn::flaw::{self, TxnFlaw};
+
+use super::Shared;
+use crate::command::{CommandContext, WriteCommand};
+use crate::error::Error;
+
+impl Shared {
+    /// Rejects a commit that could be written but not acknowledged, so that its outcome is known.
+    pub(super) async fn check_commit_wait(
+        &self,
+        ctx: &CommandContext,
+        commit_ts: Timestamp,
+    ) -> Result<(), Error> {
+        if self.must_wait(ctx, commit_ts) {
+            self.concurrency.future_ts().check_contact(commit_ts).await?;
+        }
+        Ok(())
+    }
+
+    /// Awaits the replication of a write, and meanwhile the time of the commit in its reply.
+    pub(super) async fn with_commit_wait(
+        &self,
+        ctx: &CommandContext,
+        commit_ts: Timestamp,
+        replication: impl Future<Output = Result<(), ProposalError>>,
+    ) -> Result<(), ProposalError> {
+        if !self.must_wait(ctx, commit_ts) {
+            return replication.await;
+        }
+        let wait = async {
+            // The commit may be written, so no error may say that it was not executed.
+            let waited = self.concurrency.future_ts().wait_until_past(commit_ts).await;
+            waited.map_err(|_| ProposalError::Unknown)
+        };
+        Box::pin(try_join(replication, wait)).await.map(drop)
+    }
+
+    /// Makes a command take two phases if its calculated commit timestamp, at least
+    /// `min_commit_ts`, could lie beyond the horizon, or in the future of its validation.
+    pub(super) async fn limit_commit_ts(
+        &self,
+        command: &mut impl WriteCommand,
+        min_commit_ts: Timestamp,
+    ) {
+        let future_ts = self.concurrency.future_ts();
+        let largest = min_commit_ts.prev().max(command.stored_ts().largest);
+        let must_be_past = command.validates_ahead_of_client(min_commit_ts)
+            && !flaw::has(TxnFlaw::ValidationInTheFuture);
+        if !future_ts.is_within_horizon(largest)
+            || must_be_past && !Box::pin(future_ts.confirm_past(min_commit_ts)).await
+        {
+            command.fall_back_to_two_phases();
+        }
+    }
+
+    fn must_wait(&self, ctx: &CommandContext, commit_ts: Timestamp) -> bool {
+        !ctx.awaits_commit_ts
+            && !self.concurrency.future_ts().is_past(commit_ts)
+            && !flaw::has(TxnFlaw::NoCommitWait)
+    }
+}
