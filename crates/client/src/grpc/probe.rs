@@ -119,11 +119,25 @@ async fn request_version(
             Ok(read) => answer.extend_from_slice(&buffer[..read]),
         }
         // Other protocols are recognised by their first line.
-        if !answer.starts_with(b"HTTP/") {
+        if !answer.starts_with(b"HTTP/") || is_complete(&answer) {
             break;
         }
     }
     Ok(answer)
+}
+
+/// Returns true if an HTTP reply has its announced body. The peer port of etcd stays open after it.
+fn is_complete(answer: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(answer);
+    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
+    let length = header(head, "content-length").and_then(|length| length.parse().ok());
+    length.is_some_and(|length: usize| body.len() >= length)
+}
+
+/// Returns the value of a field in the head of an HTTP reply.
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = head.lines().filter_map(|line| line.split_once(':'));
+    fields.find(|field| field.0.eq_ignore_ascii_case(name)).map(|field| field.1.trim())
 }
 
 /// Returns the status code of an HTTP reply.
@@ -137,13 +151,9 @@ fn identify_server(answer: &[u8]) -> ProbeResult {
     let text = String::from_utf8_lossy(answer);
     let other = |what: &str| ProbeResult::Other(format!("is {what}, not a scheduler"));
     if let Some(status) = status(answer) {
-        let header = |line: &str| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("server").then(|| value.trim().to_owned())
-        };
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
-        let server = head.lines().find_map(header).unwrap_or_default();
-        return match server.as_str() {
+        let server = header(head, "server").unwrap_or_default();
+        return match server {
             "kiva-store" => other("a store of Kiva"),
             "kiva-status" => other("the status page of a store"),
             "kiva-tls" => ProbeResult::Other("requires TLS".into()),

@@ -100,19 +100,22 @@ fn initial_members_say_whom_they_wait_for() {
 fn a_member_that_is_added_to_etcd_ends_and_names_the_way_to_migrate() {
     let etcd = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = etcd.local_addr().unwrap();
-    // Answers like the peer port of etcd.
+    // Answers like the peer port of etcd, which does not close the connection.
     #[expect(clippy::disallowed_methods, reason = "a stand-in for another process")]
     thread::spawn(move || {
+        let mut open = Vec::new();
         for mut stream in etcd.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-            let answer = match head.first() {
+            let (status, body) = match head.first() {
                 Some(line) if line.starts_with("GET /version") => {
-                    "HTTP/1.0 200 OK\r\n\r\n{\"etcdserver\":\"3.6.5\",\"etcdcluster\":\"3.6.0\"}"
+                    ("200 OK", r#"{"etcdserver":"3.6.5","etcdcluster":"3.6.0"}"#)
                 }
-                _ => "HTTP/1.0 404 Not Found\r\n\r\n",
+                _ => ("404 Not Found", ""),
             };
-            let _ = stream.write_all(answer.as_bytes());
+            let length = body.len();
+            let _ = write!(stream, "HTTP/1.0 {status}\r\nContent-Length: {length}\r\n\r\n{body}");
+            open.push(stream);
         }
     });
     let directory = tempfile::tempdir().unwrap();
