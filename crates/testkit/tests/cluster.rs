@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kiva_client::IsolationLevel;
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_clients};
-use kiva_testkit::sim::{EventTrace, RunSummary};
+use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
 use kiva_testkit::workload::long_reads::SNAPSHOT_LIFETIME;
 
@@ -150,12 +150,29 @@ fn the_total_of_a_bank_is_constant() {
     if runs.len() >= 50 {
         let (committed, splits) =
             (sum_of_verdicts(&runs, "committed"), fault_count(&runs, "splits"));
-        assert!(fault_count(&runs, "merges") > 0, "no region was merged");
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
         assert!(fault_count(&runs, "dropped appends") > 0, "no follower was over its budget");
         assert!(fault_count(&runs, "log fetches") > 0, "no entries were fetched");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
+    }
+}
+
+/// Merges are rare in the runs above, whose replicas keep moving apart.
+#[test]
+fn the_total_of_a_bank_is_constant_during_merges() {
+    let run = |seed| {
+        let trace = EventTrace::default();
+        let result = simulate(seed, WorkloadKind::Bank, FAULT_TIME_WITH_MERGES, &trace, |config| {
+            config.changes_members = false;
+            config.merge_probability = Probability::percent(100);
+        });
+        result.unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
+    };
+    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    if runs.len() >= 5 {
+        let merges = fault_count(&runs, "merges");
+        assert!(merges >= 3, "{merges} merges");
     }
 }
 
