@@ -62,8 +62,7 @@ pub(super) struct TakeoverArgs {
 pub(super) fn run(args: &TakeoverArgs) -> Result<ExitStatus, CliError> {
     let mut out = Output::new(false);
     let taken_over = take_over(args, &mut out);
-    out.flush()?;
-    taken_over.map(|()| ExitStatus::Done)
+    out.finish(taken_over.map(|()| ExitStatus::Done))
 }
 
 fn take_over(args: &TakeoverArgs, out: &mut Output) -> Result<(), CliError> {
@@ -94,10 +93,10 @@ fn take_over(args: &TakeoverArgs, out: &mut Output) -> Result<(), CliError> {
         out.coloured_line(Colour::Yellow, &result)?;
         out.line("Make sure that etcd is stopped and stays so, and point the clients at Kiva.")?;
     } else {
-        let pause_ms = done.pause_us.div_ceil(1_000);
         let result = format!(
             "OK: Kiva has taken over at revision {revision}, equal to etcd. Writers paused for \
-             {pause_ms} ms."
+             {} ms.",
+            done.pause_us.div_ceil(1_000)
         );
         out.coloured_line(Colour::Green, &result)?;
         out.line(STOP_ETCD)?;

@@ -13,13 +13,14 @@ use tempfile::TempDir;
 use crate::help::commands;
 use crate::process::{Server, command, kiva};
 
-/// Every command that ends by itself, in an order in which later ones need the work of earlier ones.
+/// Every command that ends by itself, so ordered that later ones need the work of earlier ones.
 /// The cluster has store 1 and region 2, and refuses some of them.
 const SCRIPT: &str = "
     --help
     --version
     etcd --version
     etcd --name a --help
+    etcd takeover --check
     completion bash
     man man
     store --check-config --data-dir new --schedulers 127.0.0.1:1 --addr 127.0.0.1:0
@@ -133,8 +134,8 @@ const STOPPED_SCRIPT: &str = "
     ctl recover scheduler --from-store data/store-0 --data-dir new --yes
 ";
 
-/// Commands that the other tests of this file run.
-const OTHERS: [&str; 3] = ["playground", "ctl watch", "ctl backup log"];
+/// Commands that the other tests of this file run, and one that needs Kubernetes.
+const OTHERS: [&str; 4] = ["playground", "ctl watch", "ctl backup log", "ctl upgrade pods"];
 
 /// Standard output of a command.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -177,7 +178,8 @@ impl Workplace {
             words.extend(["--schedulers", &self.address]);
         }
         let mut command = command(&words);
-        command.current_dir(&self.folder).stdin(Stdio::null());
+        command.current_dir(&self.folder).env("ETCDCTL_ENDPOINTS", &self.address);
+        command.stdin(Stdio::null());
         command.stdout(sink.open()).stderr(Stdio::piped());
         command
     }

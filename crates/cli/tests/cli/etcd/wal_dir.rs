@@ -6,6 +6,9 @@ use super::client::*;
 use super::members::Members;
 use crate::process::kiva;
 
+/// Name of a file of etcd's log.
+const OF_ETCD: &str = "0000000000000000-0000000000000000.wal";
+
 /// Gives the stopped member another `--wal-dir`, or none.
 fn set_wal_dir(members: &mut Members, name: Option<&str>) {
     let flag = name.map(|name| format!(" --wal-dir {}", members.path(name).display()));
@@ -29,22 +32,24 @@ async fn the_logs_are_in_the_wal_dir_and_no_start_does_without_them() {
     let mut members = Members::start(1, "");
     members.kill(0);
     fs::remove_dir_all(members.path("0")).unwrap();
-    let of_etcd = members.path("wal/0000000000000000-0000000000000000.wal");
-    fs::create_dir(members.path("wal")).unwrap();
-    fs::write(&of_etcd, "etcd").unwrap();
     set_wal_dir(&mut members, Some("wal"));
     assert_eq!(count_and_write(&mut members).await, 0);
     for log in ["0/log", "0/etcd/log"] {
         let folder = members.path(log).canonicalize().unwrap();
         assert_eq!(folder.parent(), members.path("wal").canonicalize().ok().as_deref());
     }
-    assert_eq!(fs::read(&of_etcd).unwrap(), b"etcd");
+    // The log of an imported etcd stays beside them.
+    fs::write(members.path(&format!("wal/{OF_ETCD}")), "etcd").unwrap();
 
     set_wal_dir(&mut members, None);
     members.assert_refused(0, "start with --wal-dir");
     set_wal_dir(&mut members, Some("wal"));
     fs::rename(members.path("0"), members.path("data-disk")).unwrap();
+    members.assert_refused(0, "member/snap/db is missing");
+    let [of_etcd, aside] = [&format!("wal/{OF_ETCD}"), "aside"].map(|it| members.path(it));
+    fs::rename(&of_etcd, &aside).unwrap();
     members.assert_refused(0, "of another data directory");
+    fs::rename(&aside, &of_etcd).unwrap();
     fs::remove_dir_all(members.path("0")).unwrap();
     fs::rename(members.path("data-disk"), members.path("0")).unwrap();
 
@@ -61,6 +66,7 @@ async fn the_logs_are_in_the_wal_dir_and_no_start_does_without_them() {
     assert_eq!(count_and_write(&mut members).await, 1);
     kiva(&recover).done();
     assert_eq!(count_and_write(&mut members).await, 2);
+    assert_eq!(fs::read(members.path(&format!("moved/{OF_ETCD}"))).unwrap(), b"etcd");
 }
 
 #[tokio::test]
