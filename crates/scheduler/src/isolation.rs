@@ -1,6 +1,6 @@
 //! The check that every operator passes: no step leaves a region less isolated.
 //!
-//! The [`Isolation`] of a region counts the voters that work now. Learners have no vote, and do not
+//! The isolation of a region counts the voters that work now. Learners have no vote, and do not
 //! count. A joint configuration needs a majority of the old voters and of the new ones, so it is as
 //! isolated as the weaker of the two. With zones a, b and c:
 //!
@@ -38,7 +38,7 @@ pub enum Weakening {
 /// Quality of the places of a region's voters. Greater is better: rules come first, because an
 /// administrator has asked for them, and then the location levels from the outermost.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Isolation {
+pub(crate) struct RegionIsolation {
     /// Number of voters that placement rules demand where they are.
     filled_slots: usize,
     levels: Vec<LevelIsolation>,
@@ -108,7 +108,7 @@ impl<'a> IsolationCheck<'a> {
     }
 
     /// Returns the isolation that a change would leave.
-    pub(crate) fn isolation_after(&self, change: VoterChange) -> Isolation {
+    pub(crate) fn isolation_after(&self, change: VoterChange) -> RegionIsolation {
         self.isolation(&self.voters_after(change))
     }
 
@@ -162,7 +162,7 @@ impl<'a> IsolationCheck<'a> {
         self.voters.iter().copied().filter(|store| !is_changed(store)).chain(change.added).collect()
     }
 
-    fn isolation(&self, voters: &[StoreId]) -> Isolation {
+    fn isolation(&self, voters: &[StoreId]) -> RegionIsolation {
         let region = &self.report.region;
         // A new voter is promoted only once it works.
         let works = |store: &StoreId| {
@@ -174,7 +174,7 @@ impl<'a> IsolationCheck<'a> {
             let sizes = self.locations.domain_sizes(level, &working);
             LevelIsolation { tolerated: tolerated(&sizes, voters.len()), domains: sizes.len() }
         };
-        Isolation {
+        RegionIsolation {
             filled_slots: self.cluster.filled_voter_slots(&region.range, &working),
             levels: (0..self.locations.levels().len()).map(level).collect(),
         }

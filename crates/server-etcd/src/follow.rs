@@ -26,7 +26,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// Codes with which etcd refuses a missing, expired or outdated token. Its maintenance service does
-/// not always translate them. A call without an answer is not repeated: it may have been executed.
+/// not always translate them. A call without an answer may have been executed, so its code is
+/// not among them.
 const TOKEN_CODES: [Code; 4] =
     [Code::Unauthenticated, Code::InvalidArgument, Code::PermissionDenied, Code::Unknown];
 

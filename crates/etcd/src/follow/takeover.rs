@@ -186,7 +186,7 @@ impl EtcdMember {
             }
             Ok(())
         };
-        // NB: the watch is polled first and last, so no restart of the source goes unseen.
+        // NB: the watch is polled first and last, so that no restart of the source goes unseen.
         let compared = match select(pin!(changes.run(self, watch)), pin!(steps)).await {
             Either::Left((Err(error), _)) => Err(error),
             Either::Right((compared, watch)) => {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 
-use super::request::{MemberChange, MemberRecord};
+use super::request::{EtcdPeerChange, MemberRecord};
 use super::wal::extend_checksum;
 use super::{DataOrigin, DirectoryResult, EtcdDirectoryError, EtcdLog};
 
@@ -182,7 +182,7 @@ impl EtcdLog {
         let mut complete = self.changes.iter().filter(|it| it.0 > self.complete_after);
         // A snapshot from the leader may be the last that has arrived.
         self.last_index >= self.committed()
-            && complete.any(|it| matches!(it.1, MemberChange::Add { id, .. } if id == member))
+            && complete.any(|it| matches!(it.1, EtcdPeerChange::Add { id, .. } if id == member))
     }
 }
 
@@ -197,29 +197,31 @@ impl EtcdPeers {
     ///
     /// NB: etcd also rejects an addition for a URL that is taken, or beyond `--max-learners`, which
     /// the log does not show. Such a member is added here, and counts as never started.
-    fn apply(&mut self, change: &MemberChange) {
+    fn apply(&mut self, change: &EtcdPeerChange) {
         match change {
-            MemberChange::Add { id, record, is_learner } if !self.removed.contains(id) => {
+            EtcdPeerChange::Add { id, record, is_learner } if !self.removed.contains(id) => {
                 self.present.entry(*id).or_insert_with(|| EtcdPeer {
                     name: record.name.clone(),
                     peer_urls: record.peer_urls.clone().unwrap_or_default(),
                     is_learner: *is_learner,
                 });
             }
-            MemberChange::Promote(id) => self.update(*id, |peer| peer.is_learner = false),
-            MemberChange::Remove(id) => self.removed.extend(self.present.remove(id).map(|_| *id)),
-            MemberChange::Move(id, urls) if !self.is_taken(urls, *id) => {
+            EtcdPeerChange::Promote(id) => self.update(*id, |peer| peer.is_learner = false),
+            EtcdPeerChange::Remove(id) => self.removed.extend(self.present.remove(id).map(|_| *id)),
+            EtcdPeerChange::Move(id, urls) if !self.is_taken(urls, *id) => {
                 self.update(*id, |peer| peer.peer_urls.clone_from(urls));
             }
-            MemberChange::Publish(id, name) => self.update(*id, |peer| peer.name.clone_from(name)),
-            MemberChange::Add { .. } | MemberChange::Move(..) => {}
+            EtcdPeerChange::Publish(id, name) => {
+                self.update(*id, |peer| peer.name.clone_from(name))
+            }
+            EtcdPeerChange::Add { .. } | EtcdPeerChange::Move(..) => {}
         }
     }
 
     /// Takes a missing name from a change before the snapshot. That of a restore has no names.
-    fn fill_in_name(&mut self, change: &MemberChange) {
-        if let MemberChange::Add { id, record: MemberRecord { name, .. }, .. }
-        | MemberChange::Publish(id, name) = change
+    fn fill_in_name(&mut self, change: &EtcdPeerChange) {
+        if let EtcdPeerChange::Add { id, record: MemberRecord { name, .. }, .. }
+        | EtcdPeerChange::Publish(id, name) = change
             && let Some(peer) = self.present.get_mut(id).filter(|it| it.name.is_empty())
         {
             peer.name.clone_from(name);

@@ -13,7 +13,7 @@ pub(super) const ADD_LEARNER: i64 = 3;
 
 /// Request in the log, by its meaning for an import.
 pub(super) enum LoggedRequest {
-    Member(MemberChange),
+    Member(EtcdPeerChange),
     Data(DataRequest),
     /// Write of a key of the v2 API, which is not in the database.
     V2Write,
@@ -22,7 +22,7 @@ pub(super) enum LoggedRequest {
 }
 
 /// Change of the member with an id. etcd may have rejected it when it applied the entry.
-pub(super) enum MemberChange {
+pub(super) enum EtcdPeerChange {
     Add {
         id: u64,
         record: MemberRecord,
@@ -160,7 +160,7 @@ impl LoggedRequest {
             Some(V3Kind::Revoke(revoke)) => Self::Data(DataRequest::Revoke(revoke.id)),
             Some(V3Kind::EnableAuth(())) => Self::Data(DataRequest::EnableAuth),
             Some(V3Kind::Publish(V3Publication { id, attributes })) => {
-                Self::Member(MemberChange::Publish(id, attributes.name))
+                Self::Member(EtcdPeerChange::Publish(id, attributes.name))
             }
             Some(_) => Self::Harmless,
             None => Self::Data(DataRequest::Write),
@@ -174,7 +174,10 @@ impl LoggedRequest {
         Some(match member {
             Some(id) if is_put => {
                 let record: MemberRecord = serde_json::from_slice(&request.value).ok()?;
-                Self::Member(MemberChange::Publish(u64::from_str_radix(id, 16).ok()?, record.name))
+                Self::Member(EtcdPeerChange::Publish(
+                    u64::from_str_radix(id, 16).ok()?,
+                    record.name,
+                ))
             }
             _ if is_put && path.starts_with("/1/") => Self::V2Write,
             _ => Self::Harmless,
@@ -182,7 +185,7 @@ impl LoggedRequest {
     }
 }
 
-impl MemberChange {
+impl EtcdPeerChange {
     /// Decodes the data of a configuration change; `None` if it is malformed.
     pub(super) fn decode(data: Bytes) -> Option<Self> {
         let WalConfChange { kind, id, record } = WalConfChange::decode(data).ok()?;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crc::{CRC_32_ISCSI, Crc, Table};
 use prost::Message;
 
-use super::request::{DataRequest, LoggedRequest, MemberChange};
+use super::request::{DataRequest, EtcdPeerChange, LoggedRequest};
 use super::{DirectoryResult, EtcdDirectoryError};
 use crate::limits::UNAPPLIED_SIZE_MAX;
 
@@ -89,7 +89,7 @@ pub struct EtcdLog {
     pub(super) last_index: u64,
     has_requests: bool,
     /// Changes of members, by index.
-    pub(super) changes: Vec<(u64, MemberChange)>,
+    pub(super) changes: Vec<(u64, EtcdPeerChange)>,
     /// Requests after `applied_index` by index, up to the first that surely writes.
     pub(super) unapplied: Vec<(u64, DataRequest)>,
     unapplied_size: usize,
@@ -188,7 +188,7 @@ impl EtcdLog {
         let request = match kind {
             NORMAL_ENTRY if size == 0 => return Some(()),
             NORMAL_ENTRY => LoggedRequest::decode(data)?,
-            CONF_CHANGE_ENTRY => LoggedRequest::Member(MemberChange::decode(data)?),
+            CONF_CHANGE_ENTRY => LoggedRequest::Member(EtcdPeerChange::decode(data)?),
             _ => return None,
         };
         self.has_requests |= kind == NORMAL_ENTRY;

@@ -1,4 +1,4 @@
-//! Decisions of a migration, case by case.
+//! Decisions of a migration, one by one.
 
 use super::*;
 use crate::pb::FollowStage::{Following, NotFollowing, TakenOver, TakingOver};
