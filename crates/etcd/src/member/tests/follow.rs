@@ -8,9 +8,10 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 
 use super::*;
+use crate::follow::rules::revision_of;
 use crate::follow::{FollowSource, TakeoverOrder};
 use crate::keys::span;
-use crate::limits::{FOLLOW_BATCH, TAKEOVER_EXPIRY};
+use crate::limits::{BATCH_SIZE, FOLLOW_BATCH, TAKEOVER_EXPIRY};
 use crate::pb::alarm_request::AlarmAction;
 use crate::records::{initial_state, set_state};
 
@@ -23,7 +24,9 @@ struct FakeEtcd(Arc<Mutex<FakeData>>);
 
 #[derive(Default)]
 struct FakeData {
-    /// One event for each revision from 2 on.
+    /// Number of times that another cluster has taken its place.
+    replacements: u64,
+    /// Events from revision 2 on. A watch can start only where each has a revision of its own.
     events: Vec<Event>,
     keys: BTreeMap<Bytes, KeyValue>,
     leases: BTreeMap<i64, i64>,
@@ -32,6 +35,7 @@ struct FakeData {
     /// Number of calls that have raised or removed an alarm.
     alarm_changes: usize,
     restarts: usize,
+    reads: usize,
     /// Watches get no events from this position on.
     withheld_from: Option<usize>,
     /// Runs just before the next alarm is raised.
@@ -41,16 +45,24 @@ struct FakeData {
 }
 
 impl FakeData {
+    fn revision(&self) -> i64 {
+        self.events.last().map_or(1, revision_of)
+    }
+
     fn header(&self) -> Option<ResponseHeader> {
-        let revision = self.events.len() as i64 + 1;
-        Some(ResponseHeader { cluster_id: 9, revision, ..Default::default() })
+        let cluster_id = 9 + self.replacements;
+        Some(ResponseHeader { cluster_id, revision: self.revision(), ..Default::default() })
     }
 
     fn put(&mut self, key: impl Into<Bytes>, value: &'static str) {
-        let mod_revision = self.events.len() as i64 + 2;
+        self.put_at(self.revision() + 1, key, value.into(), 0);
+    }
+
+    fn put_at(&mut self, mod_revision: i64, key: impl Into<Bytes>, value: Bytes, lease: i64) {
         let new = KeyValue { key: key.into(), create_revision: mod_revision, ..Default::default() };
         let kv = self.keys.entry(new.key.clone()).or_insert(new);
-        (kv.mod_revision, kv.version, kv.value) = (mod_revision, kv.version + 1, value.into());
+        (kv.mod_revision, kv.version, kv.value) = (mod_revision, kv.version + 1, value);
+        kv.lease = lease;
         self.events.push(Event { kv: Some(kv.clone()), ..Default::default() });
     }
 
@@ -76,7 +88,9 @@ impl FakeEtcd {
         &self,
         serve: impl FnOnce(&FakeData) -> T,
     ) -> BoxFuture<'_, EtcdResult<T>> {
-        ready(Ok(serve(&self.data()))).boxed()
+        let mut data = self.data();
+        data.reads += 1;
+        ready(Ok(serve(&data))).boxed()
     }
 }
 
@@ -236,6 +250,10 @@ impl TestMigration {
         self.test.member.local_view().unwrap()
     }
 
+    fn leases(&self) -> Vec<(i64, i64)> {
+        self.view().leases().unwrap().iter().map(|lease| (lease.id, lease.ttl)).collect()
+    }
+
     /// Checks that a takeover was refused, and that the source takes writes as before.
     #[track_caller]
     fn assert_refused<T: std::fmt::Debug>(&self, result: EtcdResult<T>, reason: &str) {
@@ -243,6 +261,77 @@ impl TestMigration {
         assert!(error.is_refusal() && error.text.contains(reason), "{error}");
         assert_eq!(self.view().state.follow.unwrap().stage(), FollowStage::Following);
         assert!(self.etcd.data().fences.is_empty());
+    }
+}
+
+#[test]
+fn leases_and_users_arrive_without_a_takeover() {
+    let mut migration = TestMigration::start();
+    migration.etcd.data().leases = BTreeMap::from([(2, 80)]);
+    migration.etcd.data().set_password("second");
+    migration.wait(SETTLE);
+    assert_eq!(migration.leases(), [(2, 80)]);
+    assert_eq!(migration.view().auth().unwrap().users["ann"].password, "second");
+}
+
+/// A forced takeover may come before the next look at the leases.
+#[test]
+fn a_key_arrives_with_its_lease_even_if_that_has_ended() {
+    let mut migration = TestMigration::start();
+    migration.etcd.data().leases.insert(2, 80);
+    for (revision, lease) in [(7, 0), (8, 2), (9, 3)] {
+        migration.etcd.data().put_at(revision, format!("of {lease}"), Bytes::new(), lease);
+    }
+    migration.wait(TICK);
+    assert_eq!(migration.leases(), [(1, 60), (2, 80), (3, 1)]);
+}
+
+#[test]
+fn a_revision_arrives_whole_whatever_its_size() {
+    let mut migration = TestMigration::start();
+    for (revision, size) in [(7, 1), (8, BATCH_SIZE), (9, 1)] {
+        for key in KEYS {
+            let key = format!("{key}{revision}");
+            migration.etcd.data().put_at(revision, key, vec![0; size].into(), 0);
+        }
+    }
+    migration.wait(TICK);
+    let copied = migration.view().range(&prefix("")).unwrap().kvs;
+    assert!(copied.iter().eq(migration.etcd.data().keys.values()), "{} keys", copied.len());
+}
+
+#[test]
+fn a_source_that_changes_behind_a_running_watch_is_left_for_good() {
+    let changes: [(fn(&mut FakeData), _); 2] =
+        [(|data| data.replacements += 1, "replaced"), (|data| data.events.truncate(3), "restored")];
+    for (change, reason) in changes {
+        let mut migration = TestMigration::start();
+        change(&mut migration.etcd.data());
+        migration.wait(SETTLE);
+        assert!(migration.view().follow_failure().unwrap().text.contains(reason));
+        let reads = migration.etcd.data().reads;
+        migration.wait(SETTLE);
+        assert_eq!(migration.etcd.data().reads, reads);
+    }
+}
+
+/// Later writes hide the difference from the comparison of keys.
+#[test]
+fn the_last_revision_is_compared_however_the_watch_divides_its_responses() {
+    for withheld_from in [KEYS.len() - 1, KEYS.len()] {
+        let mut migration = TestMigration::start();
+        let mut etcd = migration.etcd.data();
+        etcd.events.pop();
+        etcd.keys.remove("e".as_bytes());
+        etcd.put("e", "other");
+        etcd.put("e", "later");
+        etcd.restarts += 1;
+        etcd.withheld_from = Some(withheld_from);
+        drop(etcd);
+        migration.wait(SETTLE);
+        migration.etcd.data().withheld_from = None;
+        migration.wait(TICK);
+        assert!(migration.view().follow_failure().unwrap().text.contains("restore"));
     }
 }
 
