@@ -1,7 +1,7 @@
 //! Migration from a source that misbehaves at chosen moments. The simulator has the random ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{pending, ready};
+use std::future::{pending, poll_fn, ready};
 use std::sync::MutexGuard;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use super::*;
 use crate::follow::rules::revision_of;
 use crate::follow::{FollowSource, TakeoverOrder};
 use crate::keys::span;
-use crate::limits::{BATCH_SIZE, FOLLOW_BATCH, TAKEOVER_EXPIRY};
+use crate::limits::{BATCH_SIZE, FENCE_TIME_MAX, FOLLOW_BATCH, TAKEOVER_EXPIRY};
 use crate::pb::alarm_request::AlarmAction;
 use crate::records::{initial_state, set_state};
 
@@ -40,6 +40,8 @@ struct FakeData {
     withheld_from: Option<usize>,
     /// Runs just before the next alarm is raised.
     before_fence: Option<fn(&mut FakeData)>,
+    /// True to overwrite the first key while the next page is on its way.
+    overtakes_page: bool,
     /// True to execute a fence without an answer.
     loses_fence_answer: bool,
 }
@@ -123,12 +125,22 @@ impl FollowSource for FakeEtcd {
     }
 
     fn range(&self, request: RangeRequest) -> BoxFuture<'_, EtcdResult<RangeResponse>> {
-        self.answer(|data| {
+        /// Polls in which the member copies a write.
+        const DELAY: usize = 40;
+        let mut page = self.answer(|data| {
             let keys = span(&request.key, &request.range_end);
             let mut found = data.keys.values().filter(|it| keys.contains(&it.key)).cloned();
             let kvs = found.by_ref().take(request.limit as usize).collect();
             RangeResponse { header: data.header(), kvs, more: found.next().is_some(), count: 0 }
-        })
+        });
+        let mut data = self.data();
+        if !std::mem::take(&mut data.overtakes_page) {
+            return page;
+        }
+        data.put(KEYS[0], "overtaking");
+        let mut polls = 0..DELAY;
+        poll_fn(move |it| if polls.next().is_some() { Poll::Pending } else { page.poll_unpin(it) })
+            .boxed()
     }
 
     fn leases(&self) -> BoxFuture<'_, EtcdResult<BTreeSet<i64>>> {
@@ -227,6 +239,18 @@ impl TestMigration {
             TakeoverOrder { is_forced: false, timeout: None, report: &|_| (), confirmation };
         let takeover = member.take_over(&INTERNAL, ready(Ok(etcd.clone())), order);
         self.run(2 * REQUEST_TIMEOUT, takeover).expect("the request ends")
+    }
+
+    /// Asks for the plan, and returns all reports, with the result as the last.
+    fn reports(&mut self, is_forced: bool) -> Vec<TakeoverReport> {
+        let member = self.test.member.clone();
+        let reports = Mutex::new(Vec::new());
+        let report = |report| reports.lock().unwrap().push(report);
+        let confirmation = ready(false).boxed();
+        let order = TakeoverOrder { is_forced, timeout: None, report: &report, confirmation };
+        let rehearsal = member.take_over(&INTERNAL, ready(Ok(self.etcd.clone())), order);
+        report(self.run(SETTLE, rehearsal).unwrap().unwrap());
+        reports.into_inner().unwrap()
     }
 
     /// Puts the key for a caller that announces a timeout, and leaves after `patience`.
@@ -341,6 +365,13 @@ fn a_rehearsal_counts_what_it_has_compared_and_changes_nothing() {
     let plan = migration.ask(|_| false).unwrap();
     assert_eq!(plan.phase(), TakeoverPhase::Planned);
     assert_eq!((plan.revision, plan.keys, plan.leases, plan.users, plan.roles), (6, 5, 1, 1, 0));
+    assert_eq!((plan.source_revision, plan.is_auth_enabled), (6, false));
+    let mut etcd = migration.etcd.data();
+    etcd.auth.roles.insert("reader".into(), Default::default());
+    etcd.auth.is_enabled = true;
+    drop(etcd);
+    let plan = migration.ask(|_| false).unwrap();
+    assert_eq!((plan.roles, plan.is_auth_enabled), (1, true));
     assert_eq!(migration.etcd.data().alarm_changes, 0);
     assert!(migration.view().is_following());
 }
@@ -377,6 +408,67 @@ fn changes_while_the_operator_reads_the_plan_are_compared_too() {
     });
     assert_eq!(done.unwrap().changes, 2 * FOLLOW_BATCH as u64);
     assert_eq!(migration.view().auth().unwrap().users["ann"].password, "second");
+}
+
+#[test]
+fn a_comparison_reports_its_progress() {
+    let first = TestMigration::start().reports(false).remove(0);
+    assert_eq!((first.phase(), first.keys, first.keys_total), (TakeoverPhase::Comparing, 1, 5));
+}
+
+#[test]
+fn the_plan_of_a_forced_takeover_tells_the_state_of_both_sides() {
+    let mut migration = TestMigration::start();
+    migration.etcd.data().events.truncate(3);
+    migration.wait(SETTLE);
+    let plan = migration.reports(true).remove(0);
+    assert_eq!((plan.revision, plan.source_revision, plan.was_fenced), (6, 4, false));
+    assert!(plan.stop_reason.contains("restored"), "{plan:?}");
+
+    migration.etcd.data().fences.insert(77);
+    assert_eq!(migration.put_patiently("force"), Ok(6));
+    migration.test.grant(5, "later");
+    let repeated = migration.reports(true).remove(0);
+    assert_eq!((repeated.phase(), repeated.revision), (TakeoverPhase::DoneBefore, 6));
+    assert!(repeated.was_fenced);
+}
+
+#[test]
+fn a_cluster_that_stalls_after_the_confirmation_does_not_fence() {
+    let mut migration = TestMigration::start();
+    let member = migration.test.member.clone();
+    let clock = migration.test.clock.clone();
+    let connect = ready(Ok(migration.etcd.clone()));
+    let mut put = pin!(member.take_over_by_key(&INTERNAL, connect, b"now", None));
+    let mut stall = Some(FENCE_TIME_MAX + TICK);
+    let stalling = poll_fn(|context| {
+        let stage = member.local_view().unwrap().state.follow.unwrap().stage();
+        if let Some(stall) = stall.take_if(|_| stage == FollowStage::TakingOver) {
+            clock.advance(stall);
+        }
+        put.as_mut().poll(context)
+    });
+    let error = migration.run(SETTLE, stalling).unwrap().unwrap_err();
+    assert!(error.text.contains("has stalled"), "{error}");
+    assert_eq!(migration.etcd.data().alarm_changes, 0);
+}
+
+#[test]
+fn a_page_is_compared_at_the_revision_at_which_it_was_read() {
+    let mut migration = TestMigration::start();
+    migration.etcd.data().overtakes_page = true;
+    assert_eq!(migration.ask(|_| true).unwrap().revision, 7);
+}
+
+#[test]
+fn only_its_key_asks_a_following_cluster_for_the_takeover() {
+    let asks = |test: &mut TestMember, key: &'static str| {
+        let put = PutRequest { key: key.into(), ..Default::default() };
+        test.drive(async |member| member.asks_for_takeover(&put).await.unwrap())
+    };
+    let mut following = TestMigration::start().test;
+    assert!(asks(&mut following, "/kiva/takeover") && !asks(&mut following, "/kiva/other"));
+    assert!(!asks(&mut TestMember::start(Options::default()), "/kiva/takeover"));
 }
 
 #[test]
