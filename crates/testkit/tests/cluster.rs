@@ -151,7 +151,6 @@ fn the_total_of_a_bank_is_constant() {
         let (committed, splits) =
             (sum_of_verdicts(&runs, "committed"), fault_count(&runs, "splits"));
         assert!(fault_count(&runs, "throttled ticks") > 0, "flow control has delayed no write");
-        assert!(fault_count(&runs, "dropped appends") > 0, "no follower was over its budget");
         assert!(fault_count(&runs, "log fetches") > 0, "no entries were fetched");
         assert!(committed > 15 * runs.len() as u64, "{committed} committed");
         assert!(splits > runs.len() as u64, "{splits} splits");
@@ -173,6 +172,22 @@ fn the_total_of_a_bank_is_constant_during_merges() {
     if runs.len() >= 5 {
         let merges = fault_count(&runs, "merges");
         assert!(merges >= 3, "{merges} merges");
+    }
+}
+
+/// A few entries exceed the budget of a follower, which then drops appends.
+#[test]
+fn the_total_of_a_bank_is_constant_while_followers_are_over_their_budget() {
+    let run = |seed| {
+        let trace = EventTrace::default();
+        let adjust = |config: &mut SimConfig| config.options.entry_memory_max = 50;
+        simulate(seed, WorkloadKind::LargeBank, FAULT_TIME, &trace, adjust)
+            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
+    };
+    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    if runs.len() >= 5 {
+        let dropped = fault_count(&runs, "dropped appends");
+        assert!(dropped >= runs.len() as u64, "{dropped} dropped appends");
     }
 }
 
