@@ -572,6 +572,9 @@ fn a_repeated_takeover_is_refused_once_the_source_has_moved_on() {
     for value in ["now", "now", "force"] {
         assert_eq!(migration.put_patiently(value), Ok(6));
     }
+    let again = migration.reports(false).remove(0);
+    assert_eq!((again.phase(), again.source_revision), (TakeoverPhase::DoneBefore, 6));
+    assert!(again.was_fenced);
     migration.etcd.data().fences.clear();
     for value in ["now", "force"] {
         assert!(migration.put_patiently(value).unwrap_err().text.contains("has moved on"));
