@@ -99,6 +99,8 @@ mod tests {
             ("a*+", "invalid nested repetition operator: `*+`"),
             ("a{1001}", "invalid repeat count: `{1001}`"),
             ("[z-a]", "invalid character class range: `z-a`"),
+            (r"\p{Alphabetic}", r"invalid character class range: `\p{Alphabetic}`"),
+            (r"\p{sc=Greek}", r"invalid character class range: `\p{sc=Greek}`"),
             (r"(a)\1", r"invalid escape sequence: `\1`"),
             (r"(a{999}){999}", r"expression too large: `(a{999}){999}`"),
         ] {
@@ -107,6 +109,13 @@ mod tests {
                 format!("Got error 'error parsing regexp: {description}' from regexp"),
             );
         }
+    }
+
+    #[test]
+    fn classes_of_unicode_are_categories_and_scripts() {
+        let regex = compile(br"^\pL\p{Lu}\p{Greek}\p{^Greek}\P{Nd}\p{Any}$").unwrap();
+        assert!(regex.is_match("aBγd-7"));
+        assert!(!regex.is_match("aBcd-7"));
     }
 
     #[test]

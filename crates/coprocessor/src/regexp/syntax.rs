@@ -203,11 +203,16 @@ impl<'a> Translator<'a> {
             _ => self.since(letter),
         };
         let (kind, name) = name.strip_prefix('^').map_or(('p', name), |name| ('P', name));
-        let class = format!(r"\{kind}{{{name}}}");
-        if name.contains([':', '=']) || regex_syntax::parse(&class).is_err() {
+        // With features that another package of the build may enable, the crate also knows
+        // properties that RE2 lacks, such as `Alphabetic`.
+        let is_value_of = |property| {
+            let class = format!(r"\p{{{property}={name}}}");
+            regex_syntax::parse(&class).is_ok()
+        };
+        if !is_value_of("General_Category") && !is_value_of("Script") {
             return Err(SyntaxError(INVALID_RANGE, self.since(start)));
         }
-        self.out += &class;
+        _ = write!(self.out, r"\{kind}{{{name}}}");
         Ok(())
     }
 
