@@ -36,7 +36,7 @@ use clap::{Args, ValueEnum};
 use kiva_client::{CommitModes, IsolationLevel, Wire};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::Output;
+use kiva_console::output::{Output, warn_if_unoptimised};
 
 use self::value::KeyFamily;
 
@@ -258,6 +258,7 @@ pub(crate) struct BenchPlan {
 pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
     let mut out = Output::new(args.json);
     let plan = BenchPlan::new(args)?;
+    warn_if_unoptimised("bench");
     prepare::run(&plan)?;
     let measured = load_generator::run(&plan, &mut out)?;
     let verified = verify::run(&plan, &measured)?;

@@ -61,9 +61,9 @@ fn check_document(path: &Path) -> usize {
         };
         for command in commands {
             // Without further arguments, cargo runs this program.
-            let ours = command.strip_prefix("cargo run --release -- ");
-            let ours = ours.or(command.strip_prefix("kiva ")).map(|rest| format!("kiva {rest}"));
-            if let Some(command) = ours {
+            let programs = ["kiva ", "cargo run -- ", "cargo run --release -- "];
+            if let Some(rest) = programs.iter().find_map(|it| command.strip_prefix(it)) {
+                let command = format!("kiva {rest}");
                 check(&path.display().to_string(), &command, !in_block);
                 count += 1;
             }

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use kiva_base::api_version::ApiVersion;
 use kiva_console::connection::ApiVersionArg;
 use kiva_console::exit::{CliError, ExitStatus};
+use kiva_console::output::warn_if_unoptimised;
 use kiva_console::tls::TlsPathArgs;
 use kiva_net::Listener;
 use kiva_node::{ClusterListeners, ClusterOptions, ServerCounts, Servers};
@@ -217,6 +218,8 @@ impl RunningPlayground {
             statuses: for_clients(listeners.statuses),
         };
         let servers = Servers::start(&path, options, listeners)?;
+        // After the log of the start, in which nobody would see it.
+        warn_if_unoptimised("playground");
         // The servers go on, because a recovery needs them.
         if let Err(error) = servers.check_majorities() {
             tracing::error!(%error, "the cluster cannot become ready");

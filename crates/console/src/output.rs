@@ -180,6 +180,17 @@ pub fn note(remark: &str) {
     let _ = writeln!(io::stderr().lock(), "kiva: {remark}");
 }
 
+/// Warns if this build is unoptimised, so that nobody takes its speed for the product's.
+pub fn warn_if_unoptimised(subcommand: &str) {
+    // The profile, not this crate's level of optimisation: `release` has none for some crates.
+    if cfg!(debug_assertions) {
+        note(&format!(
+            "this build is unoptimised, and several times slower; for speed, run \
+             `cargo run --release -- {subcommand}`"
+        ));
+    }
+}
+
 /// True if a stream is a terminal and `NO_COLOR` is not set.
 pub fn wants_colour(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())

@@ -30,6 +30,8 @@ fn every_workload_runs_and_verifies() {
     for workload in ["raw-put", "raw-get", "txn-commit", "bank", "scan", "snapshot-scan", "tso"] {
         for wire in ["unary", "batch"] {
             let result = bench(&server, &["--workload", workload, "--wire", wire]);
+            let has_warned = result.stderr.contains("`cargo run --release -- bench`");
+            assert_eq!(has_warned, cfg!(debug_assertions), "{result:?}");
             let objects = objects(&result.done());
             let [second, summary] = &objects[..] else {
                 panic!("a second and a summary, not {objects:?}");

@@ -26,6 +26,8 @@ fn a_playground_exits_with_zero_on_a_signal_and_leaves_no_files() {
         let command = format!("tidb-server --store tikv --path {} ", server.address);
         let StoppedServer { status, stdout, stderr, left } = server.signal(signal);
         assert!(stderr.contains(&command) && stderr.contains("mysql -h"), "{stderr}");
+        let has_warned = stderr.contains("`cargo run --release -- playground`");
+        assert_eq!(has_warned, cfg!(debug_assertions), "{stderr}");
         assert!(left.is_empty(), "what is temporary is removed at the end: {left:?}");
         assert_eq!(status.code(), Some(0), "{stderr}");
         assert_eq!(stdout, "", "the ready line is all it prints");
