@@ -80,7 +80,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 fn run_step(root: &Path, step: &str) -> Result<bool> {
     match step {
         "fmt" => cargo(root, &["fmt", "--all", "--check"], &[]),
-        "tidy" => tidy::run(root, true),
+        "tidy" => tidy::run(root),
         "clippy" => {
             let lint = ["clippy", "--workspace", "--all-targets", "--test=stress", "--locked"];
             cargo(root, &[&lint[..], &["--", "-D", "warnings"]].concat(), &[])

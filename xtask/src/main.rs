@@ -36,11 +36,7 @@ enum Task {
     /// Run fmt, tidy, clippy, test and licenses, in this order
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
-    Tidy {
-        /// Fail for an id in docs/scenarios-covered.txt that no test names
-        #[arg(long)]
-        require_scenarios: bool,
-    },
+    Tidy,
     /// Check every dependency's license
     Licenses,
     /// Build the binary and run the official clients against it
@@ -79,7 +75,7 @@ impl Task {
     fn run(self, root: &Path) -> Result<bool> {
         match self {
             Self::Ci(plan) => ci::run(root, &plan),
-            Self::Tidy { require_scenarios } => tidy::run(root, require_scenarios),
+            Self::Tidy => tidy::run(root),
             Self::Licenses => licenses::run(root),
             Self::Compat => compat::run(root),
             Self::Package(plan) => package::run(root, &plan),

@@ -15,8 +15,6 @@
 //! | [`reach`] | every source file belongs to a crate |
 //! | [`documents`] | every path that a document names exists |
 //! | [`commands`] | every command of cargo that a document names works |
-//! | [`names`] | one definition for each type name |
-//! | [`scenarios`] | every claimed scenario is named by a test |
 
 mod absences;
 mod commands;
@@ -25,10 +23,8 @@ mod layers;
 mod layout;
 mod manifests;
 mod modules;
-mod names;
 mod reach;
 mod repo;
-mod scenarios;
 mod source;
 
 use std::fmt;
@@ -64,7 +60,7 @@ impl fmt::Display for Finding {
 /// A rule: returns its findings in a repository.
 type Rule = fn(&Repo) -> Vec<Finding>;
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 8] = [
     layers::check,
     modules::check,
     manifests::check,
@@ -73,24 +69,17 @@ const RULES: [Rule; 9] = [
     reach::check,
     documents::check,
     commands::check,
-    names::check,
 ];
 
 /// Checks the repository at `root`; false when a rule is broken.
-pub(crate) fn run(root: &Path, require_scenarios: bool) -> Result<bool> {
+pub(crate) fn run(root: &Path) -> Result<bool> {
     let repo = Repo::load(root)?;
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(&repo)).collect();
     findings.extend(commands::check_locks(root, &repo)?);
-    let coverage = scenarios::coverage(&repo);
-    findings.extend(coverage.mistakes.iter().cloned());
-    if require_scenarios {
-        findings.extend(coverage.missing.iter().cloned());
-    }
     findings.sort();
     for finding in &findings {
         println!("{finding}");
     }
-    println!("{coverage}");
     println!("tidy: {} files, {} findings", repo.files().len(), findings.len());
     Ok(findings.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Log scenarios listed in `docs/scenarios-covered.txt`.
+//! Scenarios of the log: reads, appends that overlap, removal and compaction.
 
 use kiva_base::{Epoch, PeerId};
 use kiva_raft::{Entries, EntryId, Index, LogError, Term};
