@@ -1,11 +1,11 @@
-//! Comparison with the crates `raft` and `openraft`: cost of a committed proposal.
+//! Comparison with the crate `raft`: cost of a committed proposal.
 //!
 //! ```sh
 //! cargo bench -p kiva-raft --bench versus
 //! ```
 //!
 //! The comparison is the program in `versus/`, a separate workspace, so that builds and tests of
-//! this crate do not compile the other libraries. This benchmark builds and runs it, which takes
+//! this crate do not compile the other library. This benchmark builds and runs it, which takes
 //! some minutes.
 
 use std::path::Path;

@@ -146,7 +146,7 @@
 //!
 //! A tick of an idle node takes about 40, and a quiescent node uses about a kilobyte besides its
 //! log. `cargo bench -p kiva-raft --bench versus` measures these numbers and runs the same workload
-//! on two other libraries.
+//! on the crate `raft`.
 //!
 //! # Out of scope
 //!

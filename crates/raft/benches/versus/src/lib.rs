@@ -1,14 +1,12 @@
-//! The same workload on several Raft libraries.
+//! The same workload on two Raft libraries.
 
 #[path = "../../group/mod.rs"]
 mod group;
 
-mod concurrent;
 mod job;
 mod kiva;
 mod raft_rs;
 
-pub use concurrent::{ConcurrentGroup, ConcurrentLibrary};
 pub use job::{Job, Library};
 pub use kiva::memory as memory_of_kiva;
 pub use raft_rs::memory as memory_of_raft_rs;
@@ -37,7 +35,7 @@ pub trait Group {
     fn messages(&self) -> u64;
 }
 
-/// Ticks between heartbeats in all libraries, the default of this crate.
+/// Ticks between heartbeats in both libraries, the default of this crate.
 pub const HEARTBEAT_TICKS: u32 = 2;
 
 /// An interval longer than any measurement, in ticks.

@@ -1,15 +1,15 @@
-//! Cost of a committed proposal in this crate and in other libraries, as a table.
+//! Cost of a committed proposal in this crate and in the crate `raft`, as a table.
 //!
 //! Started by `cargo bench -p kiva-raft --bench versus`. Times are medians of rounds in which the
-//! libraries alternate, so that other load on the machine affects all of them. Single-threaded jobs
-//! count CPU time. Instructions are counted by callgrind, which runs this program with a job of N
-//! and of 2N operations: the difference is the cost of N operations without the start.
+//! libraries alternate, so that other load on the machine affects both. They are CPU times.
+//! Instructions are counted by callgrind, which runs this program with a job of N and of 2N
+//! operations: the difference is the cost of N operations without the start.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use kiva_raft_versus::{ConcurrentGroup, ConcurrentLibrary, Job, Library};
+use kiva_raft_versus::{Job, Library};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Rounds of a measurement, after one for warming up.
@@ -92,14 +92,13 @@ fn compare() {
     print_idle(&rows);
     let quiescent = count("memory/quiescent", Library::Kiva);
     print_memory(counts("memory/0"), counts("memory/100"), quiescent);
-    print_concurrent();
     let summary = Job::Propose { voters: 3, burst: 64, bytes: 256 };
     let row = rows.iter().find(|row| row.job == summary).expect("it is among the jobs");
     let instructions = match row.instructions {
         Some(pair) => format!("{:.2}", pair.ratio()),
         None => "unknown".into(),
     };
-    println!("ratio_time={:.2} ratio_instructions={instructions}", row.ratio);
+    println!("\nratio_time={:.2} ratio_instructions={instructions}", row.ratio);
 }
 
 /// Returns nanoseconds per operation, their ratio, and messages per operation.
@@ -271,26 +270,4 @@ fn print_memory(fresh: Pair, used: Pair, quiescent: f64) {
         println!("{name:<38} {:>8.0} {:>8.0}", pair.kiva, pair.raft_rs);
     }
     println!("{:<38} {quiescent:>8.0} {:>8}", "the same, quiescent", "-");
-}
-
-fn print_concurrent() {
-    println!("\nFrom proposal to applied in three nodes with tasks and channels, 256 bytes:\n");
-    println!("threads in flight {:>16} {:>16} {:>8}", "kiva per second", "openraft", "times");
-    for threads in [1, 2] {
-        for (clients, count) in [(1, 8_000), (64, 64 * 1_000), (1024, 1024 * 100)] {
-            eprintln!("{clients} in flight on {threads} threads");
-            let group = |library| ConcurrentGroup::new(library, threads);
-            let groups = ConcurrentLibrary::ALL.map(group);
-            let mut rounds: Vec<[f64; 2]> = Vec::new();
-            for _ in 0..=ROUNDS {
-                let seconds = |group: &ConcurrentGroup| group.time(clients, count).as_secs_f64();
-                rounds.push(groups.each_ref().map(|group| count as f64 / seconds(group)));
-            }
-            rounds.remove(0);
-            let [kiva, open] = [0, 1].map(|side| median(rounds.iter().map(|round| round[side])));
-            let times = median(rounds.iter().map(|[kiva, open]| kiva / open));
-            println!("{threads:>7} {clients:>9} {kiva:>16.0} {open:>16.0} {times:>8.2}");
-        }
-    }
-    println!();
 }
