@@ -111,7 +111,9 @@ fn count(root: &Path, binary: &Path, folder: &Path) -> Result<Vec<Row>> {
             note: missing(count, "strace"),
         })
     };
-    for (clients, most) in [(1, 8.0), (64, 2.5)] {
+    // A lone put makes nine calls. The rest is the store's timers, whose share grows on a busy
+    // machine, because fewer puts fit into the time.
+    for (clients, most) in [(1, 9.3), (64, 2.5)] {
         rows.push(of_live(Live::Calls, clients, most)?);
     }
     for (clients, most) in [(1, 1.05), (64, 0.06), (256, 0.02)] {
