@@ -4,22 +4,16 @@
 //! They need git and cargo; [`counts`] also uses strace and valgrind where they are installed.
 #![expect(clippy::print_stdout, reason = "its answers are for a person at a terminal")]
 
-mod backup;
 mod ci;
 mod compat;
 mod counts;
 mod dist;
-mod endure;
 mod failover;
-mod figures;
-mod flood;
 mod licenses;
 mod limits;
+mod measure;
 mod package;
-mod plot;
-mod scale;
 mod servers;
-mod sustained;
 mod tidy;
 mod workloads;
 
@@ -28,6 +22,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+
+use self::measure::{backup, endure, figures, flood, scale, sustained};
 
 /// Tasks of the repository
 #[derive(Parser)]

@@ -181,7 +181,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 fn plot(path: &Path, title: &str, curves: Vec<(String, Vec<f64>)>) -> Result<()> {
     let by_second = |(name, values)| (name, (1..).map(f64::from).zip(values).collect());
     let curves = Vec::from_iter(curves.into_iter().map(by_second));
-    fs::write(path, crate::plot::svg(title, " s", &curves))?;
+    fs::write(path, crate::measure::plot::svg(title, " s", &curves))?;
     println!("\nplot: {}", path.display());
     Ok(())
 }

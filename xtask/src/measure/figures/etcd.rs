@@ -192,7 +192,7 @@ pub(super) fn latency(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()>
             curves.push((name, points.collect()));
         }
     }
-    let plot = crate::plot::svg("Latency of puts at a fixed rate, in ms", "/s", &curves);
+    let plot = crate::measure::plot::svg("Latency of puts at a fixed rate, in ms", "/s", &curves);
     std::fs::write(&plan.plot, plot).with_context(|| format!("write {}", plan.plot.display()))
 }
 
