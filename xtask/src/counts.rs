@@ -24,10 +24,11 @@ use std::{fmt, fs};
 
 use anyhow::{Context, Result, ensure};
 use kiva_launcher::LaunchedNode::Store;
-use kiva_launcher::Process;
+use kiva_launcher::{Process, ProcessCluster};
 use serde_json::Value;
 
-use crate::{ci, dist, servers};
+use crate::measure::bench::number;
+use crate::{ci, dist, measure, servers};
 
 /// Tolerated excess of an instruction count over its limit: compilers differ.
 const TOLERANCE: f64 = 0.02;
@@ -251,24 +252,23 @@ fn cost(profile: &str) -> Result<Cost> {
 fn live(binary: &Path, folder: &Path, clients: u32, counted: Live) -> Result<f64> {
     let config = servers::sync_config(counted == Live::Syncs);
     let mut cluster = servers::cluster(binary, 1, folder, &config)?;
-    let schedulers = cluster.schedulers();
 
-    let put = |seconds: &str| -> Result<f64> {
+    let put = |cluster: &ProcessCluster, seconds: &str| -> Result<f64> {
         // The keys that are read back at the end are counted too, so few keys are written often.
-        let (keys, clients) = (clients.max(64).to_string(), clients.to_string());
-        let work = ["--workload", "raw-put", "--warmup", "0", "--schedulers", &schedulers];
-        let load = ["--keys", &keys, "--clients", &clients, "--seconds", seconds];
-        let last = servers::bench(binary, &[&work[..], &load].concat())?;
-        last["operations"].as_f64().context("no `operations`")
+        let keys = clients.max(64);
+        let flags = format!(
+            "--workload raw-put --warmup 0 --keys {keys} --clients {clients} --seconds {seconds}"
+        );
+        number(&measure::bench::run(cluster, &flags)?, "operations")
     };
     // A first put takes all costs that arise only once.
-    put("1")?;
+    put(&cluster, "1")?;
     if counted == Live::Syncs {
         let stores = cluster.ctl(&["--json", "store", "list"])?;
         let store: Value = serde_json::from_str(stores.trim())?;
         let status = store["status_address"].as_str().context("no `status_address`")?;
         let before = syncs(status)?;
-        let puts = put(SECONDS)?;
+        let puts = put(&cluster, SECONDS)?;
         return Ok((syncs(status)? - before) as f64 / puts);
     }
     let store = cluster.take(Store(0))?;
@@ -277,7 +277,7 @@ fn live(binary: &Path, folder: &Path, clients: u32, counted: Live) -> Result<f64
     command.args(["-f", "-c", "-o"]).arg(&summary).args(["-p", &store.id().to_string()]);
     let mut strace = Process::spawn(command.stderr(Stdio::null()))?;
     std::thread::sleep(ATTACH);
-    let puts = put(SECONDS)?;
+    let puts = put(&cluster, SECONDS)?;
     // It prints when the store has ended.
     drop(store);
     strace.wait()?;

@@ -17,13 +17,22 @@ pub(crate) fn build(root: &Path) -> Result<PathBuf> {
 #[derive(clap::Args)]
 pub(crate) struct BinaryArg {
     /// Kiva binary [default: a new build with the profile dist]
-    #[arg(long)]
-    binary: Option<PathBuf>,
+    // A list, so that a task may allow several.
+    #[arg(long, action = clap::ArgAction::Set)]
+    binary: Vec<PathBuf>,
 }
 
 impl BinaryArg {
     /// Returns the binary that the flag names, or builds one.
     pub(crate) fn or_built(&self, root: &Path) -> Result<PathBuf> {
-        self.binary.as_ref().map_or_else(|| build(root), |binary| Ok(std::path::absolute(binary)?))
+        Ok(self.all_or_built(root)?.remove(0))
+    }
+
+    /// Returns the binaries that the flag names, or builds one.
+    pub(crate) fn all_or_built(&self, root: &Path) -> Result<Vec<PathBuf>> {
+        if self.binary.is_empty() {
+            return Ok(vec![build(root)?]);
+        }
+        self.binary.iter().map(|binary| Ok(std::path::absolute(binary)?)).collect()
     }
 }

@@ -141,4 +141,13 @@ mod tests {
             assert!(error(&[task, "--fast"]).unwrap().contains("--fast"));
         }
     }
+
+    #[test]
+    fn all_measurements_take_a_binary_and_only_sustained_several() {
+        for task in ["backup", "endure", "figures", "flood", "scale", "sustained"] {
+            assert!(Task::from_words(&[task, "--binary", "a", "--data-dir", "d"]).is_ok());
+            let several = Task::from_words(&[task, "--binary", "a", "--binary", "b"]);
+            assert_eq!(several.is_ok(), task == "sustained", "{task}");
+        }
+    }
 }

@@ -1,13 +1,13 @@
 //! Servers that are measured, each a process of its own.
 
-use std::io::{BufRead, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{LaunchedNode, Process, ProcessCluster, free_address};
 use serde_json::Value;
@@ -111,44 +111,6 @@ pub(crate) fn attempts() -> impl Iterator<Item = usize> {
 /// Parses JSON lines.
 pub(crate) fn objects(lines: &str) -> Result<Vec<Value>> {
     Ok(lines.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
-}
-
-/// Runs `kiva bench` and returns its final report. Its errors go to our standard error.
-pub(crate) fn bench(binary: &Path, arguments: &[&str]) -> Result<Value> {
-    RunningBench::start(binary, arguments)?.reports()?.pop().context("no figures")
-}
-
-/// Process of `kiva bench`.
-pub(crate) struct RunningBench(Process, String);
-
-impl RunningBench {
-    pub(crate) fn start(binary: &Path, arguments: &[&str]) -> Result<Self> {
-        let mut command = Command::new(binary);
-        command.args(["bench", "--json"]).args(arguments).stdout(Stdio::piped());
-        Ok(Self(Process::spawn(&mut command)?, arguments.join(" ")))
-    }
-
-    /// Waits for the report of the next second.
-    pub(crate) fn next_report(&mut self) -> Result<Value> {
-        let line = self.0.stdout().lines().next();
-        Ok(serde_json::from_str(&line.with_context(|| format!("kiva bench {}", self.1))??)?)
-    }
-
-    /// Waits for its end, and returns the report of each second, then the final one.
-    pub(crate) fn reports(self) -> Result<Vec<Value>> {
-        let Self(mut process, arguments) = self;
-        let said = std::io::read_to_string(process.stdout())?;
-        let status = process.wait()?;
-        ensure!(status.success(), "kiva bench {arguments}: {status}");
-        objects(&said)
-    }
-}
-
-#[derive(clap::Args)]
-pub(crate) struct DataDirArg {
-    /// Parent directory for the servers' data
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    pub(crate) data_dir: PathBuf,
 }
 
 /// Runs `work` with a new folder in `parent`, and removes the folder in every case.

@@ -18,7 +18,8 @@ use clap::ValueEnum;
 use kiva_launcher::{Process, ProcessCluster};
 
 use self::table::WorkloadTable;
-use crate::{compat, dist, servers};
+use crate::measure::CommonFlags;
+use crate::{compat, servers};
 
 /// Number of stores, or of members with etcd's API.
 const NODES: usize = 3;
@@ -66,9 +67,7 @@ pub(crate) struct Plan {
     #[arg(long, default_value = "nginx")]
     nginx: PathBuf,
     #[command(flatten)]
-    binary: dist::BinaryArg,
-    #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 impl Plan {
@@ -120,12 +119,12 @@ impl Setup<'_> {
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     let etcd = find_etcd(root, plan)?;
     check_programs(plan, &etcd)?;
-    let binary = plan.binary.or_built(root)?;
+    let binary = plan.common.binary.or_built(root)?;
     let mut table = WorkloadTable::start();
     for workload in plan.workloads() {
         let name = workload.to_possible_value().context("a workload has a name")?;
         table.begin_group(name.get_name());
-        let outcome = servers::in_folder(&plan.data.data_dir, "workloads", |data_dir| {
+        let outcome = servers::in_folder(&plan.common.data_dir, "workloads", |data_dir| {
             let setup = Setup { root, plan, binary: &binary, etcd: &etcd, data_dir };
             run_workload(*workload, &setup, &mut table)
         });

@@ -23,7 +23,8 @@ use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{Process, ProcessCluster, Signal};
 use serde_json::Value;
 
-use crate::{dist, servers};
+use super::{CommonFlags, Harness, bench};
+use crate::servers;
 
 const VALUE_SIZE: u64 = 4_096;
 const ACCOUNTS: u64 = 1_000;
@@ -49,9 +50,7 @@ pub(crate) struct Plan {
     #[arg(long, default_value = "3,4", value_parser = parse_stores)]
     stores: [usize; 2],
     #[command(flatten)]
-    binary: dist::BinaryArg,
-    #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 fn parse_stores(value: &str) -> Result<[usize; 2]> {
@@ -61,10 +60,10 @@ fn parse_stores(value: &str) -> Result<[usize; 2]> {
 
 /// Runs all steps; false if the p99 has more than doubled.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = plan.binary.or_built(root)?;
-    servers::in_folder(&plan.data.data_dir, "backup", |folder| {
-        let location = folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
-        let check = BackupCheck { binary: &binary, plan, folder, location };
+    plan.common.run(root, "backup", |harness| {
+        let location =
+            harness.folder.join("backups").to_str().context("a path in UTF-8")?.to_owned();
+        let check = BackupCheck { harness, plan, location };
         let mut source = check.start_cluster(plan.stores[0])?;
         check.load(&source)?;
         let is_fast = check.measure(&source)?;
@@ -81,15 +80,14 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 }
 
 struct BackupCheck<'a> {
-    binary: &'a Path,
+    harness: Harness<'a>,
     plan: &'a Plan,
-    folder: &'a Path,
     location: String,
 }
 
 impl BackupCheck<'_> {
     fn start_cluster(&self, stores: usize) -> Result<ProcessCluster> {
-        let mut cluster = servers::cluster(self.binary, stores.min(3), self.folder, "")?;
+        let mut cluster = self.harness.cluster(stores.min(3), "")?;
         (3..stores).try_for_each(|index| cluster.start(Store(index)))?;
         Ok(cluster)
     }
@@ -100,11 +98,10 @@ impl BackupCheck<'_> {
         let (began, keys) = (Instant::now(), self.plan.mib * 1024 * 1024 / VALUE_SIZE);
         for (workload, keys) in [("scan", keys / 10), ("snapshot-scan", keys - keys / 10)] {
             let flags = format!(
-                "--schedulers {} --timeout 120 --workload {workload} --keys {keys} --value-size \
-                 {VALUE_SIZE} --scan-limit 1 --clients 1 --warmup 0 --seconds 1",
-                cluster.schedulers()
+                "--timeout 120 --workload {workload} --keys {keys} --value-size {VALUE_SIZE} \
+                 --scan-limit 1 --clients 1 --warmup 0 --seconds 1"
             );
-            servers::bench(self.binary, &flags.split(' ').collect::<Vec<_>>())?;
+            bench::run(cluster, &flags)?;
         }
         println!("loaded {} MiB in {:.0?}", self.plan.mib, began.elapsed());
         Ok(())
@@ -131,9 +128,10 @@ impl BackupCheck<'_> {
         cluster: &ProcessCluster,
         work: impl FnOnce() -> Result<()>,
     ) -> Result<f64> {
-        let reports = self.folder.join("transfers.jsonl");
+        // In a file, because nobody reads them during the work, and a pipe would fill up.
+        let reports = self.harness.folder.join("transfers.jsonl");
         let mut bench = Process::spawn(
-            Command::new(self.binary)
+            Command::new(self.harness.binary)
                 .args(["bench", "--json", "--workload", "bank", "--clients", "16"])
                 .args(["--schedulers", &cluster.schedulers(), "--rate", &self.plan.rate])
                 .args(["--accounts", &ACCOUNTS.to_string(), "--seconds", "86400"])
@@ -146,7 +144,7 @@ impl BackupCheck<'_> {
         let reports = fs::read_to_string(&reports)?;
         let last: Value = serde_json::from_str(reports.lines().last().unwrap_or_default())?;
         ensure!(last["verification"]["mismatches"] == 0, "the transfers have failed: {last}");
-        last["p99_us"].as_f64().context("no p99")
+        bench::number(&last, "p99_us")
     }
 
     fn back_up_with_kills(&self, cluster: &mut ProcessCluster) -> Result<()> {
@@ -252,10 +250,8 @@ impl BackupCheck<'_> {
     /// Returns the names of the complete backups.
     fn backups(&self, cluster: &ProcessCluster) -> Result<Vec<String>> {
         let listed = cluster.ctl(&["backup", "list", &self.location, "--json"])?;
-        let name = |line| {
-            Ok(serde_json::from_str::<Value>(line)?["name"].as_str().context("no name")?.to_owned())
-        };
-        listed.lines().map(name).collect()
+        let name = |backup: &Value| Ok(backup["name"].as_str().context("no name")?.to_owned());
+        servers::objects(&listed)?.iter().map(name).collect()
     }
 }
 

@@ -15,7 +15,8 @@ use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 
-use crate::{compat, dist, servers};
+use super::{CommonFlags, Harness};
+use crate::{compat, servers};
 
 /// Milliseconds after which the peers on a silent store are replaced: the least there is.
 const DOWN_MS: u32 = 15_000;
@@ -36,21 +37,20 @@ pub(crate) struct Plan {
     #[arg(long, default_value_t = 1_024)]
     value_size: u64,
     #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 /// Builds, runs and checks; an error names the failed check.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binary = dist::build(root)?;
     let client = compat::example(root, "fill-client")?;
-    let played = |folder: &Path| play(&binary, &client, plan, folder);
-    servers::in_folder(&plan.data.data_dir, "endure", played).map(|()| true)
+    plan.common.run(root, "endure", |harness| play(harness, &client, plan))?;
+    Ok(true)
 }
 
 #[expect(clippy::disallowed_methods, reason = "it is timed")]
-fn play(binary: &Path, client: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+fn play(harness: Harness<'_>, client: &Path, plan: &Plan) -> Result<()> {
     let config = format!("[scheduler]\nstore-down-ms = {DOWN_MS}\n[store]\n{SMALL_REGIONS}");
-    let mut cluster = servers::cluster(binary, 3, data_dir, &config)?;
+    let mut cluster = harness.cluster(3, &config)?;
     let started = Instant::now();
     let told = |what: &str| println!("{:7.1} s  {what}", started.elapsed().as_secs_f64());
     told(&format!("writing {} keys of {} bytes", plan.keys, plan.value_size));

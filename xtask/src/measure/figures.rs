@@ -6,17 +6,17 @@
 mod etcd;
 mod heartbeats;
 mod kv;
-mod sample;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::builder::RangedU64ValueParser;
 
-use crate::{dist, servers};
+use super::CommonFlags;
+use super::table::Table;
 
 #[derive(Clone, Copy, clap::ValueEnum)]
-enum Table {
+enum Comparison {
     /// Stores: each workload beside the one that bounds it, or beside --baseline
     Kv,
     /// `kiva etcd` beside --etcd
@@ -33,7 +33,7 @@ enum Table {
 pub(crate) struct Plan {
     /// Table to measure
     #[arg(long, value_enum, default_value = "kv")]
-    table: Table,
+    table: Comparison,
     /// Another Kiva binary to compare with
     #[arg(long)]
     baseline: Option<PathBuf>,
@@ -59,9 +59,7 @@ pub(crate) struct Plan {
     #[arg(long, default_value_t = 5, value_parser = RangedU64ValueParser::<usize>::from(1..))]
     rounds: usize,
     #[command(flatten)]
-    binary: dist::BinaryArg,
-    #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 impl Plan {
@@ -70,12 +68,12 @@ impl Plan {
     }
 
     /// Prints the head of a table.
-    fn print_head(&self, columns: &[&str]) {
+    fn start_table(&self, columns: &[impl AsRef<str>]) -> Table {
         println!(
             "\nmedians of {} rounds of {} s; ratios with their range\n",
             self.rounds, self.seconds
         );
-        println!("| {} |\n|---|{}", columns.join(" | "), "---:|".repeat(columns.len() - 1));
+        Table::start(columns)
     }
 }
 
@@ -85,59 +83,14 @@ fn parse_replicas(value: &str) -> Result<usize> {
 
 /// Builds the binary, times everything and prints the table.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let takes_etcd = matches!(plan.table, Table::Etcd | Table::EtcdLatency);
+    let takes_etcd = matches!(plan.table, Comparison::Etcd | Comparison::EtcdLatency);
     ensure!(takes_etcd || plan.etcd.is_empty(), "--etcd needs --table etcd or etcd-latency");
-    let binary = plan.binary.or_built(root)?;
-    servers::in_folder(&plan.data.data_dir, "figures", |folder| match plan.table {
-        Table::Kv => kv::compare(&binary, plan, folder),
-        Table::EtcdLatency => etcd::latency(&binary, plan, folder),
-        Table::Etcd => etcd::compare(&binary, plan, folder),
-        Table::EtcdLarge => etcd::large(&binary, plan, folder),
-        Table::EtcdTso => etcd::timestamps(&binary, plan, folder),
+    plan.common.run(root, "figures", |harness| match plan.table {
+        Comparison::Kv => kv::compare(harness, plan),
+        Comparison::EtcdLatency => etcd::latency(harness, plan),
+        Comparison::Etcd => etcd::compare(harness, plan),
+        Comparison::EtcdLarge => etcd::large(harness, plan),
+        Comparison::EtcdTso => etcd::timestamps(harness, plan),
     })?;
     Ok(true)
-}
-
-/// Measures systems one after the other; each round begins with the next one.
-fn in_turn<S, T>(round: usize, systems: &[S], of: impl Fn(&S) -> Result<T>) -> Result<Vec<T>> {
-    let order = systems.iter().cycle().skip(round).take(systems.len());
-    let mut results = order.map(of).collect::<Result<Vec<_>>>()?;
-    results.rotate_right(round % systems.len());
-    Ok(results)
-}
-
-/// Formats ratios as their median and range.
-fn spread(ratios: impl Iterator<Item = f64>) -> String {
-    let mut ratios: Vec<_> = ratios.collect();
-    ratios.sort_by(f64::total_cmp);
-    let (first, last) = (ratios[0], ratios[ratios.len() - 1]);
-    format!("{:.2} ({first:.2} to {last:.2})", ratios[ratios.len() / 2])
-}
-
-fn median<T>(figures: &[T], of: impl Fn(&T) -> f64) -> f64 {
-    let mut values: Vec<_> = figures.iter().map(of).collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
-fn time(us: f64) -> String {
-    if us < 1_000.0 { format!("{us:.0} µs") } else { format!("{:.1} ms", us / 1_000.0) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn results_keep_the_order_of_the_systems() {
-        for round in 0..5 {
-            assert_eq!(in_turn(round, &[1, 2, 3], |it| Ok(*it)).unwrap(), [1, 2, 3]);
-        }
-    }
-
-    #[test]
-    fn the_middle_is_the_median() {
-        assert!((median(&[3.0, 1.0, 2.0], |it| *it) - 2.0).abs() < f64::EPSILON);
-        assert_eq!((time(999.0).as_str(), time(1_500.0).as_str()), ("999 µs", "1.5 ms"));
-    }
 }

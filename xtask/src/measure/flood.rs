@@ -7,10 +7,11 @@
 
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use kiva_launcher::LaunchedNode::Store;
 
-use crate::{dist, servers};
+use super::table::Table;
+use super::{CommonFlags, Harness, bench};
 
 /// Number of clients; together they write half a gigabyte at a time.
 const CLIENTS: &str = "512";
@@ -29,41 +30,46 @@ pub(crate) struct Plan {
     #[arg(long, default_value = "4,128,512", value_parser = crate::parse_counts)]
     connections: crate::Counts,
     #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 /// Builds the binary, measures and prints the table; false when a peak is an eighth above
 /// the budget.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     ensure!(Path::new("/proc/self/status").exists(), "memory is read from /proc");
-    let binary = dist::build(root)?;
-    let measured = |folder: &Path| measure(&binary, plan, folder);
-    let peaks = servers::in_folder(&plan.data.data_dir, "flood", measured)?;
+    let peaks = plan.common.run(root, "flood", |harness| measure(harness, plan))?;
     let most = (plan.memory_mib + PROGRAM) * 9 / 8;
     Ok(peaks.into_iter().all(|peak| peak <= most as f64))
 }
 
-fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<Vec<f64>> {
+fn measure(harness: Harness<'_>, plan: &Plan) -> Result<Vec<f64>> {
     let budget = plan.memory_mib;
     println!("{CLIENTS} clients, values of {VALUE_SIZE} bytes, {budget} MiB and {PROGRAM} for the");
     println!("program\n");
-    println!("| connections | in streams | as calls |");
-    println!("|---:|---:|---:|");
+    let table = Table::start(&["connections", "in streams", "as calls"]);
     let mut peaks = Vec::new();
-    for connections in &plan.connections {
-        let connections = connections.to_string();
-        for wire in ["batch", "unary"] {
-            // That writes are slow is no news here.
-            let config = format!("[store]\nmemory-bytes = {}\nslow-query-ms = 60000", budget << 20);
-            let cluster = servers::cluster(binary, 1, data_dir, &config)?;
-            let load = ["--clients", CLIENTS, "--value-size", VALUE_SIZE, "--keys", KEYS];
-            let way = ["--schedulers", &cluster.schedulers(), "--wire", wire, "--seconds", "8"];
-            let over = ["--connections", &connections];
-            servers::bench(binary, &[&load[..], &way, &over].concat())?;
-            peaks.push(cluster.process(Store(0)).memory("VmHWM")?);
-        }
-        let [.., streams, calls] = &peaks[..] else { bail!("two were measured") };
-        println!("| {connections} | {streams:.0} MiB | {calls:.0} MiB |");
+    for &connections in &plan.connections {
+        let streams = peak_mib(harness, budget, connections, "batch")?;
+        let calls = peak_mib(harness, budget, connections, "unary")?;
+        table.row(&[
+            connections.to_string(),
+            format!("{streams:.0} MiB"),
+            format!("{calls:.0} MiB"),
+        ]);
+        peaks.extend([streams, calls]);
     }
     Ok(peaks)
+}
+
+/// Floods a new store, and returns its peak memory.
+fn peak_mib(harness: Harness<'_>, budget_mib: u64, connections: usize, wire: &str) -> Result<f64> {
+    // That writes are slow is no news here.
+    let config = format!("[store]\nmemory-bytes = {}\nslow-query-ms = 60000", budget_mib << 20);
+    let cluster = harness.cluster(1, &config)?;
+    let flags = format!(
+        "--clients {CLIENTS} --value-size {VALUE_SIZE} --keys {KEYS} --wire {wire} --seconds 8 \
+         --connections {connections}"
+    );
+    bench::run(&cluster, &flags)?;
+    cluster.process(Store(0)).memory("VmHWM")
 }

@@ -14,10 +14,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use kiva_launcher::LaunchedNode::Store;
-use kiva_launcher::{Process, ProcessCluster};
+use kiva_launcher::ProcessCluster;
 use serde_json::Value;
 
-use crate::dist;
+use super::sample::{cpu_percent, median};
+use super::table::Table;
+use super::{CommonFlags, Harness, bench};
 use crate::servers::{self, SYNC_US};
 
 /// Keys that one command cuts at.
@@ -46,42 +48,47 @@ pub(crate) struct Plan {
     #[arg(long, default_value = "1,16,256,4096", value_parser = crate::parse_counts)]
     busy: crate::Counts,
     #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
 }
 
 /// Builds the binary, measures and prints the tables.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
     ensure!(Path::new("/proc/self/stat").exists(), "memory and processor are read from /proc");
-    let binary = dist::build(root)?;
-    let measured = |folder: &Path| measure(&binary, plan, folder);
-    servers::in_folder(&plan.data.data_dir, "scale", measured).map(|()| true)
+    plan.common.run(root, "scale", |harness| measure(harness, plan))?;
+    Ok(true)
 }
 
-fn measure(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+fn measure(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     if !plan.regions.is_empty() {
         println!("one store, at rest; the processor over {WATCHED} s; started again\n");
-        println!("| regions | memory | per region | processor | ready after | first write after |");
-        println!("|---:|---:|---:|---:|---:|---:|");
-    }
-    for count in &plan.regions {
-        alone(binary, *count, &data_dir.join(count.to_string()))?;
+        let table = Table::start(&[
+            "regions",
+            "memory",
+            "per region",
+            "processor",
+            "ready after",
+            "first write after",
+        ]);
+        for count in &plan.regions {
+            table.row(&alone(harness, *count)?);
+        }
     }
     if plan.replicated > 0 {
         println!("\nthree stores, one killed\n");
-        println!("| regions | led by it | half of them led again after | all after |");
-        println!("|---:|---:|---:|---:|");
-        bereaved(binary, plan.replicated, data_dir)?;
+        let table =
+            Table::start(&["regions", "led by it", "half of them led again after", "all after"]);
+        table.row(&bereaved(harness, plan.replicated)?);
     }
     if !plan.busy.is_empty() {
         for is_slow in [true, false] {
-            busy(binary, &plan.busy, is_slow, data_dir)?;
+            busy(harness, &plan.busy, is_slow)?;
         }
     }
     Ok(())
 }
 
 /// A row for each number of regions: clusters of one store take turns.
-fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Result<()> {
+fn busy(harness: Harness<'_>, counts: &[usize], is_slow: bool) -> Result<()> {
     let disk = if is_slow {
         format!("a disk that takes {} ms longer for a sync", SYNC_US / 1_000)
     } else {
@@ -89,12 +96,11 @@ fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Resu
     };
     println!("\none store, {CLIENTS} writes of 256 bytes at a time, medians of {TURNS} turns,");
     println!("{disk}\n");
-    println!("| regions | writes per second | of that with the first |");
-    println!("|---:|---:|---:|");
+    let table = Table::start(&["regions", "writes per second", "of that with the first"]);
     let mut clusters = Vec::new();
     for count in counts {
-        let cluster = servers::cluster(binary, 1, data_dir, &servers::sync_config(is_slow))?;
-        write(&cluster, binary)?;
+        let cluster = harness.cluster(1, &servers::sync_config(is_slow))?;
+        write(&cluster)?;
         let first = cluster.ctl(&["--json", "raw", "scan", "--limit", "1"])?;
         let first: Value = serde_json::from_str(first.lines().next().context("no key")?)?;
         // A prefix and nine digits.
@@ -106,38 +112,31 @@ fn busy(binary: &Path, counts: &[usize], is_slow: bool, data_dir: &Path) -> Resu
     }
     for _ in 0..TURNS {
         for (cluster, rates) in &mut clusters {
-            rates.push(write(cluster, binary)?);
+            rates.push(write(cluster)?);
         }
     }
-    let medians = clusters.into_iter().map(|(_, mut rates)| {
-        rates.sort_by(f64::total_cmp);
-        rates[rates.len() / 2]
-    });
-    let medians: Vec<_> = medians.collect();
+    let medians = Vec::from_iter(clusters.iter().map(|(_, rates)| median(rates, |rate| *rate)));
     for (count, rate) in counts.iter().zip(&medians) {
-        println!("| {count} | {rate:.0} | {:.2} |", rate / medians[0]);
+        table.row(&[count.to_string(), format!("{rate:.0}"), format!("{:.2}", rate / medians[0])]);
     }
     Ok(())
 }
 
 /// Writes for some seconds. How many writes were answered in one.
-fn write(cluster: &ProcessCluster, binary: &Path) -> Result<f64> {
-    let (clients, keys) = (CLIENTS.to_string(), KEYS.to_string());
-    let load = ["--clients", &clients, "--keys", &keys, "--warmup", "1", "--seconds", "4"];
-    let wire = ["--schedulers", &cluster.schedulers(), "--wire", "batch"];
-    let last = servers::bench(binary, &[&wire[..], &load].concat())?;
-    last["per_second"].as_f64().context("no rate")
+fn write(cluster: &ProcessCluster) -> Result<f64> {
+    let flags = format!("--wire batch --clients {CLIENTS} --keys {KEYS} --warmup 1 --seconds 4");
+    bench::number(&bench::run(cluster, &flags)?, "per_second")
 }
 
 /// A row for one store with so many regions.
 #[expect(clippy::disallowed_methods, reason = "it is timed")]
-fn alone(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
-    let mut cluster = servers::cluster(binary, 1, data_dir, "")?;
+fn alone(harness: Harness<'_>, count: usize) -> Result<[String; 6]> {
+    let mut cluster = harness.cluster(1, "")?;
     let before = cluster.process(Store(0)).memory("VmRSS")?;
     cut(&cluster, (1..count).map(key))?;
     come_to_rest(&cluster)?;
     let after = cluster.process(Store(0)).memory("VmRSS")?;
-    let processor = processor(cluster.process(Store(0)), WATCHED)?;
+    let processor = cpu_percent(cluster.process(Store(0)), WATCHED)?;
     cluster.kill(Store(0))?;
     let started = Instant::now();
     cluster.start(Store(0))?;
@@ -145,18 +144,20 @@ fn alone(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
     cluster.ctl(&["raw", "put", &key(count / 2), "value"])?;
     let written = started.elapsed();
     let per_region = (after - before) * 1024.0 / count as f64;
-    println!(
-        "| {count} | {after:.0} MiB | {per_region:.1} KiB | {processor:.1} % | {:.1} s | {:.1} s |",
-        ready.as_secs_f64(),
-        written.as_secs_f64(),
-    );
-    Ok(())
+    Ok([
+        count.to_string(),
+        format!("{after:.0} MiB"),
+        format!("{per_region:.1} KiB"),
+        format!("{processor:.1} %"),
+        seconds(ready),
+        seconds(written),
+    ])
 }
 
 /// A row for three stores of which one goes.
 #[expect(clippy::disallowed_methods, reason = "leaders come when they are elected")]
-fn bereaved(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
-    let mut cluster = servers::cluster(binary, 3, data_dir, "")?;
+fn bereaved(harness: Harness<'_>, count: usize) -> Result<[String; 4]> {
+    let mut cluster = harness.cluster(3, "")?;
     cut(&cluster, (1..count).map(key))?;
     come_to_rest(&cluster)?;
     // Ids are given out as stores join, and the first one leads all.
@@ -183,9 +184,16 @@ fn bereaved(binary: &Path, count: usize, data_dir: &Path) -> Result<()> {
         ensure!(died.elapsed() < Duration::from_secs(120), "{left} regions have no leader");
         thread::sleep(Duration::from_millis(20));
     }
-    let (half, whole) = (half.unwrap_or_default().as_secs_f64(), died.elapsed().as_secs_f64());
-    println!("| {count} | {all} | {half:.1} s | {whole:.1} s |");
-    Ok(())
+    Ok([
+        count.to_string(),
+        all.to_string(),
+        seconds(half.unwrap_or_default()),
+        seconds(died.elapsed()),
+    ])
+}
+
+fn seconds(time: Duration) -> String {
+    format!("{:.1} s", time.as_secs_f64())
 }
 
 fn key(number: usize) -> String {
@@ -204,18 +212,10 @@ fn cut(cluster: &ProcessCluster, keys: impl Iterator<Item = String>) -> Result<(
 fn come_to_rest(cluster: &ProcessCluster) -> Result<()> {
     for _ in 0..LOOKS_MAX {
         let stores = (0..cluster.store_count()).map(|index| cluster.process(Store(index)));
-        let busy = stores.map(|store| processor(store, 5)).collect::<Result<Vec<_>>>()?;
+        let busy = stores.map(|store| cpu_percent(store, 5)).collect::<Result<Vec<_>>>()?;
         if busy.iter().all(|percent| *percent < 10.0) {
             return Ok(());
         }
     }
     bail!("the stores do not come to rest")
-}
-
-/// Measures the use of one processor by a process over so many seconds, in percent.
-#[expect(clippy::disallowed_methods, reason = "what is measured takes that long")]
-fn processor(server: &Process, seconds: u32) -> Result<f64> {
-    let before = server.processor_time()?;
-    thread::sleep(Duration::from_secs(seconds.into()));
-    Ok((server.processor_time()? - before).as_secs_f64() * 100.0 / f64::from(seconds))
 }

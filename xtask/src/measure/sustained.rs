@@ -5,8 +5,8 @@
 //! journal included, so nothing else may write to it. `db_bench` is the bare engine: no network, no
 //! Raft, and a log that is not synced.
 
+mod cpu;
 mod rocksdb;
-mod runtime;
 mod slow_store;
 
 use std::fs;
@@ -19,17 +19,21 @@ use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::{ProcessCluster, output};
 use serde_json::Value;
 
-use crate::dist;
-use crate::servers::{self, RunningBench};
+use super::bench::{BenchReports, RunningBench, number};
+use super::sample::{mean, runtime};
+use super::table::Table;
+use super::{CommonFlags, plot};
+use crate::servers;
 
 /// Size of the keys of `kiva bench`.
 const KEY_SIZE: u64 = 16;
 
+/// Width of the column with the names of the cases.
+const NAME_WIDTH: usize = 28;
+
 #[derive(clap::Parser)]
+#[command(mut_arg("binary", allow_several))]
 pub(crate) struct Plan {
-    /// Binaries to compare, of which the first is the client [default: a build of this checkout]
-    #[arg(long, value_delimiter = ',')]
-    binary: Vec<PathBuf>,
     /// Size of the data in MiB
     #[arg(long, default_value_t = 4096)]
     data_mib: u64,
@@ -70,7 +74,12 @@ pub(crate) struct Plan {
     #[arg(long, default_value = "target")]
     plots: PathBuf,
     #[command(flatten)]
-    data: servers::DataDirArg,
+    common: CommonFlags,
+}
+
+fn allow_several(binary: clap::Arg) -> clap::Arg {
+    let help = "Binaries to compare, of which the first is the client [default: a new build]";
+    binary.help(help).action(clap::ArgAction::Append).value_delimiter(',')
 }
 
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
@@ -112,8 +121,7 @@ impl Plan {
 
 /// Runs all cases and prints a table. Returns false if a case or a request has failed.
 pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
-    let binaries =
-        if plan.binary.is_empty() { vec![dist::build(root)?] } else { plan.binary.clone() };
+    let binaries = plan.common.binary.all_or_built(root)?;
     fs::create_dir_all(&plan.plots)?;
     let mut has_passed = true;
     for &size in &plan.values {
@@ -121,17 +129,28 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
             "\n{} MiB of values with {size} bytes; bytes written and kept per byte\n",
             plan.data_mib
         );
-        let columns =
-            ["writes/s", "worst s", "max ms", "errors", "load", "overwrite", "disk", "MiB"];
-        print_row("", columns.map(Into::into));
+        let case = format!("{:NAME_WIDTH$}", "case");
+        let table = Table::start(&[
+            &case,
+            "writes/s",
+            "worst s",
+            "max ms",
+            "errors",
+            "load",
+            "overwrite",
+            "disk",
+            "MiB",
+        ]);
         let (mut curves, mut disk_curves) = (Vec::new(), Vec::new());
         let mut measure = |name: String, case: &dyn Fn(&Path) -> Result<SustainedRun>| {
-            let result = servers::in_folder(&plan.data.data_dir, "sustained", case);
+            let result = servers::in_folder(&plan.common.data_dir, "sustained", case);
             has_passed &= result.as_ref().is_ok_and(|run| run.errors == 0.0);
             match result {
                 Ok(run) => {
-                    print_row(&name, run.cells(plan, size));
-                    run.notes.iter().for_each(|note| println!("    {note}"));
+                    table.row(&run.cells(&name, plan, size));
+                    for note in &run.notes {
+                        println!("    {note}");
+                    }
                     if !run.slowed_rates.is_empty() {
                         curves.push((format!("{name}, one slow"), run.slowed_rates));
                     }
@@ -181,7 +200,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
 fn plot(path: &Path, title: &str, curves: Vec<(String, Vec<f64>)>) -> Result<()> {
     let by_second = |(name, values)| (name, (1..).map(f64::from).zip(values).collect());
     let curves = Vec::from_iter(curves.into_iter().map(by_second));
-    fs::write(path, crate::measure::plot::svg(title, " s", &curves))?;
+    fs::write(path, plot::svg(title, " s", &curves))?;
     println!("\nplot: {}", path.display());
     Ok(())
 }
@@ -201,7 +220,7 @@ fn measure_kiva(
             "--schedulers {schedulers} --workload {workload} --keys {keys} --value-size {size} \
              --clients {clients} --warmup 0 --seconds {seconds}"
         );
-        RunningBench::start(client, &Vec::from_iter(flags.split(' ')))?.reports()
+        RunningBench::start(client, &flags)?.wait()
     };
     let empty = settle(&cluster)?;
     bench(load, 1)?;
@@ -211,11 +230,11 @@ fn measure_kiva(
     let mut locks = runtime::CpuTimes::new();
     add_lock_times(&cluster, -1.0, &mut locks)?;
     let compacted = compacted_gib(&cluster)?;
-    let (seconds, threads) =
+    let (reports, threads) =
         runtime::cpu_by_thread(cluster.process(Store(0)), plan.seconds, || overwrite(plan.seconds));
-    let (mut seconds, compacted) = (seconds?, compacted_gib(&cluster)? - compacted);
+    let BenchReports { seconds, total } = reports?;
+    let compacted = compacted_gib(&cluster)? - compacted;
     add_lock_times(&cluster, 1.0, &mut locks)?;
-    let total = seconds.pop().context("no figures")?;
     let keys = |report: &Value| plan.keys_of(report);
     let p99_ms = number(&total, "p99_us")? / 1e3;
     let mut run = SustainedRun {
@@ -229,16 +248,16 @@ fn measure_kiva(
         disk_bytes: size_on_disk(&cluster.data_dir(Store(0))),
         memory_mib: peak_memory(&cluster).into_iter().reduce(f64::max),
         notes: vec![
-            format!("CPU of a store per key: {}", runtime::describe(&threads, keys(&total)?)),
+            format!("CPU of a store per key: {}", cpu::describe(&threads, keys(&total)?)),
             format!("p99 {p99_ms:.1} ms{}", counters(&cluster)?),
         ],
     };
     if compacted > 0.0 {
-        run.notes.push(describe_compactions(runtime::compaction_seconds(&threads), compacted));
+        run.notes.push(describe_compactions(cpu::compaction_seconds(&threads), compacted));
     }
     if !locks.is_empty() {
-        run.notes.push(format!("under locks: {}", runtime::describe(&locks, keys(&total)?)));
-        run.notes.push(runtime::describe_ceiling(&threads, &locks, keys(&total)?));
+        run.notes.push(format!("under locks: {}", cpu::describe(&locks, keys(&total)?)));
+        run.notes.push(cpu::describe_ceiling(&threads, &locks, keys(&total)?));
     }
     if let Some(cgroup) = plan.slow_cgroup.as_ref().filter(|_| cluster.store_count() == 3) {
         slow_store::measure(plan, cgroup, &cluster, overwrite, &mut run)?;
@@ -248,10 +267,6 @@ fn measure_kiva(
         run.notes.push(format!("bytes written per byte moved to a new store: {moved:.2}"));
     }
     Ok(run)
-}
-
-fn number(report: &Value, name: &str) -> Result<f64> {
-    report[name].as_f64().context("a figure is missing")
 }
 
 /// Returns the highest memory use of each store in MiB.
@@ -357,10 +372,12 @@ fn size_on_disk(path: &Path) -> f64 {
 }
 
 impl SustainedRun {
-    fn cells(&self, plan: &Plan, value_size: u64) -> [String; 8] {
-        let (writes, data) = (self.rates.iter().sum::<f64>(), (plan.data_mib << 20) as f64);
-        let mean = writes / self.rates.len() as f64;
+    fn cells(&self, name: &str, plan: &Plan, value_size: u64) -> [String; 9] {
+        let writes: f64 = self.rates.iter().sum();
+        let data = (plan.data_mib << 20) as f64;
+        let mean = mean(&self.rates);
         [
+            name.to_owned(),
             format!("{mean:.0}"),
             format!("{:.2}", self.rates.iter().copied().fold(mean, f64::min) / mean),
             format!("{:.0}", self.longest_ms),
@@ -371,8 +388,4 @@ impl SustainedRun {
             self.memory_mib.map(|mib| format!("{mib:.0}")).unwrap_or_default(),
         ]
     }
-}
-
-fn print_row(name: &str, cells: [String; 8]) {
-    println!("{name:<28}{}", cells.map(|cell| format!("{cell:>10}")).concat());
 }

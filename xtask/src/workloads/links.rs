@@ -197,8 +197,7 @@ fn export(cluster: &ProcessCluster) -> Result<Vec<Value>> {
 
 /// Runs `kiva bench`, which verifies the data, and returns its report.
 fn bench(cluster: &ProcessCluster, flags: &str) -> Result<Value> {
-    let line = format!("--schedulers {} --warmup 0 {flags}", cluster.schedulers());
-    servers::bench(&cluster.binary, &Vec::from_iter(line.split(' ')))
+    crate::measure::bench::run(cluster, &format!("--warmup 0 {flags}"))
 }
 
 /// Returns a key that differs from the others in its first eight bytes. Otherwise the regions

@@ -8,10 +8,12 @@ use anyhow::{Context, Result, ensure};
 use kiva_launcher::Process;
 use serde_json::Value;
 
-use super::heartbeats;
-use super::sample::{RunFigures, cpu, cpu_us, finish, last, ratio};
-use super::{Plan, in_turn, median, spread, time};
-use crate::servers::{self, RunningBench};
+use super::{Plan, heartbeats};
+use crate::measure::bench::{self, RunningBench, number};
+use crate::measure::sample::{RunFigures, cpu_us, in_turn, median};
+use crate::measure::table::{Table, cpu, rate, ratio, spread, time};
+use crate::measure::{Harness, plot};
+use crate::servers;
 
 /// Name and flags of the rows with a closed loop. Each seed has keys of its own. Reads come first,
 /// before the writes have left work in the background.
@@ -64,12 +66,12 @@ impl<'a> Members<'a> {
     fn start_bench(&self, flags: &str, seconds: u32) -> Result<RunningBench> {
         let line =
             format!("--target etcd --endpoints {} --seconds {seconds} {flags}", self.endpoints);
-        RunningBench::start(self.client, &Vec::from_iter(line.split_whitespace()))
+        RunningBench::start(self.client, &line)
     }
 
-    /// Runs a workload, and returns its seconds and its summary.
-    fn bench(&self, flags: &str, seconds: u32) -> Result<Vec<Value>> {
-        finish(self.start_bench(flags, seconds)?).with_context(|| flags.to_owned())
+    /// Runs a workload to its end.
+    fn bench(&self, flags: &str, seconds: u32) -> Result<()> {
+        self.start_bench(flags, seconds)?.wait_without_errors().map(drop)
     }
 
     /// Returns what the leader's compactions and garbage collection have written so far.
@@ -93,7 +95,7 @@ impl<'a> Members<'a> {
         let bench = self.start_bench(&format!("--warmup 0 {flags}"), plan.seconds + 1)?;
         let rate = if flags == WATCH { "pairs_per_second" } else { "per_second" };
         let figures = RunFigures::take(bench, plan.seconds, rate, &servers)?;
-        writer.map(RunningBench::reports).transpose()?;
+        writer.map(RunningBench::wait).transpose()?;
         Ok(figures)
     }
 
@@ -132,14 +134,14 @@ fn names(plan: &Plan) -> Result<Vec<String>> {
 
 /// Returns figures by workload, round and system. Every round has new clusters.
 fn measure_all(
-    binary: &Path,
+    harness: Harness<'_>,
     plan: &Plan,
-    data_dir: &Path,
     workloads: &[impl AsRef<str>],
 ) -> Result<Vec<Vec<Vec<RunFigures>>>> {
+    let Harness { binary, folder } = harness;
     let mut figures = vec![Vec::new(); workloads.len()];
     for round in 0..plan.rounds {
-        servers::in_folder(data_dir, "round", |at| {
+        servers::in_folder(folder, "round", |at| {
             let mut all = vec![Members::start(binary, binary, "etcd", plan.replicas, at)?];
             for etcd in &plan.etcd {
                 let at = at.join(all.len().to_string());
@@ -158,70 +160,79 @@ fn measure_all(
 }
 
 /// Times `kiva etcd` and etcd at full speed.
-pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+pub(super) fn compare(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     let rows = ROWS.into_iter().filter(|it| it.1 != BENCHMARK || plan.benchmark.is_some());
     let (rows, flags): (Vec<_>, Vec<_>) = rows.filter(|it| plan.has_row(it.0)).unzip();
-    let (names, figures) = (names(plan)?, measure_all(binary, plan, data_dir, &flags)?);
+    let names = names(plan)?;
+    let figures = measure_all(harness, plan, &flags)?;
     let others = names[1..].iter().flat_map(|name| [name, "ratio"]);
-    plan.print_head(&Vec::from_iter(["workload", "Kiva"].into_iter().chain(others)));
+    let table = plan.start_table(&Vec::from_iter(["workload", "Kiva"].into_iter().chain(others)));
     for (row, rounds) in rows.iter().zip(&figures) {
         let cell = |at: usize| {
-            format!("{:.0}/s, {}", median(rounds, |it| it[at].per_second), cpu(rounds, at))
+            format!("{}, {}", rate(median(rounds, |it| it[at].per_second)), cpu(rounds, at))
         };
-        let others =
-            (1..names.len()).map(|at| format!(" {} | {} |", cell(at), ratio(rounds, 0, at)));
-        println!("| {row} | {} |{}", cell(0), String::from_iter(others));
+        let mut cells = vec![(*row).to_owned(), cell(0)];
+        cells.extend((1..names.len()).flat_map(|at| [cell(at), ratio(rounds, 0, at)]));
+        table.row(&cells);
     }
     Ok(())
 }
 
 /// Times puts at fixed rates, and plots their percentiles.
-pub(super) fn latency(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+pub(super) fn latency(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     let flags = RATES.map(|rate| format!("--clients 256 --keys 1000 --rate {rate}"));
-    let (names, figures) = (names(plan)?, measure_all(binary, plan, data_dir, &flags)?);
-    let rates = RATES.map(|rate| format!("{rate}/s"));
-    plan.print_head(&Vec::from_iter(["puts"].into_iter().chain(rates.iter().map(String::as_str))));
+    let names = names(plan)?;
+    let figures = measure_all(harness, plan, &flags)?;
+    let mut columns = vec!["puts".to_owned()];
+    columns.extend(RATES.map(|per_second| rate(per_second.into())));
+    let table = plan.start_table(&columns);
     let mut curves = Vec::new();
     for (at, name) in names.iter().enumerate() {
         for (which, percentile) in ["p50", "p99"].iter().enumerate() {
             let times =
                 figures.iter().map(|it| median(it, |it| [it[at].p50_us, it[at].p99_us][which]));
             let name = format!("{name}, {percentile}");
-            println!("| {name} | {} |", Vec::from_iter(times.clone().map(time)).join(" | "));
+            table.row(&Vec::from_iter([name.clone()].into_iter().chain(times.clone().map(time))));
             let points = RATES.into_iter().zip(times).map(|(rate, us)| (rate.into(), us / 1000.0));
             curves.push((name, points.collect()));
         }
     }
-    let plot = crate::measure::plot::svg("Latency of puts at a fixed rate, in ms", "/s", &curves);
+    let plot = plot::svg("Latency of puts at a fixed rate, in ms", "/s", &curves);
     std::fs::write(&plan.plot, plot).with_context(|| format!("write {}", plan.plot.display()))
 }
 
-fn print_row(name: &str, pairs: &[[f64; 2]], unit: impl Fn(f64) -> String) {
+/// Returns the cells for a figure of two systems: both medians, and their ratio.
+fn compare_pairs(name: &str, pairs: &[[f64; 2]], unit: fn(f64) -> String) -> [String; 4] {
     let [one, other] = [0, 1].map(|side| unit(median(pairs, |pair| pair[side])));
-    println!("| {name} | {one} | {other} | {} |", spread(pairs.iter().map(|it| it[0] / it[1])));
+    [name.to_owned(), one, other, spread(pairs.iter().map(|it| it[0] / it[1]))]
 }
 
 /// Loads 10 GiB, then overwrites them with five minutes of history, at a steady rate that makes
 /// blob files due for garbage collection within the run.
-pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
+pub(super) fn large(harness: Harness<'_>, plan: &Plan) -> Result<()> {
     const MINUTES: u32 = 12;
     let flags = "etcd --auto-compaction-retention 5m";
-    let members = Members::start(binary, binary, flags, plan.replicas, data_dir)?;
+    let Harness { binary, folder } = harness;
+    let members = Members::start(binary, binary, flags, plan.replicas, folder)?;
     members.bench(&format!("--workload raw-get --warmup 0 {LARGE}"), 1)?;
     let puts = format!("--workload raw-put --warmup 0 --rate 600 {LARGE}");
     let mut bench = members.start_bench(&puts, 60 * MINUTES)?;
-    println!("| minute | puts | p50 | p99 | slowest | compacted |\n|{}", "---:|".repeat(6));
+    let table = Table::start(&["minute", "puts", "p50", "p99", "slowest", "compacted"]);
     for minute in 1..=MINUTES {
         let before = members.compacted_mib()?;
         let seconds = &(0..60).map(|_| bench.next_report()).collect::<Result<Vec<_>>>()?;
         let compacted = members.compacted_mib()? - before;
         let of = |name: &'static str| move |it: &Value| it[name].as_f64().unwrap_or(f64::NAN);
-        let [rate, p50, p99] = ["per_second", "p50_us", "p99_us"].map(|it| median(seconds, of(it)));
-        let slowest = seconds.iter().map(of("max_us")).fold(0.0, f64::max);
-        let [p50, p99, slowest] = [p50, p99, slowest].map(time);
-        println!("| {minute} | {rate:.0}/s | {p50} | {p99} | {slowest} | {compacted:.0} MiB |");
+        table.row(&[
+            minute.to_string(),
+            rate(median(seconds, of("per_second"))),
+            time(median(seconds, of("p50_us"))),
+            time(median(seconds, of("p99_us"))),
+            time(seconds.iter().map(of("max_us")).fold(0.0, f64::max)),
+            format!("{compacted:.0} MiB"),
+        ]);
     }
-    finish(bench).context(puts)?;
+    bench.wait_without_errors()?;
     println!("\npercentiles: median of the seconds; most memory of a member:");
     for server in &members.servers {
         println!("{:.0} MiB", server.memory("VmHWM")?);
@@ -231,40 +242,38 @@ pub(super) fn large(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
 
 /// Times timestamps and heartbeats while clients list, watch and write: on the scheduler, and on
 /// another process, which takes the same share of the machine.
-pub(super) fn timestamps(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    let cluster = servers::cluster(binary, 1, data_dir, "")?;
+pub(super) fn timestamps(harness: Harness<'_>, plan: &Plan) -> Result<()> {
+    let Harness { binary, folder } = harness;
+    let cluster = harness.cluster(1, "")?;
     let both = [
         Members { client: binary, servers: Vec::new(), endpoints: cluster.schedulers() },
-        Members::start(binary, binary, "etcd", 1, data_dir)?,
+        Members::start(binary, binary, "etcd", 1, folder)?,
     ];
-    let tso = format!(
-        "--schedulers {} --workload tso --clients 1 --warmup 2 --seconds {}",
-        cluster.schedulers(),
-        plan.seconds
-    );
+    let tso = format!("--workload tso --clients 1 --warmup 2 --seconds {}", plan.seconds);
     let under_load = |loaded: &Members<'_>| {
         loaded.bench(LIST, 1)?;
         let loads = [(LIST, 1), ("--workload watch", 1), ("--workload raw-put --keys 1000", 2)];
         let loads = loads.map(|(flags, more)| loaded.start_bench(flags, 2 * plan.seconds + more));
-        let report = servers::bench(binary, &Vec::from_iter(tso.split(' ')))?;
+        let report = bench::run(&cluster, &tso)?;
         let time = Duration::from_secs(plan.seconds.into());
         let heartbeats = heartbeats::measure(&cluster.schedulers(), time)?;
-        loads.into_iter().try_for_each(|load| load?.reports().map(drop))?;
-        Ok([[report], [heartbeats]])
+        for load in loads {
+            load?.wait()?;
+        }
+        Ok([report, heartbeats])
     };
     let rounds = (0..plan.rounds).map(|round| in_turn(round, &both, under_load));
     let rounds = rounds.collect::<Result<Vec<_>>>()?;
-    println!("| one client | load on the scheduler | load beside it | ratio |");
-    println!("|---|---:|---:|---:|");
+    let table = Table::start(&["one client", "load on the scheduler", "load beside it", "ratio"]);
     for (at, client) in ["timestamps", "heartbeats"].into_iter().enumerate() {
         let of = |name| {
-            let pair = |both: &Vec<[[Value; 1]; 2]>| {
-                Ok([last(&both[0][at], name)?, last(&both[1][at], name)?])
+            let pair = |both: &Vec<[Value; 2]>| {
+                Ok([number(&both[0][at], name)?, number(&both[1][at], name)?])
             };
             rounds.iter().map(pair).collect::<Result<Vec<_>>>()
         };
-        print_row(client, &of("per_second")?, |rate| format!("{rate:.0}/s"));
-        print_row("p99", &of("p99_us")?, time);
+        table.row(&compare_pairs(client, &of("per_second")?, rate));
+        table.row(&compare_pairs("p99", &of("p99_us")?, time));
     }
     Ok(())
 }

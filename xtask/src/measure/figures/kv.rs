@@ -7,9 +7,11 @@ use anyhow::Result;
 use kiva_launcher::LaunchedNode::{Member, Store};
 use kiva_launcher::{Process, READY, START_TIMEOUT};
 
-use super::sample::{RunFigures, cpu, ratio};
-use super::{Plan, in_turn, median, time};
-use crate::servers::{self, RunningBench};
+use super::Plan;
+use crate::measure::Harness;
+use crate::measure::bench::RunningBench;
+use crate::measure::sample::{RunFigures, in_turn, median};
+use crate::measure::table::{cpu, rate, ratio, time};
 
 /// Groups of workloads, as flags of `kiva bench`: the common ones, and those of each row with its
 /// name. Rows are compared with the first of their group.
@@ -41,9 +43,9 @@ const SERIALIZABLE: (&str, &str) = ("serializable", "--serializable");
 const REPLICATED_LOCKS: &str = "with replicated locks";
 
 /// Times every row, each time on a new cluster.
-pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()> {
-    let binaries = Vec::from_iter([binary].into_iter().chain(plan.baseline.as_deref()));
-    plan.print_head(&["workload", "rate", "p50", "p99", "servers' CPU", "ratio"]);
+pub(super) fn compare(harness: Harness<'_>, plan: &Plan) -> Result<()> {
+    let binaries = Vec::from_iter([harness.binary].into_iter().chain(plan.baseline.as_deref()));
+    let table = plan.start_table(&["workload", "rate", "p50", "p99", "servers' CPU", "ratio"]);
     for (common, rows) in GROUPS.iter().filter(|it| it.1.iter().any(|row| plan.has_row(row.0))) {
         let runs =
             Vec::from_iter(binaries.iter().flat_map(|it| rows.iter().map(move |row| (it, row))));
@@ -51,37 +53,37 @@ pub(super) fn compare(binary: &Path, plan: &Plan, data_dir: &Path) -> Result<()>
             in_turn(round, &runs, |(server, (name, flags))| {
                 let config =
                     format!("[store]\nreplicate-pessimistic-locks = {}", *name == REPLICATED_LOCKS);
-                measure([binary, server], plan, data_dir, &config, &format!("{common} {flags}"))
+                measure(harness, server, plan, &config, &format!("{common} {flags}"))
             })
         };
         let rounds = (0..plan.rounds).map(round).collect::<Result<Vec<_>>>()?;
         for (at, (name, _)) in rows.iter().enumerate() {
             let other = if plan.baseline.is_some() { at + rows.len() } else { 0 };
-            println!(
-                "| {}{name} | {:.0}/s | {} | {} | {} | {} |",
-                if at == 0 { "" } else { "↳ " },
-                median(&rounds, |it| it[at].per_second),
+            table.row(&[
+                if at == 0 { (*name).to_owned() } else { format!("↳ {name}") },
+                rate(median(&rounds, |it| it[at].per_second)),
                 time(median(&rounds, |it| it[at].p50_us)),
                 time(median(&rounds, |it| it[at].p99_us)),
                 cpu(&rounds, at),
                 if at == other { String::new() } else { ratio(&rounds, at, other) },
-            );
+            ]);
         }
     }
     Ok(())
 }
 
+/// Times a workload on the binary `server`. The client is always that of the harness.
 fn measure(
-    [client, server]: [&Path; 2],
+    harness: Harness<'_>,
+    server: &Path,
     plan: &Plan,
-    data_dir: &Path,
     config: &str,
     flags: &str,
 ) -> Result<RunFigures> {
     let run = |address: String, servers: &[&Process]| {
         let line =
             format!("{address} {flags} --keys 10000 --warmup 0 --seconds {}", plan.seconds + 1);
-        let bench = RunningBench::start(client, &Vec::from_iter(line.split_whitespace()))?;
+        let bench = RunningBench::start(harness.binary, &line)?;
         RunFigures::take(bench, plan.seconds, "per_second", servers)
     };
     if flags.ends_with(ECHO) {
@@ -90,11 +92,13 @@ fn measure(
         let echo = Process::start(&mut echo, READY, START_TIMEOUT, None)?;
         return run(format!("--endpoints {}", echo.address), &[&echo]);
     }
-    let cluster = servers::cluster(server, plan.replicas, data_dir, config)?;
+    let cluster = Harness { binary: server, ..harness }.cluster(plan.replicas, config)?;
     let nodes = (0..plan.replicas).map(Store).chain([Member(0)]);
     let processes = Vec::from_iter(nodes.map(|node| cluster.process(node)));
     let figures = run(format!("--schedulers {}", cluster.schedulers()), &processes);
     // Otherwise the last ones to be killed warn of the first ones.
-    processes.iter().for_each(|process| process.send(kiva_launcher::Signal::STOP));
+    for process in processes {
+        process.send(kiva_launcher::Signal::STOP);
+    }
     figures
 }

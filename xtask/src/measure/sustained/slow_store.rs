@@ -7,16 +7,17 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use kiva_launcher::LaunchedNode::Store;
 use kiva_launcher::ProcessCluster;
-use serde_json::Value;
 
-use super::{Plan, SustainedRun, counters, number, peak_memory, runtime, size_on_disk};
+use super::{Plan, SustainedRun, counters, peak_memory, size_on_disk};
+use crate::measure::bench::{BenchReports, number};
+use crate::measure::sample::{mean, runtime};
 
 /// Moves the third store into a cgroup, and repeats the overwrites.
 pub(super) fn measure(
     plan: &Plan,
     cgroup: &Path,
     cluster: &ProcessCluster,
-    overwrite: impl FnOnce(u64) -> Result<Vec<Value>>,
+    overwrite: impl FnOnce(u64) -> Result<BenchReports>,
     run: &mut SustainedRun,
 ) -> Result<()> {
     let id = cluster.process(Store(2)).id().as_raw_nonzero().to_string();
@@ -29,12 +30,10 @@ pub(super) fn measure(
     let sample =
         || dirs.each_ref().map(|it| it.each_ref().map(|dir| size_on_disk(dir) / 1048576.0));
     let duration = plan.slow_seconds.unwrap_or(plan.seconds);
-    let (seconds, sizes) = runtime::sample_each_second(sample, || overwrite(duration));
-    let mut seconds = seconds?;
-    let total = seconds.pop().context("no figures")?;
+    let (reports, sizes) = runtime::sample_each_second(sample, || overwrite(duration));
+    let BenchReports { seconds, total } = reports?;
     run.errors += number(&total, "errors")?;
     run.slowed_rates = seconds.iter().map(|it| plan.keys_of(it)).collect::<Result<_>>()?;
-    let mean = |rates: &[f64]| rates.iter().sum::<f64>() / rates.len() as f64;
     run.notes.push(format!(
         "with a slow store: {:.2} of the rate, max {:.0} ms, MiB of memory {:.0?}{}",
         mean(&run.slowed_rates) / mean(&run.rates),

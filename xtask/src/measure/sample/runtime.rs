@@ -1,4 +1,4 @@
-//! Sampling beside a workload. The ceiling on more cores follows from the CPU time by thread.
+//! Sampling on a thread beside a workload.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -8,14 +8,14 @@ use std::{fs, thread};
 use kiva_launcher::Process;
 
 /// Microseconds by the name of locks, or of threads without their numbers.
-pub(super) type CpuTimes = BTreeMap<String, f64>;
+pub(crate) type CpuTimes = BTreeMap<String, f64>;
 
 /// Name for the threads that have ended: subcompactions, and parts of flushes.
-const ENDED: &str = "ended";
+pub(crate) const ENDED: &str = "ended";
 
 /// Runs `work`, and returns the CPU time that a process uses in its first seconds.
 #[expect(clippy::disallowed_methods, reason = "samples a real process")]
-pub(super) fn cpu_by_thread<T>(
+pub(crate) fn cpu_by_thread<T>(
     process: &Process,
     seconds: u64,
     work: impl FnOnce() -> T,
@@ -43,7 +43,7 @@ pub(super) fn cpu_by_thread<T>(
 }
 
 /// Runs `work`, and takes a sample at its start and after each second.
-pub(super) fn sample_each_second<S: Send, T>(
+pub(crate) fn sample_each_second<S: Send, T>(
     sample: impl Fn() -> S + Send,
     work: impl FnOnce() -> T,
 ) -> (T, Vec<S>) {
@@ -62,11 +62,6 @@ pub(super) fn sample_each_second<S: Send, T>(
     })
 }
 
-/// Returns an upper bound of the time of compactions.
-pub(super) fn compaction_seconds(threads: &CpuTimes) -> f64 {
-    ["kiva-compact", ENDED].iter().filter_map(|name| threads.get(*name)).sum::<f64>() / 1e6
-}
-
 /// Reads the threads that exist now.
 fn read_threads(tasks: &str) -> impl Iterator<Item = (String, f64)> {
     fs::read_dir(tasks).into_iter().flatten().flatten().filter_map(|task| {
@@ -74,27 +69,4 @@ fn read_threads(tasks: &str) -> impl Iterator<Item = (String, f64)> {
         let name = read("comm")?.trim_end_matches(|it: char| !it.is_alphabetic()).to_owned();
         Some((name, read("schedstat")?.split(' ').next()?.parse::<f64>().ok()? / 1e3))
     })
-}
-
-/// Describes the time per key, in all and of the parts with a hundredth of it.
-pub(super) fn describe(times: &CpuTimes, keys: f64) -> String {
-    let total: f64 = times.values().sum();
-    let notable = times.iter().filter(|(_, micros)| **micros >= total / 100.0);
-    let parts =
-        Vec::from_iter(notable.map(|(name, micros)| format!("{name} {:.2}", micros / keys)));
-    format!("{:.1} µs ({})", total / keys, parts.join(", "))
-}
-
-/// Describes the rates that 32 cores allow, and the busiest lock. Only the thread `flush`, which
-/// collects the log, is serial as well: all other busy threads multiply with the cores.
-pub(super) fn describe_ceiling(threads: &CpuTimes, locks: &CpuTimes, keys: f64) -> String {
-    let total: f64 = threads.values().sum();
-    let serial = locks.values().chain(threads.get("flush")).copied().fold(0.0, f64::max);
-    let rate = |micros: f64| 1e6 * keys / micros;
-    format!(
-        "ceiling in keys/s: {:.0} by 32 cores, {:.0} by the largest serial part ({:.1} %)",
-        rate(total / 32.0),
-        rate(serial),
-        100.0 * serial / total
-    )
 }
