@@ -4,22 +4,16 @@
 //! They need git and cargo; [`counts`] also uses strace and valgrind where they are installed.
 #![expect(clippy::print_stdout, reason = "its answers are for a person at a terminal")]
 
-mod backup;
 mod ci;
 mod compat;
 mod counts;
 mod dist;
-mod endure;
 mod failover;
-mod figures;
-mod flood;
 mod licenses;
 mod limits;
+mod measure;
 mod package;
-mod plot;
-mod scale;
 mod servers;
-mod sustained;
 mod tidy;
 mod workloads;
 
@@ -29,6 +23,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 
+use self::measure::{backup, endure, figures, flood, scale, sustained};
+
 /// Tasks of the repository
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
@@ -36,11 +32,7 @@ enum Task {
     /// Run fmt, tidy, clippy, test and licenses, in this order
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
-    Tidy {
-        /// Fail for an id in docs/scenarios-covered.txt that no test names
-        #[arg(long)]
-        require_scenarios: bool,
-    },
+    Tidy,
     /// Check every dependency's license
     Licenses,
     /// Build the binary and run the official clients against it
@@ -79,7 +71,7 @@ impl Task {
     fn run(self, root: &Path) -> Result<bool> {
         match self {
             Self::Ci(plan) => ci::run(root, &plan),
-            Self::Tidy { require_scenarios } => tidy::run(root, require_scenarios),
+            Self::Tidy => tidy::run(root),
             Self::Licenses => licenses::run(root),
             Self::Compat => compat::run(root),
             Self::Package(plan) => package::run(root, &plan),
@@ -147,6 +139,15 @@ mod tests {
             assert_eq!(error(&[task, flag, good]), None);
             assert!(error(&[task, flag, bad]).unwrap().contains(flag));
             assert!(error(&[task, "--fast"]).unwrap().contains("--fast"));
+        }
+    }
+
+    #[test]
+    fn all_measurements_take_a_binary_and_only_sustained_several() {
+        for task in ["backup", "endure", "figures", "flood", "scale", "sustained"] {
+            assert!(Task::from_words(&[task, "--binary", "a", "--data-dir", "d"]).is_ok());
+            let several = Task::from_words(&[task, "--binary", "a", "--binary", "b"]);
+            assert_eq!(several.is_ok(), task == "sustained", "{task}");
         }
     }
 }
