@@ -1,9 +1,9 @@
 //! All checks that a change has to pass, in order.
 //!
 //! The machine that guards the main branch runs this command, so a pass here is a pass there. Cheap
-//! steps come first, so that a misplaced comma is reported before ten minutes of tests. There is
-//! one profile, `dev`, and one target directory: the end-to-end tests use the binary that the same
-//! build made.
+//! steps come first, so that a misplaced comma is reported before ten minutes of tests. The step
+//! `test` is the README's `cargo test`; `processes` runs the binary that the same build made, and
+//! `seeds` an optimised simulator.
 //!
 //! `--full` adds the [slow steps](full).
 
@@ -18,7 +18,23 @@ use anyhow::{Context, Result};
 use crate::{licenses, tidy};
 
 /// The steps by name, in the order they run.
-const STEPS: [&str; 5] = ["fmt", "tidy", "clippy", "test", "licenses"];
+const STEPS: [&str; 7] = ["fmt", "tidy", "licenses", "clippy", "test", "processes", "seeds"];
+
+/// Lints every target. `--all-targets` alone leaves out the tests that `cargo test` does.
+const CLIPPY: &str = "clippy --locked --all-features --all-targets --test=* -- -D warnings";
+
+/// Runs the tests that start processes.
+const PROCESS_TESTS: &str = "test --locked --test=cli --test=examples --test=failover --test=kill";
+
+/// Runs the simulator's tests, optimised. With the seeded bugs, which are off until a test enables
+/// one, so that the search for them reuses this build.
+const SIMULATOR_TESTS: &str = "test --locked --profile=sim -p kiva-testkit --features=seeded-bugs";
+
+/// Seeds of the main workload; the others get a share.
+const SEEDS: &str = "50";
+
+/// Environment variable that gives a slow test program an hour.
+pub(crate) const SLOW_TEST_TIMEOUT: (&str, &str) = ("KIVA_TEST_TIMEOUT_S", "3600");
 
 /// Environment variable with the seed of all property tests.
 const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
@@ -81,22 +97,35 @@ fn run_step(root: &Path, step: &str) -> Result<bool> {
     match step {
         "fmt" => cargo(root, &["fmt", "--all", "--check"], &[]),
         "tidy" => tidy::run(root),
-        "clippy" => {
-            let lint = ["clippy", "--workspace", "--all-targets", "--test=stress", "--locked"];
-            cargo(root, &[&lint[..], &["--", "-D", "warnings"]].concat(), &[])
-        }
-        "test" => {
-            // The same commit gets the same verdict. Without it random inputs are new each time.
-            let seed = std::env::var(PROPERTY_SEED).unwrap_or_else(|_| "1".into());
-            // One more than cores, because tests with real processes mostly wait.
+        "licenses" => licenses::run(root),
+        "clippy" => cargo(root, &Vec::from_iter(CLIPPY.split(' ')), &[]),
+        "test" => cargo_test(root, "test --locked", &[]),
+        "processes" => {
+            // One more than cores, because these tests mostly wait.
             let threads = (std::thread::available_parallelism()?.get() + 1).to_string();
             let threads = std::env::var(TEST_THREADS).unwrap_or(threads);
-            let environment = [(PROPERTY_SEED, &*seed), (TEST_THREADS, &threads)];
-            cargo(root, &["test", "--workspace", "--locked"], &environment)
+            Ok(cargo(root, &["build", "--locked", "--examples"], &[])?
+                && slow_cargo_test(root, PROCESS_TESTS, &[(TEST_THREADS, &threads)])?)
         }
-        "licenses" => licenses::run(root),
+        "seeds" => {
+            let line = format!("{SIMULATOR_TESTS} --test=cluster -- --include-ignored");
+            slow_cargo_test(root, &line, &[("KIVA_SIM_SEEDS", SEEDS)])
+        }
         slow => full::run_step(root, slow),
     }
+}
+
+/// Runs tests by a line of cargo's arguments.
+fn cargo_test(root: &Path, line: &str, environment: &[(&str, &str)]) -> Result<bool> {
+    // The same commit gets the same verdict. Without a seed, random inputs are new each time.
+    let seed = std::env::var(PROPERTY_SEED).unwrap_or_else(|_| "1".into());
+    let environment = [environment, &[(PROPERTY_SEED, &seed)]].concat();
+    cargo(root, &Vec::from_iter(line.split(' ')), &environment)
+}
+
+/// Runs tests that may need more time than `.cargo/time-limit` grants by default.
+fn slow_cargo_test(root: &Path, line: &str, environment: &[(&str, &str)]) -> Result<bool> {
+    cargo_test(root, line, &[environment, &[SLOW_TEST_TIMEOUT]].concat())
 }
 
 /// Runs cargo in the workspace, its output going straight to the terminal.
@@ -156,7 +185,7 @@ mod tests {
     fn only_and_skip_choose_among_the_steps() {
         assert_eq!(parse(&["--only", "test,fmt"]).unwrap().steps(), ["fmt", "test"]);
         let plan = parse(&["--skip", "clippy,doc", "--keep-going"]).unwrap();
-        assert_eq!(plan.steps(), ["fmt", "tidy", "test", "licenses"]);
+        assert_eq!(plan.steps(), ["fmt", "tidy", "licenses", "test", "processes", "seeds"]);
         assert!(plan.keep_going);
     }
 

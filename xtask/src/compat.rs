@@ -1,8 +1,8 @@
 //! The official clients against the binary built here.
 //!
 //! `compat/` is a workspace of its own, because the clients bring old versions of crates that no
-//! other build should need. `compat/run` says how it is run; this task hands over the path of the
-//! binary that our own tests use.
+//! other build should need. `compat/run` says how it is run; this task hands over the path of an
+//! optimised binary.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,27 +13,27 @@ use crate::ci;
 
 /// Runs `compat/run` with `KIVA_BIN` and `CARGO_TARGET_DIR` set; false when it fails.
 pub(crate) fn run(root: &Path) -> Result<bool> {
-    let script = root.join("compat/run");
-    if !script.exists() {
-        println!("compat: {} does not exist, nothing to run", script.display());
-        return Ok(true);
-    }
-    // After our tests `build` would compile every crate of ours again. This finds all there.
-    let build = ["test", "--no-run", "--workspace", "--test", "cli", "--locked"];
-    if !ci::cargo(root, &build, &[])? {
-        return Ok(false);
-    }
-    let target = target_dir(root)?;
-    let binary = target.join("debug").join("kiva");
+    let binary = binary(root)?;
     println!("   compat/run with KIVA_BIN={}", binary.display());
     let status = Command::new("bash")
-        .arg(&script)
+        .arg(root.join("compat/run"))
         .current_dir(root.join("compat"))
         .env("KIVA_BIN", &binary)
-        .env("CARGO_TARGET_DIR", target.join("compat"))
+        .env("CARGO_TARGET_DIR", target_dir(root)?.join("compat"))
+        .envs([ci::SLOW_TEST_TIMEOUT])
         .status()
         .context("bash could not be started")?;
     Ok(status.success())
+}
+
+/// Returns the binary in `KIVA_BIN`, or else builds one with `--release`.
+pub(crate) fn binary(root: &Path) -> Result<PathBuf> {
+    if let Some(binary) = std::env::var_os("KIVA_BIN") {
+        return Ok(std::path::absolute(binary)?);
+    }
+    let build = ["build", "--release", "--locked", "--bin", "kiva"];
+    ensure!(ci::cargo(root, &build, &[])?, "the build has failed");
+    Ok(target_dir(root)?.join("release/kiva"))
 }
 
 /// Builds the official client as a program that takes commands line by line, and returns its path.

@@ -29,7 +29,7 @@ use self::measure::{backup, endure, figures, flood, scale, sustained};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Run fmt, tidy, clippy, test and licenses, in this order
+    /// Run everything that a change has to pass: lints, tests, process tests and more seeds
     Ci(ci::Plan),
     /// Check layers, absences, layout, documents and commands
     Tidy,

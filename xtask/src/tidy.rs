@@ -10,6 +10,7 @@
 //! | [`layers`] | allowed imports between crates |
 //! | [`modules`] | no circular imports between the modules of a crate |
 //! | [`manifests`] | dependencies are explained, used, and named once; no crate is empty |
+//! | [`features`] | `cargo test` reuses the build of `cargo run` |
 //! | [`absences`] | calls and types that may appear in certain modules only |
 //! | [`layout`] | width, size, names, module docs, notes to ourselves |
 //! | [`reach`] | every source file belongs to a crate |
@@ -19,6 +20,7 @@
 mod absences;
 mod commands;
 mod documents;
+mod features;
 mod layers;
 mod layout;
 mod manifests;
@@ -76,6 +78,7 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     let repo = Repo::load(root)?;
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(&repo)).collect();
     findings.extend(commands::check_locks(root, &repo)?);
+    findings.extend(features::check(root)?);
     findings.sort();
     for finding in &findings {
         println!("{finding}");

@@ -1,9 +1,7 @@
 //! Runs the client's examples on a playground and compares their output.
 //!
-//! `cargo test --workspace` builds the examples as well. To run only this test, build them first:
-//!
 //! ```sh
-//! cargo build --workspace --examples && cargo test --workspace --test examples
+//! cargo build --examples && cargo test --test examples
 //! ```
 
 use std::process::Command;
@@ -20,7 +18,7 @@ fn start(api_version: &str) -> ProcessCluster {
 /// Runs an example and returns its output.
 fn run(cluster: &ProcessCluster, example: &str) -> String {
     let built = cluster.binary.with_file_name("examples").join(example);
-    assert!(built.exists(), "{example} is not built: `cargo build --workspace --examples`");
+    assert!(built.exists(), "{example} is not built: `cargo build --examples`");
     output(Command::new(built).arg(cluster.schedulers())).expect("the example succeeds")
 }
 

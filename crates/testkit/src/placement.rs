@@ -5,8 +5,8 @@
 //! until the cluster is balanced, by the amount of data moved, and by whether it settles at all:
 //!
 //! ```sh
-//! cargo run --release -p kiva-testkit --bin balance
-//! cargo run --release -p kiva-testkit --bin balance -- join --svg join.svg
+//! cargo balance
+//! cargo balance join --svg join.svg
 //! ```
 //!
 //! | module | purpose |

@@ -1,14 +1,14 @@
-//! Slow steps of `cargo xtask ci --full`, which take hours and need more than Rust.
+//! Slow steps of `cargo xtask ci --full`, which take up to two hours and need more than Rust.
 //!
 //! Those with servers under load use the binary in `KIVA_BIN`, or else a release build.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
-use super::cargo;
+use super::{SIMULATOR_TESTS, SLOW_TEST_TIMEOUT, cargo, slow_cargo_test};
 use crate::{Task, compat};
 
 /// Names of the steps, in their order.
@@ -31,18 +31,14 @@ pub(super) const STEPS: [&str; 13] = [
 /// Commits from which a cluster can be upgraded, the oldest first.
 const RELEASES: [&str; 3] = ["797f41b", "c654ccd2", "fc6f21b1"];
 
-/// Arguments of `cargo test` that search for seeded bugs.
-const SEEDED_BUGS: [&str; 4] = [
-    "-p kiva-raft seeded_bugs",
-    "-p kiva-raftstore detected",
-    "-p kiva-txn --release --test exhaustive",
-    "-p kiva-testkit --release --test seeded_bugs",
-];
+/// Arguments of `cargo test` that search for seeded bugs outside the simulator.
+const SEEDED_BUGS: [&str; 3] =
+    ["-p kiva-raft seeded_bugs", "-p kiva-raftstore detected", "-p kiva-txn --test exhaustive"];
 
 /// Runs a step; false when it failed.
 pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
     let run_task = |words: &[&str]| {
-        let binary = binary(root)?.display().to_string();
+        let binary = compat::binary(root)?.display().to_string();
         Task::from_words(&[words, &["--binary", &binary]].concat())?.run(root)
     };
     let run_cargo = |line: &str| cargo(root, &Vec::from_iter(line.split(' ')), &[]);
@@ -53,7 +49,7 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
             &[("RUSTDOCFLAGS", "-D warnings")],
         ),
         "features" => run_cargo("clippy --locked -p kiva --no-default-features -- -D warnings"),
-        "packages" => passes(script(root, "packaging/check")?.arg(binary(root)?)),
+        "packages" => passes(script(root, "packaging/check")?.arg(compat::binary(root)?)),
         "compat" => compat::run(root),
         "migration" => migration(root),
         "upgrade" => all(RELEASES, |commit| passes(script(root, "compat/upgrade")?.arg(commit))),
@@ -62,18 +58,17 @@ pub(super) fn run_step(root: &Path, step: &str) -> Result<bool> {
         "workloads" => Ok(check_ycsb(root)? && run_task(&[step])?),
         "failover" => run_task(&["failover", "--rounds", "3", "--client", "both"]),
         "simulations" => {
-            // With the features of the next step, so that both share a build.
-            let line = "test --locked --features seeded-bugs -p kiva-testkit --release \
-                --test cluster --test stress";
-            cargo(
-                root,
-                &Vec::from_iter(line.split(' ')),
-                &[("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3")],
-            )
+            let line =
+                format!("{SIMULATOR_TESTS} --test=cluster --test=stress -- --include-ignored");
+            slow_cargo_test(root, &line, &[("KIVA_SIM_SEEDS", "500"), ("KIVA_STRESS_SEEDS", "3")])
         }
-        "seeded-bugs" => all(SEEDED_BUGS, |tests| {
-            run_cargo(&format!("test --locked --features seeded-bugs {tests}"))
-        }),
+        "seeded-bugs" => {
+            let search =
+                |tests| format!("test --locked --profile=sim --features=seeded-bugs {tests}");
+            let mut lines = Vec::from(SEEDED_BUGS.map(search));
+            lines.push(format!("{SIMULATOR_TESTS} --test=seeded_bugs"));
+            all(lines, |line| slow_cargo_test(root, &line, &[]))
+        }
         other => bail!("no step is called `{other}`"),
     }
 }
@@ -108,18 +103,10 @@ fn all<T>(items: impl IntoIterator<Item = T>, check: impl Fn(T) -> Result<bool>)
     items.into_iter().try_fold(true, |passed, item| Ok(check(item)? && passed))
 }
 
-fn binary(root: &Path) -> Result<PathBuf> {
-    if let Some(binary) = std::env::var_os("KIVA_BIN") {
-        return Ok(std::path::absolute(binary)?);
-    }
-    ensure!(cargo(root, &["build", "--release", "--locked"], &[])?, "the build has failed");
-    Ok(compat::target_dir(root)?.join("release/kiva"))
-}
-
 fn script(root: &Path, path: impl AsRef<Path>) -> Result<Command> {
     let mut script = Command::new(root.join(path));
-    script.current_dir(root).env("KIVA_BIN", binary(root)?);
-    script.env("CARGO_TARGET_DIR", compat::target_dir(root)?);
+    script.current_dir(root).env("KIVA_BIN", compat::binary(root)?);
+    script.env("CARGO_TARGET_DIR", compat::target_dir(root)?).envs([SLOW_TEST_TIMEOUT]);
     Ok(script)
 }
 

@@ -1,7 +1,7 @@
 //! Evaluates the scheduler's policies on simulated clusters.
 //!
 //! ```sh
-//! cargo run --release -p kiva-testkit --bin balance -- [CASE...] [--svg FILE]
+//! cargo balance [CASE...] [--svg FILE]
 //! ```
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program talks to its user")]
 

@@ -1,7 +1,7 @@
 //! Simulates seeds, and prints the trace of the first one that fails.
 //!
 //! ```sh
-//! cargo run --release -p kiva-testkit --bin sim -- --seed 42
+//! cargo sim --seed 42
 //! ```
 //!
 //! Each seed runs a cluster of three or five stores, with the real store loop, Raft log and
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
 fn repro_command(seed: u64, workload: WorkloadKind, options: &Options) -> String {
     let (name, seconds) = (workload.name(), options.seconds);
     format!(
-        "cargo run --release -p kiva-testkit --bin sim -- --seed {seed} --workload {name} \
+        "cargo sim --seed {seed} --workload {name} \
          --seconds {seconds}{}",
         if options.tree { " --tree" } else { "" }
     )
