@@ -141,7 +141,6 @@ impl ProcessCluster {
         let words = Vec::from_iter(prefix.iter().map(OsStr::new).chain([self.binary.as_os_str()]));
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(subcommand).args(flags.split(' '));
-        command.arg("--data-dir").arg(self.data_dir(node));
         if let Some(proxy) = self.proxies.get(&node) {
             command.args(["--advertise-addr", proxy.address()]);
         }
@@ -157,14 +156,36 @@ impl ProcessCluster {
         if self.shows_warnings {
             command.env("RUST_LOG", "warn");
         }
-        let log = ProcessLog::new(&format!("{node:?}"));
-        let slot = self.nodes.entry(node).or_insert(NodeSlot { process: None, address: None, log });
-        let log = (!self.shows_warnings).then_some(&slot.log);
-        let process = Process::start(&mut command, READY, self.start_timeout, log)?;
-        ensure!(!process.address.is_empty(), "`ready` names no address");
-        slot.address = Some(process.address.clone());
-        slot.process = Some(process);
-        Ok(())
+        self.start_together(vec![(node, command)])
+    }
+
+    /// Starts nodes by the caller's commands, to which it adds the data directories. All start at
+    /// once, because the founders of a group wait for each other.
+    pub fn start_together(&mut self, commands: Vec<(LaunchedNode, Command)>) -> Result<()> {
+        thread::scope(|scope| {
+            let mut starts = Vec::new();
+            for (node, mut command) in commands {
+                command.arg("--data-dir").arg(self.data_dir(node));
+                let log = ProcessLog::new(&format!("{node:?}"));
+                let slot = self.nodes.entry(node).or_insert(NodeSlot {
+                    process: None,
+                    address: None,
+                    log,
+                });
+                let log = (!self.shows_warnings).then(|| slot.log.clone());
+                let timeout = self.start_timeout;
+                let start = move || Process::start(&mut command, READY, timeout, log.as_ref());
+                starts.push((node, scope.spawn(start)));
+            }
+            for (node, start) in starts {
+                let process = start.join().expect("a start does not panic")?;
+                ensure!(!process.address.is_empty(), "`ready` names no address");
+                let slot = self.nodes.get_mut(&node).expect("inserted above");
+                slot.address = Some(process.address.clone());
+                slot.process = Some(process);
+            }
+            Ok(())
+        })
     }
 
     /// Returns a node's address, also while it is down.
