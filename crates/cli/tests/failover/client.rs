@@ -1,16 +1,17 @@
-//! Client of the load: the client library, or another client as a process.
+//! Clients of the load: the client library, etcd's stubs, or another client as a process.
 
 use std::ffi::{OsStr, OsString};
 use std::process::Stdio;
 
 use bytes::Bytes;
 use kiva_base::Key;
-use kiva_client::{Client, Options, RawError, Wire};
+use kiva_client::{Client, RawError};
+use kiva_proto::etcdserverpb::PutRequest;
+use kiva_proto::etcdserverpb::kv_client::KvClient;
 use kiva_testkit::check::{KvOp, ObservedReply, OpOutcome};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-
-use crate::cluster::Cluster;
+use tonic::transport::Channel;
 
 /// Kind of the clients.
 pub(crate) enum ClientKind {
@@ -48,8 +49,12 @@ impl ClientKind {
 
 /// Client.
 pub(crate) enum TestClient {
-    Kiva(Client),
-    Program(Box<Program>),
+    Raw(Client),
+    /// Only writes, with a transaction for each key.
+    Transactions(Client),
+    Official(Box<Program>),
+    /// Only writes: to the first member, and after a failure to the next.
+    Etcd(Vec<Channel>),
 }
 
 /// Client process, which ends on drop.
@@ -60,41 +65,49 @@ pub(crate) struct Program {
 }
 
 impl TestClient {
-    /// Starts the client `number`. Half of the library's clients use the batch stream.
-    pub(crate) async fn start(kind: &ClientKind, cluster: &Cluster, number: u64) -> Self {
-        match kind {
-            ClientKind::Kiva => {
-                let wire = if number.is_multiple_of(2) { Wire::Unary } else { Wire::Batch };
-                let options = Options { wire, connections: 1, seed: number, ..Options::default() };
-                Self::Kiva(cluster.client(options).await)
-            }
-            ClientKind::Program { path, timeout_ms } => {
-                Self::Program(Box::new(Program::start(path, cluster.scheduler(), timeout_ms)))
-            }
-        }
-    }
-
-    /// Runs an operation.
-    pub(crate) async fn run(&mut self, key: Key, action: KvOp) -> OpOutcome {
-        match self {
-            Self::Kiva(client) => run_operation(client, key, action).await,
-            Self::Program(program) => program.run_operation(key, action).await,
-        }
+    /// Runs an operation. Fails for an error that an unavailable store does not explain.
+    pub(crate) async fn run(&mut self, key: Key, action: KvOp) -> Result<OpOutcome, RawError> {
+        let is_done = match (self, action) {
+            (Self::Raw(client), action) => return run_raw(client, key, action).await,
+            (Self::Official(program), action) => return Ok(program.run(key, action).await),
+            (Self::Transactions(client), KvOp::Put(value)) => commit(client, key, value).await,
+            (Self::Etcd(channels), KvOp::Put(value)) => put_etcd(channels, &key, value).await,
+            _ => unreachable!("this client only writes"),
+        };
+        Ok(if is_done { OpOutcome::Replied(ObservedReply::Done) } else { OpOutcome::Unknown })
     }
 }
 
-async fn run_operation(client: &Client, key: Key, action: KvOp) -> OpOutcome {
+async fn run_raw(client: &Client, key: Key, action: KvOp) -> Result<OpOutcome, RawError> {
     let raw = client.raw();
     let answer = match action {
         KvOp::Put(value) => raw.put(key, value).await.map(|()| ObservedReply::Done),
         _ => raw.get(key).await.map(ObservedReply::Got),
     };
     match answer {
-        Ok(answer) => OpOutcome::Replied(answer),
-        Err(error) if error.is_unknown() => OpOutcome::Unknown,
-        Err(RawError::GaveUp(_)) => OpOutcome::Refused,
-        Err(error) => panic!("not an error of an unavailable store: {error}"),
+        Ok(answer) => Ok(OpOutcome::Replied(answer)),
+        Err(error) if error.is_unknown() => Ok(OpOutcome::Unknown),
+        Err(RawError::GaveUp(_)) => Ok(OpOutcome::Refused),
+        Err(error) => Err(error),
     }
+}
+
+/// Returns true if the transaction was acknowledged.
+async fn commit(client: &Client, key: Key, value: Bytes) -> bool {
+    let Ok(mut transaction) = client.begin().await else { return false };
+    transaction.put(key, value);
+    transaction.commit().await.is_ok()
+}
+
+/// Returns true if the put was acknowledged.
+async fn put_etcd(channels: &mut [Channel], key: &Key, value: Bytes) -> bool {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let request = PutRequest { key, value, ..PutRequest::default() };
+    let is_done = KvClient::new(channels[0].clone()).put(request).await.is_ok();
+    if !is_done {
+        channels.rotate_left(1);
+    }
+    is_done
 }
 
 impl Program {
@@ -111,7 +124,7 @@ impl Program {
         Self { _process: process, requests, answers }
     }
 
-    pub(crate) async fn run_operation(&mut self, key: Key, action: KvOp) -> OpOutcome {
+    async fn run(&mut self, key: Key, action: KvOp) -> OpOutcome {
         let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
         let line = match &action {
             KvOp::Put(value) => format!("put {key} {}\n", String::from_utf8_lossy(value)),

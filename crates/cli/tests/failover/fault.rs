@@ -1,170 +1,296 @@
-//! Faults, and the course of a round.
+//! Faults, and the clusters that suffer them. "The host" leads the written region, and the
+//! scheduler or etcd's group if it runs a member.
 
 use std::fmt;
 use std::time::Duration;
 
+use kiva_base::Key;
+use kiva_client::KeyMode;
 use kiva_launcher::LaunchedNode::Store;
-use rustix::process::Signal;
+use kiva_launcher::Signal;
 
-use crate::client::ClientKind;
-use crate::cluster::Cluster;
-use crate::load::{self, Load};
-use crate::net::Partition;
+use crate::cluster::Layout::{self, Etcd, Kv, Members, Stores};
+use crate::cluster::{CLIENT_PORT, Cluster, PEER_PORT, STORE_PORT};
+use crate::load;
+use crate::net::{HOSTS, Net, Partition};
 
-/// Number of successful writes per writer after which the load counts as recovered.
-const PROGRESS_COUNT: usize = 25;
+/// Step of a wall clock in seconds.
+const CLOCK_STEP_S: i64 = 3 * 60 * 60;
 
-/// Minimum duration of a pause or network fault. It exceeds the lease of 400 ms and the election
-/// timeout of a second, so that there is a new leader.
-const OUTAGE: Duration = Duration::from_millis(2_500);
+/// Shortens the time until the peers of a lost store are replaced, half an hour by default. Stores
+/// send a heartbeat every ten seconds.
+const QUICK_REPLACEMENT: &str = "[scheduler]\nstore-down-ms = 15000\n";
 
-/// Duration of the load after the fault, when a returning store might cause errors.
-const RECOVERY: Duration = Duration::from_millis(1_500);
-
-/// Fault of the leader's store, or another event.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// Fault of a host or of the network between hosts, or another event.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
+    /// The processes of the host get `kill -9`, and restart on their directories.
     Kill,
-    Pause,
-    Partition,
-    DropInbound,
-    DropOutbound,
-    IsolateFromStores,
+    /// The store gets `kill -9`, and a new one starts in an empty directory.
     Replace,
+    /// The host's cable drops packets, which needs no firewall.
+    Cable(Partition),
+    /// No fault: the region splits in the middle of the written keys.
     Split,
-    /// Kills the leader of the scheduler.
-    Scheduler,
     /// No fault: two stores join and one is decommissioned.
     Move,
+    /// The host loses all packets.
+    Isolate,
+    /// The same, until TCP has backed off and the scheduler has given up on the store.
+    Long,
+    /// The host loses power: its processes end, and no connection is reset.
+    DeadHost,
+    /// The host is cut off from the other hosts, but not from clients.
+    CutPeers,
+    /// The host receives nothing from the other hosts.
+    Deaf,
+    /// The other hosts receive nothing from it.
+    Mute,
+    /// The other hosts cannot connect to it; it can connect to them.
+    ClosedPorts,
+    /// The host cannot connect to the others; they can connect to it.
+    NoDialing,
+    /// The host is cut off from one other host; the third reaches both.
+    Bridge,
+    /// No store reaches the scheduler.
+    NoScheduler,
+    /// The store that leads the region is cut off from the other stores.
+    CutStore,
+    /// The store that leads the region is cut off from stores, scheduler and clients.
+    DarkStore,
+    /// All stores are cut off from each other, but reach the scheduler.
+    CutAllStores,
+    /// All hosts are cut off from each other.
+    Blackout,
+    /// Each host is isolated in turn.
+    Rolling,
+    /// A fifth of the packets between hosts is lost.
+    Loss,
+    /// The processes of the host are stopped by `SIGSTOP`.
+    Freeze,
+    /// The wall clock of the host steps by three hours, forward and back in alternate rounds.
+    Clock,
+    /// The host is cut off from the others, one of which is three hours ahead.
+    ClockElection,
+    /// Syncs of the host hang.
+    Disk,
+    /// Syncs of the store that leads the region hang.
+    DiskStore,
 }
 
-impl Fault {
-    pub(crate) const ALL: [Self; 10] = [
-        Self::Kill,
-        Self::Pause,
-        Self::Partition,
-        Self::DropInbound,
-        Self::DropOutbound,
-        Self::IsolateFromStores,
-        Self::Replace,
-        Self::Split,
-        Self::Scheduler,
-        Self::Move,
-    ];
+/// Names of the faults, and the layouts in which they have that name.
+const FAULTS: [(Fault, &str, &[Layout]); 31] = [
+    (Fault::Kill, "kill", &[Stores]),
+    (Fault::Freeze, "pause", &[Stores]),
+    (Fault::Cable(Partition::Both), "cut", &[Stores]),
+    (Fault::Cable(Partition::To), "deaf", &[Stores]),
+    (Fault::Cable(Partition::From), "mute", &[Stores]),
+    (Fault::Cable(Partition::FromStores), "apart", &[Stores]),
+    (Fault::Replace, "replace", &[Stores]),
+    (Fault::Split, "split", &[Stores]),
+    (Fault::Move, "move", &[Stores]),
+    (Fault::Kill, "scheduler", &[Members]),
+    (Fault::Isolate, "isolate", &[Kv, Etcd]),
+    (Fault::Long, "long", &[Kv, Etcd]),
+    (Fault::DeadHost, "dead-host", &[Kv, Etcd]),
+    (Fault::CutPeers, "cut-peers", &[Kv, Etcd]),
+    (Fault::Deaf, "deaf", &[Kv, Etcd]),
+    (Fault::Mute, "mute", &[Kv, Etcd]),
+    (Fault::ClosedPorts, "closed-ports", &[Kv, Etcd]),
+    (Fault::NoDialing, "no-dialing", &[Kv, Etcd]),
+    (Fault::Bridge, "bridge", &[Kv, Etcd]),
+    (Fault::NoScheduler, "no-scheduler", &[Kv]),
+    (Fault::CutStore, "cut-store", &[Kv]),
+    (Fault::DarkStore, "dark-store", &[Kv]),
+    (Fault::CutAllStores, "cut-all-stores", &[Kv]),
+    (Fault::Blackout, "blackout", &[Kv, Etcd]),
+    (Fault::Rolling, "rolling", &[Kv, Etcd]),
+    (Fault::Loss, "loss", &[Kv, Etcd]),
+    (Fault::Freeze, "freeze", &[Kv, Etcd]),
+    (Fault::Clock, "clock", &[Kv, Etcd]),
+    (Fault::ClockElection, "clock-election", &[Kv]),
+    (Fault::Disk, "disk", &[Kv, Etcd]),
+    (Fault::DiskStore, "disk-store", &[Kv]),
+];
 
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Partition => "cut",
-            Self::DropInbound => "deaf",
-            Self::DropOutbound => "mute",
-            Self::IsolateFromStores => "apart",
-            Self::Replace => "replace",
-            Self::Split => "split",
-            Self::Scheduler => "scheduler",
-            Self::Move => "move",
+/// Fault with the layout that suffers it, named like `kill` or `kv:isolate`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Scenario {
+    pub(crate) layout: Layout,
+    pub(crate) fault: Fault,
+    name: &'static str,
+}
+
+impl Scenario {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        [Stores, Members, Kv, Etcd].into_iter().flat_map(|layout| {
+            let faults = FAULTS.into_iter().filter(move |it| it.2.contains(&layout));
+            faults.map(move |(fault, name, _)| Self { layout, fault, name })
+        })
+    }
+
+    /// True for the name of this scenario, and for that of its group.
+    pub(crate) fn is_selected_by(self, name: &str) -> bool {
+        Some(name) == self.group() || name == self.to_string()
+    }
+
+    fn group(self) -> Option<&'static str> {
+        match self.layout {
+            Stores | Members => None,
+            Kv => Some("kv"),
+            Etcd => Some("etcd"),
         }
     }
 
-    fn partition(self) -> Option<Partition> {
+    /// Starts a cluster that can suffer the fault, or returns the reason why this machine does not
+    /// allow it.
+    pub(crate) fn start_cluster(self) -> Result<Cluster, String> {
+        let net = match self.fault {
+            _ if self.layout.has_firewall() => Net::namespaces_with_firewall()?,
+            Fault::Cable(_) => Net::namespaces()?,
+            _ => Net::Loopback,
+        };
+        let mut cluster = Cluster::new(self.layout, net);
+        if self.fault.needs_shim() {
+            cluster.preload_shim()?;
+        }
+        if self.fault == Fault::Replace {
+            cluster.nodes.configure("scheduler", QUICK_REPLACEMENT).expect("a writable file");
+        }
+        cluster.start();
+        Ok(cluster)
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.group() {
+            Some(group) => write!(f, "{group}:{}", self.name),
+            None => f.write_str(self.name),
+        }
+    }
+}
+
+impl Fault {
+    /// True if the fault hits a host whose member does not lead the scheduler.
+    pub(crate) fn spares_the_scheduler(self) -> bool {
+        matches!(self, Self::CutStore | Self::DarkStore | Self::DiskStore)
+    }
+
+    pub(crate) fn leaves_a_majority(self) -> bool {
+        !matches!(self, Self::CutAllStores | Self::Blackout)
+    }
+
+    fn needs_shim(self) -> bool {
+        matches!(self, Self::Clock | Self::ClockElection | Self::Disk | Self::DiskStore)
+    }
+
+    /// Returns the hosts that the fault hits, one after another.
+    pub(crate) fn hosts(self, first: usize) -> impl Iterator<Item = usize> {
+        let count = if self == Self::Rolling { HOSTS } else { 1 };
+        (first..first + count).map(|host| host % HOSTS)
+    }
+
+    /// Returns the minimum duration of a fault behind firewalls. Effects that take long to appear
+    /// do not depend on a race, so only the first round waits for them.
+    pub(crate) fn duration(self, round: usize) -> Duration {
+        Duration::from_secs(match (self, round) {
+            (Self::Long, 0) => 65,
+            (Self::Blackout | Self::CutAllStores | Self::NoScheduler, 0) => 30,
+            (Self::Long, _) => 8,
+            // The scheduler notices its disk only with the next window of timestamps.
+            (Self::Disk | Self::Loss, _) => 4,
+            _ => 2,
+        })
+    }
+
+    pub(crate) async fn begin(self, cluster: &mut Cluster, host: usize, round: usize) {
+        let [next, last] = [1, 2].map(|step| (host + step) % HOSTS);
+        let own = &[host][..];
+        let others = &[next, last][..];
+        let all = &[host, next, last][..];
+        let net = &cluster.net;
+        let cut = |one, other, packets: &str| {
+            net.drop_packets(one, other, packets);
+            net.drop_packets(other, one, packets);
+        };
+        let cut_all = |packets: &str| {
+            cut(own, others, packets);
+            cut(&others[..1], &others[1..], packets);
+        };
+        let to_servers = format!("tcp dport {{ {CLIENT_PORT}, {PEER_PORT}, {STORE_PORT} }}");
+        let to_scheduler = format!("tcp dport {CLIENT_PORT}");
+        let to_store = format!("tcp dport {STORE_PORT}");
         match self {
-            Self::Partition => Some(Partition::Both),
-            Self::DropInbound => Some(Partition::To),
-            Self::DropOutbound => Some(Partition::From),
-            Self::IsolateFromStores => Some(Partition::FromStores),
+            Self::Kill | Self::Replace => cluster.kill(host),
+            Self::Cable(partition) => net.partition(host, partition, true),
+            Self::Split => split(cluster, load::middle(round)).await,
+            Self::Move => unreachable!("it has no rounds"),
+            Self::Isolate | Self::Long | Self::Rolling => net.isolate(host),
+            Self::DeadHost => {
+                net.isolate(host);
+                cluster.kill(host);
+            }
+            Self::CutPeers => cut(own, others, ""),
+            Self::Deaf => net.drop_packets(others, own, ""),
+            Self::Mute => net.drop_packets(own, others, ""),
+            Self::ClosedPorts => net.drop_packets(others, own, &to_servers),
+            Self::NoDialing => net.drop_packets(own, others, &to_servers),
+            Self::Bridge => cut(own, &others[..1], ""),
+            Self::NoScheduler => net.drop_packets(all, all, &to_scheduler),
+            Self::CutStore => cut(own, others, &to_store),
+            Self::DarkStore => {
+                net.close_port(host, STORE_PORT);
+                net.drop_packets(own, others, &to_store);
+                net.drop_packets(own, all, &to_scheduler);
+            }
+            Self::CutAllStores => cut_all(&to_store),
+            Self::Blackout => cut_all(""),
+            Self::Loss => cut_all("numgen random mod 100 < 20"),
+            Self::Freeze => cluster.signal(host, Signal::STOP),
+            Self::Clock if round.is_multiple_of(2) => cluster.shift_clock(host, CLOCK_STEP_S),
+            Self::Clock => cluster.shift_clock(host, -CLOCK_STEP_S),
+            Self::ClockElection => {
+                cluster.shift_clock(next, CLOCK_STEP_S);
+                cut(own, others, "");
+            }
+            Self::Disk => cluster.hang_disk(host),
+            Self::DiskStore => cluster.hang_disk_of_store(host),
+        }
+    }
+
+    /// Returns what the cluster says at the end of the fault, where that is of interest.
+    pub(crate) async fn observe(self, cluster: &Cluster, round: usize) -> Option<String> {
+        match (self, cluster.layout) {
+            (Self::CutAllStores | Self::NoScheduler, _) if round == 0 => Some(cluster.status()),
+            (Self::Clock | Self::ClockElection, Kv) => {
+                Some(format!("timestamps {} min ahead", cluster.timestamp_lead_s().await / 60))
+            }
             _ => None,
         }
     }
 
-    pub(crate) fn needs_namespaces(self) -> bool {
-        self.partition().is_some()
-    }
-
-    /// Shortens the time until the peers of a lost store are replaced, half an hour by default.
-    /// Stores send a heartbeat every ten seconds.
-    pub(crate) fn scheduler_settings(self) -> &'static str {
-        if self == Self::Replace { "store-down-ms = 15000\n" } else { "" }
-    }
-
-    async fn begin(self, cluster: &mut Cluster, index: usize, round: usize) {
-        match (self, self.partition()) {
-            (Self::Split, _) => cluster.split(&load::middle(round)).await,
-            (_, Some(partition)) => cluster.net.partition(index, partition, true),
-            (Self::Pause, _) => cluster.nodes.process(Store(index)).send(Signal::STOP),
-            _ => cluster.nodes.kill(Store(index)).expect("a running store"),
+    pub(crate) fn end(self, cluster: &mut Cluster, host: usize) {
+        match self {
+            Self::Cable(partition) => cluster.net.partition(host, partition, false),
+            Self::Replace => cluster.nodes.erase(Store(host)).expect("a stopped store"),
+            Self::Freeze => cluster.signal(host, Signal::CONT),
+            _ => {}
         }
+        cluster.repair();
     }
 
-    async fn end(self, cluster: &mut Cluster, index: usize) {
-        match (self, self.partition()) {
-            (Self::Split, _) => {}
-            (_, Some(partition)) => cluster.net.partition(index, partition, false),
-            (Self::Pause, _) => cluster.nodes.process(Store(index)).send(Signal::CONT),
-            (Self::Replace, _) => {
-                cluster.nodes.erase(Store(index)).expect("a stopped store");
-                cluster.start_store(index);
-            }
-            _ => cluster.start_store(index),
+    /// Prepares the next round. A store whose disk has hung leads nothing for half a minute, unless
+    /// it is restarted.
+    pub(crate) fn clean_up(self, cluster: &mut Cluster, host: usize) {
+        if matches!(self, Self::Disk | Self::DiskStore) && cluster.layout == Kv {
+            cluster.kill_node(Store(host));
+            cluster.start();
         }
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-/// Result of a round.
-pub(crate) struct Round {
-    pub(crate) load: Load,
-    /// Longest time without a successful write: of all writers, and of the one affected most.
-    pub(crate) gaps: (Duration, Duration),
-}
-
-impl fmt::Display for Round {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (operations, unknown) = self.load.counts();
-        let (gap, slowest) = (self.gaps.0.as_millis(), self.gaps.1.as_millis());
-        write!(
-            f,
-            "{gap} ms without a write, {slowest} ms for the slowest writer; {operations} \
-             operations, {unknown} of them unknown"
-        )
-    }
-}
-
-/// Runs a round: healthy cluster, fault of the leader's store, recovery of the load, end of the
-/// fault.
-pub(crate) async fn round(
-    fault: Fault,
-    round: usize,
-    cluster: &mut Cluster,
-    clients: &ClientKind,
-) -> Round {
-    let mut load = Load::start(cluster, round, clients).await;
-    cluster.wait_until_healthy().await;
-    load.wait_for_progress(load.now(), PROGRESS_COUNT).await;
-    let index = cluster.leader().await;
-
-    let since = load.now();
-    fault.begin(cluster, index, round).await;
-    load.wait_for_progress(since, PROGRESS_COUNT).await;
-    let gaps = load.gaps(since);
-    if matches!(fault, Fault::Kill | Fault::Replace | Fault::Split) {
-        fault.end(cluster, index).await;
-    } else {
-        tokio::time::sleep(OUTAGE.saturating_sub(load.now().since(since))).await;
-        fault.end(cluster, index).await;
-    }
-    tokio::time::sleep(RECOVERY).await;
-    load.wait_for_progress(load.now(), PROGRESS_COUNT).await;
-    cluster.wait_until_healthy().await;
-
-    load.stop().await;
-    load.read_all_keys(cluster).await;
-    load.check_history();
-    cluster.nodes.check().expect("no node fails");
-    Round { load, gaps }
+async fn split(cluster: &Cluster, key: Key) {
+    let regions = cluster.admin().await.scheduler().split(&[key], KeyMode::Raw).await;
+    assert_eq!(regions.expect("the scheduler answers").len(), 1, "one region starts at the key");
 }

@@ -1,11 +1,11 @@
-//! Network of the cluster, with faults of single stores.
+//! Network of the cluster, with faults of single hosts.
 //!
-//! The loopback interface allows no faults. With *namespaces* each store has its own network,
+//! The loopback interface allows no faults. With *namespaces* each host has its own network,
 //! connected to a bridge by a virtual cable:
 //!
 //! ```text
-//!   test, scheduler ── bridge ══ host end ─ cable ─ eth0 ── store 0
-//!        .1               ╚═════ host end ─ cable ─ eth0 ── store 1 …        .10 .11 …
+//!   test, scheduler ── bridge ══ host end ─ cable ─ eth0 ── host 0
+//!        .1               ╚═════ host end ─ cable ─ eth0 ── host 1 …         .10 .11 …
 //! ```
 //!
 //! The queueing discipline `blackhole` at either end of a cable drops all packets silently, like a
@@ -15,8 +15,8 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Number of stores with a namespace.
-const STORES: usize = 3;
+/// Number of hosts with a namespace, and of replicas.
+pub(crate) const HOSTS: usize = 3;
 
 /// Number of networks created by this process, for unique names and addresses.
 static NETWORKS: AtomicU32 = AtomicU32::new(0);
@@ -52,10 +52,6 @@ pub(crate) struct Namespaces {
 }
 
 impl Net {
-    pub(crate) fn loopback() -> Self {
-        Self::Loopback
-    }
-
     /// Creates the namespaces, or returns the reason why this machine does not allow it.
     pub(crate) fn namespaces() -> Result<Self, String> {
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
@@ -75,11 +71,11 @@ impl Net {
         let chain =
             |hook| format!("add chain ip faults {hook} {{ type filter hook {hook} priority 0; }}");
         let commands = format!("add table ip faults; {}; {}", chain("input"), chain("output"));
-        (0..STORES).try_for_each(|host| net.try_nft(host, &commands))?;
+        (0..HOSTS).try_for_each(|host| net.try_nft(host, &commands))?;
         Ok(net)
     }
 
-    /// Returns the scheduler's host.
+    /// Returns the address of a scheduler that runs on none of the hosts.
     pub(crate) fn scheduler(&self) -> String {
         match self {
             Self::Loopback => "127.0.0.1".to_owned(),
@@ -87,11 +83,11 @@ impl Net {
         }
     }
 
-    /// Returns the host address of a store.
-    pub(crate) fn store(&self, store: usize) -> String {
+    /// Returns the address of a host.
+    pub(crate) fn address(&self, host: usize) -> String {
         match self {
-            Self::Loopback => format!("127.0.0.{}", 10 + store),
-            Self::Namespaces(net) => net.host(store),
+            Self::Loopback => format!("127.0.0.{}", 10 + host),
+            Self::Namespaces(net) => net.host(host),
         }
     }
 
@@ -113,9 +109,11 @@ impl Net {
 
     /// Drops the packets between these hosts that match `packets`, an expression of nftables.
     pub(crate) fn drop_packets(&self, from: &[usize], to: &[usize], packets: &str) {
-        let senders = Vec::from_iter(from.iter().map(|host| self.store(*host))).join(", ");
+        let senders = Vec::from_iter(from.iter().map(|host| self.address(*host))).join(", ");
         let rule = format!("add rule ip faults input ip saddr {{ {senders} }} {packets} drop");
-        to.iter().for_each(|host| self.nft(*host, &rule));
+        for host in to {
+            self.nft(*host, &rule);
+        }
     }
 
     /// Drops all packets to a port, also those of clients.
@@ -133,7 +131,9 @@ impl Net {
 
     /// Empties all firewalls.
     pub(crate) fn repair(&self) {
-        (0..STORES).for_each(|host| self.nft(host, "flush table ip faults"));
+        for host in 0..HOSTS {
+            self.nft(host, "flush table ip faults");
+        }
     }
 
     fn nft(&self, host: usize, commands: &str) {
@@ -164,7 +164,7 @@ impl Namespaces {
         run(&format!("ip link add {name} type bridge"))?;
         run(&format!("ip addr add {subnet}.1/24 dev {name}"))?;
         run(&format!("ip link set {name} up"))?;
-        for store in 0..STORES {
+        for store in 0..HOSTS {
             let (namespace, end, host) =
                 (self.namespace(store), self.host_end(store), self.host(store));
             run(&format!("ip netns add {namespace}"))?;
@@ -192,7 +192,7 @@ impl Namespaces {
             run(&format!("tc -n {namespace} qdisc {verb} dev eth0 root blackhole"))?;
         }
         if partition == Partition::FromStores {
-            for other in (0..STORES).filter(|other| *other != store) {
+            for other in (0..HOSTS).filter(|other| *other != store) {
                 let host = self.host(other);
                 run(&format!("ip -n {namespace} route {verb} blackhole {host}/32"))?;
             }
@@ -204,7 +204,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         // The setup may have failed halfway.
-        for store in 0..STORES {
+        for store in 0..HOSTS {
             let _ = run(&format!("ip link del {}", self.host_end(store)));
             let _ = run(&format!("ip netns del {}", self.namespace(store)));
         }

@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 
 use kiva_base::Key;
 use kiva_client::rpc::{StoreDetail, StoreStatus};
-use kiva_client::{KeyMode, KvPair};
+use kiva_client::{KeyMode, KvPair, SchedulerClient};
+use kiva_launcher::LaunchedNode::{Member, Store};
+use kiva_testkit::check::OpOutcome;
 
 use crate::client::ClientKind;
-use crate::cluster::{Cluster, TIMEOUT};
-use crate::fault::Fault;
-use crate::load::Load;
-use crate::net::Net;
-use crate::table::Table;
+use crate::cluster::{Cluster, Layout, TIMEOUT};
+use crate::load::Overwrites;
+use crate::net::{HOSTS, Net};
+use crate::success_times::Gaps;
 
 /// Size of the test.
 pub(crate) struct ClusterSize {
@@ -55,8 +56,7 @@ fn key(region: usize, number: usize) -> Key {
     Key::from(format!("move-{region:04}-{number:06}"))
 }
 
-async fn stores(cluster: &Cluster) -> Vec<StoreDetail> {
-    let scheduler = cluster.admin().scheduler();
+async fn stores(scheduler: &SchedulerClient) -> Vec<StoreDetail> {
     let mut all = Vec::new();
     for store in scheduler.stores().await.expect("the scheduler answers") {
         all.extend(scheduler.describe_store(store.id).await.expect("the scheduler answers"));
@@ -73,13 +73,13 @@ fn deviation(of: &[u64]) -> u64 {
 
 /// Waits until the stores satisfy a condition. Returns the elapsed time.
 async fn wait_until(
-    cluster: &Cluster,
+    scheduler: &SchedulerClient,
     description: &str,
     condition: impl Fn(&[StoreDetail]) -> bool,
 ) -> Duration {
     let began = Instant::now();
     loop {
-        let found = stores(cluster).await;
+        let found = stores(scheduler).await;
         if condition(&found) {
             return began.elapsed();
         }
@@ -88,12 +88,19 @@ async fn wait_until(
     }
 }
 
-/// Loads data, adds stores, and removes one.
-pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind, table: &mut Table) {
-    let mut cluster = Cluster::start_with(Net::loopback(), "", size.members).await;
+/// Loads data, adds stores, and removes one. Returns the interruptions of the writers.
+pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind) -> Gaps {
+    let mut cluster = Cluster::new(Layout::Stores, Net::Loopback);
+    for member in 1..size.members {
+        cluster.add(Member(member));
+    }
+    cluster.start();
+    cluster.wait_until_healthy().await;
+    let admin = cluster.admin().await;
+    let scheduler = admin.scheduler();
     let keys: Vec<_> = (1..size.regions).map(|region| key(region, 0)).collect();
     for keys in keys.chunks(20) {
-        let regions = cluster.admin().scheduler().split(keys, KeyMode::Raw).await;
+        let regions = scheduler.split(keys, KeyMode::Raw).await;
         assert_eq!(regions.expect("the scheduler answers").len(), keys.len());
     }
     for region in 0..size.regions {
@@ -103,16 +110,19 @@ pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind, table: &mut Ta
                 value: vec![number as u8; 1_024].into(),
             };
             let pairs = (first..first + 500).map(pair).collect();
-            let written = cluster.admin().raw().batch_put(pairs, Duration::ZERO).await;
+            let written = admin.raw().batch_put(pairs, Duration::ZERO).await;
             written.expect("no fault");
         }
     }
-    let mut load = Load::start(&cluster, 0, clients).await;
-    load.wait_for_progress(load.now(), 25).await;
+    let mut overwrites = Overwrites::start(&cluster, 0, clients).await;
+    let load = &mut overwrites.load;
+    load.wait_for_progress(load.now()).await;
 
     let since = load.now();
-    for _ in 0..size.joining {
-        cluster.add_store().await;
+    for host in HOSTS..HOSTS + size.joining {
+        cluster.add(Store(host));
+        cluster.start();
+        assert!(cluster.store_ids(&scheduler).await[host].is_some(), "a ready store has joined");
     }
     let deviations = |found: &[StoreDetail]| -> (u64, u64) {
         let leaders: Vec<_> = found.iter().map(|store| store.leaders).collect();
@@ -125,26 +135,26 @@ pub(crate) async fn run(size: &ClusterSize, clients: &ClientKind, table: &mut Ta
         let (leaders, data) = deviations(found);
         leaders <= size.leaders_deviation_max && data <= size.data_deviation_max
     };
-    let took = wait_until(&cluster, "not balanced", is_balanced).await;
-    let (leaders, data) = deviations(&stores(&cluster).await);
+    let took = wait_until(&scheduler, "not balanced", is_balanced).await;
+    let (leaders, data) = deviations(&stores(&scheduler).await);
     println!("even after {took:.1?}: leaders {leaders} % apart, data {data} %");
 
     let removed =
-        stores(&cluster).await.first().map(|store| store.store.id).expect("at least one store");
-    let scheduler = cluster.admin().scheduler();
+        stores(&scheduler).await.first().map(|store| store.store.id).expect("at least one store");
     scheduler.remove_store(removed, false).await.expect("the other stores can take its peers");
     let is_removed = |found: &[StoreDetail]| {
         let detail = found.iter().find(|store| store.store.id == removed);
         detail.is_none_or(|store| store.store.state == StoreStatus::Tombstone)
     };
-    let took = wait_until(&cluster, "not removed", is_removed).await;
+    let took = wait_until(&scheduler, "not removed", is_removed).await;
     println!("store {removed} empty after {took:.1?}");
-    load.wait_for_progress(load.now(), 25).await;
-    table.add(Fault::Move, load.gaps(since));
+    load.wait_for_progress(load.now()).await;
+    let gaps = load.successes().gaps(since);
 
     load.stop().await;
-    assert_eq!(load.errors(), 0, "no fault, so no error");
-    load.read_all_keys(&cluster).await;
-    load.check_history();
-    cluster.nodes.check().expect("no node fails");
+    let errors = overwrites.count(|outcome| !matches!(outcome, OpOutcome::Replied(_)));
+    assert_eq!(errors, 0, "no fault, so no error");
+    overwrites.verify(&cluster).await;
+    cluster.check();
+    gaps
 }

@@ -1,23 +1,38 @@
 //! Times of successful operations, to measure interruptions.
 #![expect(clippy::disallowed_methods, reason = "measures real time")]
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use kiva_base::Moment;
 
-/// Times of successful operations, by client.
+/// Times of successful operations.
 pub(crate) struct SuccessTimes {
     started: Instant,
-    /// Number of clients.
-    clients: u64,
-    successes: Mutex<Vec<(u64, Moment)>>,
+    /// By client, in ascending order.
+    successes: Mutex<BTreeMap<u64, Vec<Moment>>>,
+}
+
+/// Longest times without a success.
+#[derive(Clone, Copy)]
+pub(crate) struct Gaps {
+    /// Of all clients together.
+    pub(crate) all: Duration,
+    /// Of the client that is affected most.
+    pub(crate) slowest: Duration,
+}
+
+impl Default for SuccessTimes {
+    fn default() -> Self {
+        Self { started: Instant::now(), successes: Mutex::default() }
+    }
 }
 
 impl SuccessTimes {
-    /// Starts the measurement for clients 0, 1, …
-    pub(crate) fn new(clients: u64) -> Self {
-        Self { started: Instant::now(), clients, successes: Mutex::default() }
+    /// Adds a client, which has had no success yet.
+    pub(crate) fn add_client(&self, client: u64) {
+        self.successes().insert(client, Vec::new());
     }
 
     /// Returns the time since the start.
@@ -28,35 +43,41 @@ impl SuccessTimes {
     /// Records a success of a client.
     pub(crate) fn record(&self, client: u64) {
         let now = self.now();
-        self.successes().push((client, now));
+        self.successes().entry(client).or_default().push(now);
     }
 
     /// True if every client has had `count` successes after `since`.
     pub(crate) fn all_succeeded(&self, since: Moment, count: usize) -> bool {
-        let successes = self.successes();
-        let of =
-            |client| successes.iter().filter(|(other, at)| *other == client && *at > since).count();
-        (0..self.clients).all(|client| of(client) >= count)
+        self.successes().values().all(|times| after(times, since).len() >= count)
     }
 
-    /// Returns the longest time without a success that ended after `since`: of all clients, and of
-    /// the one affected most.
-    pub(crate) fn gaps(&self, since: Moment) -> (Duration, Duration) {
+    /// Returns the longest times between two successes, of which the second is after `since`.
+    pub(crate) fn gaps(&self, since: Moment) -> Gaps {
         let successes = self.successes();
-        let longest = |moments: &mut dyn Iterator<Item = Moment>| {
-            let moments: Vec<_> = moments.collect();
-            let pairs = moments.windows(2).filter(|pair| pair[1] > since);
-            pairs.map(|pair| pair[1].since(pair[0])).max().unwrap_or_default()
-        };
-        let all = longest(&mut successes.iter().map(|(_, at)| *at));
-        let per_client = (0..self.clients).map(|client| {
-            let own = successes.iter().filter(|(other, _)| *other == client);
-            longest(&mut own.map(|(_, at)| *at))
-        });
-        (all, per_client.max().unwrap_or_default())
+        let mut all = Vec::from_iter(successes.values().flatten().copied());
+        all.sort();
+        let slowest = successes.values().map(|times| longest_gap(times, since)).max();
+        Gaps { all: longest_gap(&all, since), slowest: slowest.unwrap_or_default() }
     }
 
-    fn successes(&self) -> MutexGuard<'_, Vec<(u64, Moment)>> {
-        self.successes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the longest time without a success of a client between `since` and now. Unlike a
+    /// gap, it also counts if the client has not resumed.
+    pub(crate) fn pause(&self, client: u64, since: Moment) -> Duration {
+        let successes = self.successes();
+        let times = [&[since], after(&successes[&client], since), &[self.now()]].concat();
+        longest_gap(&times, since)
     }
+
+    fn successes(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<Moment>>> {
+        self.successes.lock().expect("no panic while the lock is held")
+    }
+}
+
+fn after(times: &[Moment], since: Moment) -> &[Moment] {
+    &times[times.partition_point(|at| *at <= since)..]
+}
+
+fn longest_gap(times: &[Moment], since: Moment) -> Duration {
+    let pairs = times.windows(2).filter(|pair| pair[1] > since);
+    pairs.map(|pair| pair[1].since(pair[0])).max().unwrap_or_default()
 }

@@ -21,22 +21,24 @@ pub(super) fn compile(directory: &Path) -> Result<PathBuf, String> {
 
 /// File that the library of one process maps into memory.
 pub(super) struct ShimControl {
+    library: PathBuf,
     path: PathBuf,
     file: File,
 }
 
 impl ShimControl {
-    pub(super) fn create(path: PathBuf) -> Self {
-        let control = Self { file: File::create(&path).expect("a writable directory"), path };
+    pub(super) fn create(library: PathBuf, path: PathBuf) -> Self {
+        let file = File::create(&path).expect("a writable directory");
+        let control = Self { library, path, file };
         control.repair();
         control
     }
 
     /// Returns the command prefix that runs a process under this control.
-    pub(super) fn prefix(&self, library: &Path) -> [String; 3] {
+    pub(super) fn prefix(&self) -> [String; 3] {
         [
             "env".to_owned(),
-            format!("LD_PRELOAD={}", library.display()),
+            format!("LD_PRELOAD={}", self.library.display()),
             format!("KIVA_SHIM_CONTROL={}", self.path.display()),
         ]
     }
