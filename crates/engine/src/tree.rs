@@ -6,60 +6,33 @@
 //! Every key is prefixed by the byte of its family. Families have levels of their own, and share
 //! the memtable and the manifest: a batch, a flush and an ingestion are atomic over all of them.
 //!
-//! | modules | content |
+//! | module | content |
 //! |---|---|
-//! | `frame`, `block`, `bloom`, `blob`, `table`, `manifest`, `legacy` | formats |
-//! | `files`, `reader`, `cache`, `output`, `purge` | files: reading, writing, deleting |
-//! | `run`, `version`, `version_set`, `file_usage`, `excise` | the set of tables and its edits |
-//! | `super_version`, `snapshot`, `merging_iter`, `cursor` | the read path |
-//! | `write`, `memtable`, `skip_list`, `flush`, `gaps`, `ingest` | the write path |
-//! | `compaction`, `background`, `runtime`, `stepped` | background work, pacing and write stalls |
-//! | `integrity`, `recovery` | opening |
+//! | `format` | frames, blocks, filters, tables, the manifest, and the legacy format |
+//! | `files` | files: reading, caching, writing, deleting |
+//! | `version` | the set of tables and its edits |
+//! | `read` | snapshots, cursors and their merge |
+//! | `write` | memtables, flushes and ingestions |
+//! | `compaction` | choice and execution of compactions, garbage collection of files |
+//! | `background` | threads, pacing and write stalls |
+//! | `recovery` | opening |
 //!
 //! **Failures are final.** A write or flush that failed may have happened or not, so all further
 //! writes are rejected while snapshots stay readable. The way out is to open the engine again.
 
-mod approximate_size;
 mod background;
-mod blob;
-mod block;
-mod bloom;
-mod cache;
 mod compaction;
-mod cursor;
-mod encoding;
 mod error;
-mod excise;
-mod file_usage;
 mod files;
-mod flush;
-mod frame;
+mod format;
 #[doc(hidden)]
 pub mod fuzzing;
-mod gaps;
-mod ingest;
-mod integrity;
-mod legacy;
-mod manifest;
-mod memtable;
-mod merging_iter;
 pub mod options;
-mod os;
-mod output;
-mod purge;
-mod reader;
+mod read;
 mod recovery;
-mod run;
-mod runtime;
 mod sharded;
-mod skip_list;
-mod snapshot;
 mod span;
-mod stepped;
-mod super_version;
-mod table;
 mod version;
-mod version_set;
 mod write;
 
 use std::path::{Path, PathBuf};
@@ -68,20 +41,25 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use kiva_base::KeyRange;
 
+use self::background::runtime;
+pub use self::background::stepped::TreeStep;
 use self::compaction::picker::CompactionBacklog;
 use self::error::{Result, io_error};
+pub use self::files::output::RegionEnds;
+use self::files::purge;
 use self::files::{FileStore, TABLES_DIR};
-pub use self::integrity::mirror;
-use self::manifest::ManifestWriter;
-use self::memtable::Memtable;
+use self::format::manifest::ManifestWriter;
 pub use self::options::Options;
-pub use self::output::RegionEnds;
-use self::snapshot::TreeSnapshot;
+use self::read::snapshot::TreeSnapshot;
+use self::read::super_version::{CurrentView, SuperVersion};
+use self::recovery::integrity;
+pub use self::recovery::integrity::mirror;
 use self::span::KeySpan;
-pub use self::stepped::TreeStep;
-use self::super_version::{CurrentView, SuperVersion};
+use self::version::version_set::VersionSet;
 use self::version::{L0, TreeFormat, TreeVersion, VersionBuilder};
-use self::version_set::VersionSet;
+use self::version::{approximate_size, excise};
+use self::write::ingest;
+use self::write::memtable::Memtable;
 use crate::stats::EngineStats;
 use crate::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 
@@ -95,7 +73,7 @@ pub struct TreeEngine {
 
 /// State shared by the handle and its threads. Locks are taken in the order of the fields; readers
 /// and writers need none of the first four, which are held while the disk works.
-struct Shared {
+pub(crate) struct Shared {
     /// Held while runs are added, which keeps them in order.
     flush_lock: Mutex<()>,
     /// Held for reading by compactions, and for writing to keep them out.

@@ -7,12 +7,15 @@
 //! 2. The engine reports [`Health::Slowdown`](crate::Health::Slowdown), and applying pauses.
 //! 3. Flushes, and then writes, block.
 
+pub(crate) mod runtime;
+pub(crate) mod stepped;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::compaction::picker::CompactionBacklog;
-use super::{lock, runtime};
+use super::lock;
 use crate::limits::{
     COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, PACING_THREADS_MIN,
     PACING_WINDOW, PRESSURE_URGENT, SEALED_MEMTABLES_MAX,

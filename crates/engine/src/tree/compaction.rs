@@ -11,9 +11,9 @@ use std::sync::{Arc, PoisonError, RwLockWriteGuard};
 
 use self::picker::CompactionPicker;
 use super::error::{Result, is_out_of_space};
-use super::run::SortedRun;
+use super::format::table::{Sstable, TableTotals};
 use super::span::KeySpan;
-use super::table::{Sstable, TableTotals};
+use super::version::run::SortedRun;
 use super::version::{Height, TreeVersion};
 use super::{Shared, lock};
 use crate::limits::{BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};

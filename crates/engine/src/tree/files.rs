@@ -1,6 +1,12 @@
 //! Immutable files of the tree, with their caches. A file is deleted when it is obsolete and its
 //! last reader is gone.
 
+pub(crate) mod cache;
+pub(crate) mod os;
+pub(crate) mod output;
+pub(crate) mod purge;
+pub(crate) mod reader;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,13 +16,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use lsm_tree::DescriptorTable;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::cache::{self, BlockCache};
+use self::cache::BlockCache;
+use super::Options;
 use super::error::{Result, io_error};
-use super::frame::{FrameEncoder, FrameHandle};
-use super::legacy::{LegacyCache, LegacyTable};
+use super::format::frame::{FrameEncoder, FrameHandle};
+use super::format::legacy::{LegacyCache, LegacyTable};
 use super::sharded::Sharded;
 use super::span::KeySpan;
-use super::{Options, os};
 use crate::limits::WRITE_BUFFER_BYTES;
 use crate::stats::WriteJob;
 
@@ -37,7 +43,7 @@ pub(crate) struct FileStore {
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
     pub(crate) is_in_memory: bool,
-    /// True if the engine has [no threads](super::stepped).
+    /// True if the engine has [no threads](super::background::stepped).
     pub(crate) is_stepped: bool,
     /// True if the running flush has started late. It then syncs each file only once.
     pub(crate) is_flush_late: AtomicBool,

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::blob::BlobPointer;
-use super::block::{Block, BlockBuilder};
-use super::bloom::{self, KeyHash};
-use super::frame;
-use super::manifest::edits;
+use super::format::blob::BlobPointer;
+use super::format::block::{Block, BlockBuilder};
+use super::format::bloom::{self, KeyHash};
+use super::format::frame;
+use super::format::manifest::edits;
 
 /// Decodes bytes as a frame and as each kind of content. Panics only on a bug.
 pub fn decode_frame(bytes: &[u8]) {

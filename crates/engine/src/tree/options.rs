@@ -45,7 +45,7 @@ impl Default for Options {
             blob_size_min: BLOB_SIZE_MIN,
             threads: 3,
             open_files: 256,
-            free_bytes: super::os::free_bytes,
+            free_bytes: super::files::os::free_bytes,
             bytes_per_sync: BYTES_PER_SYNC,
             compaction_filter: None,
             io_hook: None,

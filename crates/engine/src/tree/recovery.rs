@@ -4,20 +4,22 @@
 //! read, and a block verified by each. Opening checks the size of every file, and the content of
 //! small ones as far as that takes no time.
 
+pub(crate) mod integrity;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use self::integrity::{check_whole, names};
 use super::error::{Result, damaged, io_error, read_error};
 use super::files::{FileFormat, FileGuard, FileStore, TABLES_DIR, TreeFile};
-use super::integrity::{check_whole, names};
-use super::legacy::LegacyTable;
-use super::legacy::manifest::{self as legacy, ManifestTable};
-use super::manifest::edits::{self, ManifestContent};
-use super::manifest::{CURRENT, StoredManifest};
-use super::table::Sstable;
+use super::format::legacy::LegacyTable;
+use super::format::legacy::manifest::{self as legacy, ManifestTable};
+use super::format::manifest::edits::{self, ManifestContent};
+use super::format::manifest::{CURRENT, StoredManifest};
+use super::format::table::Sstable;
 use super::version::{TreeFormat, TreeVersion};
 use crate::limits::{STARTUP_CHECK_BYTES, TABLE_BYTES_FULL_CHECK};
 

@@ -11,11 +11,17 @@
 //!
 //! Invariant: of two entries of a key, the one in the higher run is newer.
 
+pub(crate) mod approximate_size;
+pub(crate) mod excise;
+pub(crate) mod file_usage;
+pub(crate) mod run;
+pub(crate) mod version_set;
+
 use std::sync::Arc;
 
-use super::run::SortedRun;
+use self::run::SortedRun;
+use super::format::table::{Sstable, TableTotals};
 use super::span::family_of;
-use super::table::{Sstable, TableTotals};
 use crate::Cf;
 
 /// Position of a run, from the bottom.
@@ -27,7 +33,7 @@ pub(crate) const L0: Height = 6;
 /// Format that an engine writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TreeFormat {
-    /// [Format 2](super::legacy): whole tables, and one set of levels for all families.
+    /// [Format 2](super::format::legacy): whole tables, and one set of levels for all families.
     Legacy,
     Current,
 }

@@ -2,10 +2,16 @@
 //!
 //! Each operation has a sequence number, so the last one on a key wins. Readers never use a number
 //! inside a batch, so all its operations become visible together. A small range delete becomes
-//! deletes of the existing keys, and a large one a [range tombstone](super::memtable).
+//! deletes of the existing keys, and a large one a [range tombstone](memtable).
 //!
 //! A replay of the Raft log joins thousands of writes into one batch, which may clear and refill a
 //! range again and again. Each key gets one tombstone for each time that it was put, and no more.
+
+pub(crate) mod flush;
+pub(crate) mod gaps;
+pub(crate) mod ingest;
+pub(crate) mod memtable;
+pub(crate) mod skip_list;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,14 +22,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kiva_base::{KeyRange, RangeSet};
 use lsm_tree::SeqNo;
 
-use super::approximate_size::approximate;
+use self::memtable::Memtable;
+use self::skip_list::MemtableEntry;
+use super::background::runtime::PoisonOnPanic;
 use super::error::Result;
-use super::memtable::Memtable;
-use super::runtime::PoisonOnPanic;
-use super::skip_list::MemtableEntry;
-use super::snapshot::TreeSnapshot;
+use super::read::snapshot::TreeSnapshot;
 use super::span::{KeySpan, stored_key};
 use super::version::TreeFormat;
+use super::version::approximate_size::approximate;
 use super::{Shared, lock};
 use crate::limits::RANGE_DELETE_KEY_WEIGHT;
 use crate::{Cf, EngineSnapshot, Op, Order, WriteBatch};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::Compaction;
 use super::picker::CompactionPicker;
 use crate::limits::{GC_BATCH_FILES_MAX, GC_BATCH_SHARE, PICK_CANDIDATES};
-use crate::tree::file_usage::UsedFile;
+use crate::tree::version::file_usage::UsedFile;
 
 impl CompactionPicker<'_> {
     /// Picks a rewrite if the garbage of all files exceeds this share, or a file is cheap to free.

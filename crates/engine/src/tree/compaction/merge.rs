@@ -8,13 +8,13 @@ use bytes::Bytes;
 use super::{Compaction, CompactionKind};
 use crate::stats::WriteJob;
 use crate::tree::Shared;
-use crate::tree::cursor::StoredValue;
+use crate::tree::background::runtime::CompactionPacer;
 use crate::tree::error::{Result, io_error};
-use crate::tree::merging_iter::{MergedEntry, MergingIter};
-use crate::tree::output::RunWriter;
-use crate::tree::runtime::CompactionPacer;
+use crate::tree::files::output::RunWriter;
+use crate::tree::format::table::Sstable;
+use crate::tree::read::cursor::StoredValue;
+use crate::tree::read::merging_iter::{MergedEntry, MergingIter};
 use crate::tree::span::{KeySpan, family_of};
-use crate::tree::table::Sstable;
 use crate::tree::version::L0;
 use crate::{CompactionFilter, CompactionFilterFactory, FilterDecision};
 

@@ -19,10 +19,10 @@ use crate::limits::{
     PRESSURE_URGENT, TOMBSTONES_HIDDEN_BYTES_MIN, TOMBSTONES_MIN, TOMBSTONES_SHARE,
 };
 use crate::tree::Options;
-use crate::tree::run::SortedRun;
-use crate::tree::table::TableTotals;
+use crate::tree::format::table::TableTotals;
+use crate::tree::version::run::SortedRun;
+use crate::tree::version::version_set::VersionSet;
 use crate::tree::version::{Height, L0, Levels};
-use crate::tree::version_set::VersionSet;
 
 /// Measure of how far compactions are behind.
 #[derive(Clone, Copy, Default)]

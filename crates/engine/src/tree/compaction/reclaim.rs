@@ -12,8 +12,8 @@ use super::merge::open_inputs;
 use super::picker::{CompactionPicker, is_tombstone_heavy};
 use crate::limits::{GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX};
 use crate::tree::error::{Result, is_out_of_space};
-use crate::tree::merging_iter::MergingIter;
-use crate::tree::version_set::VersionSet;
+use crate::tree::read::merging_iter::MergingIter;
+use crate::tree::version::version_set::VersionSet;
 use crate::tree::{Shared, lock};
 
 impl Shared {

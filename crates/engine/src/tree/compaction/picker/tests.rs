@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::*;
+use crate::tree::background::runtime::now;
 use crate::tree::files::{FileFormat, FileGuard, FileMeta, FileStore, TreeFile};
-use crate::tree::runtime::now;
+use crate::tree::format::table::Sstable;
 use crate::tree::span::{KeySpan, stored_key};
-use crate::tree::table::Sstable;
 use crate::tree::version::{TreeFormat, TreeVersion};
 
 const MIB: u64 = 1024 * 1024;

@@ -1,0 +1,84 @@
+//! Release of obsolete memtables and tables off the threads that read.
+//!
+//! The last owner of a super version frees its memtables and deletes its compacted tables. That
+//! takes milliseconds for the first and seconds for the second, where the file system discards
+//! blocks. So a replaced super version is kept here until it is unused.
+
+use std::mem::take;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use super::output::RunWriter;
+use crate::limits::PURGE_INTERVAL;
+use crate::tree::lock;
+use crate::tree::read::super_version::SuperVersion;
+
+/// Obsolete super versions, and the output of abandoned ingestions.
+#[derive(Default)]
+pub(crate) struct PurgeQueue {
+    state: Mutex<State>,
+    changed: Condvar,
+    /// Held while super versions are released.
+    purging: Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    obsolete: Vec<Arc<SuperVersion>>,
+    abandoned: Vec<RunWriter>,
+    is_closed: bool,
+}
+
+impl PurgeQueue {
+    /// Adds a super version.
+    pub(crate) fn push(&self, version: Arc<SuperVersion>) {
+        lock(&self.state).obsolete.push(version);
+        self.changed.notify_one();
+    }
+
+    /// Adds tables that will not join the tree.
+    pub(crate) fn abandon(&self, output: RunWriter) {
+        lock(&self.state).abandoned.push(output);
+        self.changed.notify_one();
+    }
+
+    /// Frees the memtables without a reader, even while a purge waits for the disk.
+    pub(crate) fn release_memtables(&self) {
+        let mut state = lock(&self.state);
+        let unused = state.obsolete.iter_mut().filter_map(Arc::get_mut);
+        let memtables = Vec::from_iter(unused.flat_map(|it| take(&mut it.memtables)));
+        drop(state);
+        drop(memtables);
+    }
+
+    /// Releases all without a reader. Afterwards their tables are deleted.
+    pub(crate) fn purge(&self) {
+        let _only_purge = lock(&self.purging);
+        self.release_memtables();
+        let unused: Vec<_> =
+            lock(&self.state).obsolete.extract_if(.., |it| Arc::strong_count(it) == 1).collect();
+        let abandoned = take(&mut lock(&self.state).abandoned);
+        drop((unused, abandoned));
+    }
+
+    /// Purges until the engine closes.
+    pub(crate) fn run(&self) {
+        loop {
+            let is_idle = |state: &mut State| {
+                state.obsolete.is_empty() && state.abandoned.is_empty() && !state.is_closed
+            };
+            let state = self.changed.wait_while(lock(&self.state), is_idle);
+            let state = state.unwrap_or_else(PoisonError::into_inner);
+            let waited = self.changed.wait_timeout_while(state, PURGE_INTERVAL, |it| !it.is_closed);
+            if waited.unwrap_or_else(PoisonError::into_inner).0.is_closed {
+                return;
+            }
+            self.purge();
+        }
+    }
+
+    /// Ends [`Self::run`].
+    pub(crate) fn close(&self) {
+        lock(&self.state).is_closed = true;
+        self.changed.notify_one();
+    }
+}

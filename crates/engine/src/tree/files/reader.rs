@@ -1,0 +1,169 @@
+//! Reading of frames: through the block cache, or around it with readahead.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::cache::CachedFrame;
+use super::os;
+use super::{FileStore, TreeFile};
+use crate::limits::{
+    READAHEAD_BYTES_MAX, READAHEAD_GAP_MAX, READAHEAD_MEMORY, READAHEAD_TRIGGER, SCAN_CACHE_SHARE,
+};
+use crate::tree::error::{Result, damaged, read_error};
+use crate::tree::format::block::Block;
+use crate::tree::format::frame::{self, FrameHandle};
+use crate::{EngineError, non_blocking};
+
+/// State of one get, scan or compaction.
+#[derive(Default)]
+pub(crate) struct BlockReader {
+    /// True if the cache is neither read nor filled.
+    bypasses_cache: bool,
+    /// Bytes added to the cache.
+    filled: u64,
+    hits: u64,
+    misses: u64,
+    pub(crate) data_blocks: u64,
+    /// The last read of each file, with its offset.
+    readahead: BTreeMap<u64, (u64, Bytes)>,
+    readahead_bytes: usize,
+}
+
+impl BlockReader {
+    /// Creates a reader for background work.
+    pub(crate) fn uncached() -> Self {
+        Self { bypasses_cache: true, ..Self::default() }
+    }
+
+    /// Creates a reader that adds nothing to the cache.
+    pub(crate) fn without_fill() -> Self {
+        Self { filled: u64::MAX, ..Self::default() }
+    }
+
+    pub(crate) fn bypasses_cache(&self) -> bool {
+        self.bypasses_cache
+    }
+
+    /// Reads a block.
+    pub(crate) fn block(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Arc<Block>> {
+        if let Some(CachedFrame::Block(block)) = self.cached(file, handle) {
+            return Ok(block);
+        }
+        let block = Block::decode(self.read(file, handle)?);
+        let block = Arc::new(block.ok_or_else(|| malformed(file))?);
+        self.fill(file, handle, block.memory(), || CachedFrame::Block(block.clone()));
+        Ok(block)
+    }
+
+    /// Reads a filter or a separated value.
+    pub(crate) fn bytes(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Bytes> {
+        if let Some(CachedFrame::Bytes(bytes)) = self.cached(file, handle) {
+            return Ok(bytes);
+        }
+        let bytes = self.read(file, handle)?;
+        self.fill(file, handle, bytes.len(), || CachedFrame::Bytes(bytes.clone()));
+        Ok(bytes)
+    }
+
+    /// Adds the counts of a finished read to those of the engine.
+    pub(crate) fn report(&self, store: &FileStore) {
+        let all = store.reads.local();
+        let counters = [&all.cache_hits, &all.cache_misses, &all.data_blocks];
+        for (counter, count) in counters.iter().zip([self.hits, self.misses, self.data_blocks]) {
+            if count > 0 {
+                counter.fetch_add(count, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn cached(&mut self, file: &TreeFile, handle: FrameHandle) -> Option<CachedFrame> {
+        if self.bypasses_cache {
+            return None;
+        }
+        file.guard.store.cache.get(&(file.id(), handle.offset)).inspect(|_| self.hits += 1)
+    }
+
+    /// Adds a frame to the cache, unless this scan has used up its share.
+    fn fill(
+        &mut self,
+        file: &TreeFile,
+        handle: FrameHandle,
+        size: usize,
+        frame: impl FnOnce() -> CachedFrame,
+    ) {
+        let store = &file.guard.store;
+        if !self.bypasses_cache && self.filled < store.options.cache_bytes / SCAN_CACHE_SHARE {
+            self.filled += size as u64;
+            store.cache.insert((file.id(), handle.offset), frame());
+        }
+    }
+
+    fn read(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Bytes> {
+        if handle.end() > file.meta.size {
+            return Err(malformed(file));
+        }
+        self.misses += 1;
+        let frame = if self.misses > READAHEAD_TRIGGER && handle.len < READAHEAD_BYTES_MAX {
+            self.read_ahead(file, handle)?
+        } else {
+            read_at(file, handle.offset, handle.len)?
+        };
+        frame::decode(frame, file.id(), handle.offset).ok_or_else(|| {
+            let reason = format!("the checksum at byte {} does not match", handle.offset);
+            damaged(&file.guard.path(), &reason)
+        })
+    }
+
+    /// Reads a frame, and twice as much as the last time if the reads of its file are sequential.
+    fn read_ahead(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Bytes> {
+        if self.readahead_bytes > READAHEAD_MEMORY {
+            (self.readahead, self.readahead_bytes) = Default::default();
+        }
+        let most = READAHEAD_BYTES_MAX.min(READAHEAD_MEMORY / 2 / (self.readahead.len() + 1));
+        let (start, bytes) = self.readahead.entry(file.id()).or_default();
+        let end = *start + bytes.len() as u64;
+        if handle.offset < *start || handle.end() > end {
+            let is_sequential = (*start..=end + READAHEAD_GAP_MAX).contains(&handle.offset);
+            let ahead = if is_sequential { most.min(2 * bytes.len()) } else { 0 };
+            let len = (handle.len + ahead).min((file.meta.size - handle.offset) as usize);
+            self.readahead_bytes = self.readahead_bytes + len - bytes.len();
+            (*start, *bytes) = (handle.offset, read_at(file, handle.offset, len)?);
+        }
+        let frame = &bytes[(handle.offset - *start) as usize..][..handle.len];
+        // A frame in the cache or in a response must not keep the whole buffer alive.
+        let is_shared = self.bypasses_cache || frame.len() == bytes.len();
+        Ok(if is_shared { bytes.slice_ref(frame) } else { Bytes::copy_from_slice(frame) })
+    }
+}
+
+/// Returns the error for content that has a valid checksum and makes no sense.
+pub(crate) fn malformed(file: &TreeFile) -> EngineError {
+    damaged(&file.guard.path(), "it has a malformed block")
+}
+
+fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
+    let (store, key) = (&file.guard.store, (0, file.id()).into());
+    let failed = |error| read_error(&file.guard.path(), error);
+    let (open, mut buffer) = (store.descriptors.access_for_table(&key), vec![0; len]);
+    if !non_blocking::may_block() && !store.is_in_memory {
+        if open.as_ref().is_some_and(|open| os::read_from_page_cache(open, &mut buffer, offset)) {
+            return Ok(buffer.into());
+        }
+        non_blocking::check_disk_read()?;
+    }
+    let open = match open {
+        Some(open) => open,
+        None => {
+            let open = Arc::new(File::open(file.guard.path()).map_err(failed)?);
+            store.descriptors.insert_for_table(key, open.clone());
+            open
+        }
+    };
+    open.read_exact_at(&mut buffer, offset).map_err(failed)?;
+    Ok(buffer.into())
+}

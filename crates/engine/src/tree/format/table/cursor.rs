@@ -1,0 +1,143 @@
+//! Iteration over a table, in either direction.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Sstable;
+use crate::Order;
+use crate::tree::error::Result;
+use crate::tree::files::reader::BlockReader;
+use crate::tree::format::block::{Block, ValueKind};
+use crate::tree::format::bloom::KeyHash;
+use crate::tree::format::encoding::ByteReader;
+use crate::tree::span::KeySpan;
+
+/// State that all cursors of a scan share.
+pub(crate) struct ScanState {
+    pub(crate) span: KeySpan,
+    pub(crate) order: Order,
+    /// Hash of the prefix, if all keys of the span have the same.
+    pub(crate) prefix: Option<KeyHash>,
+    pub(crate) reader: BlockReader,
+}
+
+impl ScanState {
+    pub(crate) fn new(span: KeySpan, order: Order, reader: BlockReader) -> Self {
+        Self { prefix: KeyHash::of_range(&span.start, &span.end), span, order, reader }
+    }
+}
+
+/// Cursor at an entry of a table.
+pub(crate) struct TableCursor {
+    pub(crate) table: Arc<Sstable>,
+    blocks: DataBlocks,
+    data: BlockRange,
+    position: usize,
+}
+
+/// The data blocks that a scan has left.
+struct DataBlocks {
+    top: BlockRange,
+    index: Option<BlockRange>,
+}
+
+/// The entries of a block that a scan has left.
+struct BlockRange {
+    block: Arc<Block>,
+    positions: Range<usize>,
+}
+
+impl TableCursor {
+    /// Opens a cursor at the first entry of the scan; `None` if the table has none.
+    pub(crate) fn open(table: &Arc<Sstable>, scan: &mut ScanState) -> Result<Option<Self>> {
+        let top = BlockRange::of_index(table.read_top(&mut scan.reader)?, table, scan);
+        let mut blocks = DataBlocks { top, index: None };
+        let first = blocks.next(table, scan)?;
+        Ok(first.map(|(data, position)| Self { table: table.clone(), blocks, data, position }))
+    }
+
+    /// Moves to the next entry. Returns false at the end.
+    #[inline]
+    pub(crate) fn advance(&mut self, scan: &mut ScanState) -> Result<bool> {
+        if let Some(position) = self.data.next(scan.order) {
+            self.position = position;
+            return Ok(true);
+        }
+        let Some(next) = self.blocks.next(&self.table, scan)? else { return Ok(false) };
+        (self.data, self.position) = next;
+        Ok(true)
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        self.data.block.key(self.position)
+    }
+
+    #[inline]
+    pub(crate) fn value(&self) -> (ValueKind, &[u8]) {
+        self.data.block.value(self.position)
+    }
+
+    #[inline]
+    pub(crate) fn shared_key(&self) -> Bytes {
+        self.data.block.shared_key(self.position)
+    }
+
+    /// Returns the value, from its blob file if need be; `None` for a tombstone.
+    #[inline]
+    pub(crate) fn read_value(&self, reader: &mut BlockReader) -> Result<Option<Bytes>> {
+        self.table.read_value(&self.data.block, self.position, reader)
+    }
+}
+
+impl DataBlocks {
+    /// Returns the next block with entries of the scan, and the first of them.
+    fn next(
+        &mut self,
+        table: &Sstable,
+        scan: &mut ScanState,
+    ) -> Result<Option<(BlockRange, usize)>> {
+        loop {
+            if let Some(index) = &mut self.index
+                && let Some(position) = index.next(scan.order)
+            {
+                let handle = table.handle(&mut ByteReader(index.block.value(position).1))?;
+                scan.reader.data_blocks += 1;
+                let mut data =
+                    BlockRange::new(scan.reader.block(&table.file, handle)?, table, scan);
+                if let Some(first) = data.next(scan.order) {
+                    return Ok(Some((data, first)));
+                }
+            } else {
+                let Some(next) = self.top.next(scan.order) else { return Ok(None) };
+                let index =
+                    table.read_index(&self.top.block, next, scan.prefix, &mut scan.reader)?;
+                self.index = index.map(|index| BlockRange::of_index(index, table, scan));
+            }
+        }
+    }
+}
+
+impl BlockRange {
+    fn new(block: Arc<Block>, table: &Sstable, scan: &ScanState) -> Self {
+        let start = (&scan.span.start).max(&table.span.start);
+        Self { positions: block.range(start, (&scan.span.end).min(&table.span.end)), block }
+    }
+
+    /// An index has last keys, so the entry after the span may stand for keys within it.
+    fn of_index(block: Arc<Block>, table: &Sstable, scan: &ScanState) -> Self {
+        let mut range = Self::new(block, table, scan);
+        range.positions.end = (range.positions.end + 1).min(range.block.count());
+        range
+    }
+
+    #[inline]
+    fn next(&mut self, order: Order) -> Option<usize> {
+        match order {
+            Order::Forward => self.positions.next(),
+            Order::Reverse => self.positions.next_back(),
+        }
+    }
+}

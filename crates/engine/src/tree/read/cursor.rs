@@ -1,0 +1,218 @@
+//! Cursors over a memtable or a run, which show the newest entry of each key.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lsm_tree::{InternalValue, SeqNo};
+
+use crate::Order;
+use crate::tree::error::Result;
+use crate::tree::files::reader::BlockReader;
+use crate::tree::format::blob::BlobPointer;
+use crate::tree::format::block::ValueKind;
+use crate::tree::format::legacy::VersionedEntries;
+use crate::tree::format::table::{ScanState, Sstable, TableCursor};
+use crate::tree::span::KeySpan;
+use crate::tree::version::run::SortedRun;
+use crate::tree::write::memtable::MemtableCursor;
+use crate::tree::write::skip_list::MemtableEntry;
+
+/// Value of an entry as it is stored.
+pub(crate) enum StoredValue<'a> {
+    Inline(&'a [u8]),
+    Tombstone,
+    /// Separated value: the table that refers to it, its pointer, and the bytes of that.
+    Blob(&'a Sstable, BlobPointer<'a>, &'a [u8]),
+}
+
+impl StoredValue<'_> {
+    /// Returns the size of the value; `None` for a tombstone.
+    pub(crate) fn size(&self) -> Option<usize> {
+        match self {
+            Self::Inline(value) => Some(value.len()),
+            Self::Tombstone => None,
+            Self::Blob(_, pointer, _) => Some(pointer.value_len),
+        }
+    }
+}
+
+impl<'a> From<&'a MemtableEntry> for StoredValue<'a> {
+    fn from(entry: &'a MemtableEntry) -> Self {
+        if entry.is_tombstone { Self::Tombstone } else { Self::Inline(entry.value()) }
+    }
+}
+
+/// Cursor at an entry.
+pub(crate) struct RunCursor {
+    at: CursorPosition,
+    /// The run and the far bound of the current table, if the scan goes beyond it.
+    rest: Option<(Arc<SortedRun>, Bytes)>,
+}
+
+enum CursorPosition {
+    Table(TableCursor),
+    Memtable(MemtableCursor),
+    Legacy(InternalValue, NewestEntries),
+}
+
+/// Filter for the newest entry of each key in a legacy table.
+struct NewestEntries {
+    entries: Peekable<VersionedEntries>,
+    /// Far bound of the scan.
+    limit: Bytes,
+}
+
+impl RunCursor {
+    pub(crate) fn of_memtable(cursor: MemtableCursor) -> Self {
+        Self { at: CursorPosition::Memtable(cursor), rest: None }
+    }
+
+    /// Opens a cursor at the first entry; `None` if the scan has none.
+    pub(crate) fn of_table(table: &Arc<Sstable>, scan: &mut ScanState) -> Result<Option<Self>> {
+        let first = match &table.file.legacy {
+            None => TableCursor::open(table, scan)?.map(CursorPosition::Table),
+            Some(legacy) => {
+                let span = scan.span.intersect(&table.span);
+                NewestEntries::open(legacy.entries(&span, scan)?, &span, scan.order)?
+            }
+        };
+        Ok(first.map(|at| Self { at, rest: None }))
+    }
+
+    /// Opens a cursor at the first entry, or in the tables beyond a bound.
+    pub(crate) fn of_run<'a>(
+        run: &'a Arc<SortedRun>,
+        mut beyond: Option<&'a Bytes>,
+        scan: &mut ScanState,
+    ) -> Result<Option<Self>> {
+        loop {
+            let KeySpan { start, end } = &scan.span;
+            let next = match scan.order {
+                Order::Forward => run.first_from(beyond.unwrap_or(start)),
+                Order::Reverse => run.last_before(beyond.unwrap_or(end)),
+            };
+            let Some(table) = next.filter(|it| it.span.overlaps(&scan.span)) else {
+                return Ok(None);
+            };
+            beyond = match scan.order {
+                Order::Forward => Some(&table.span.end).filter(|bound| *bound < end),
+                Order::Reverse => Some(&table.span.start).filter(|bound| *bound > start),
+            };
+            let cursor = Self::of_table(table, scan)?;
+            if cursor.is_some() || beyond.is_none() {
+                let rest = beyond.map(|bound| (run.clone(), bound.clone()));
+                return Ok(cursor.map(|cursor| Self { rest, ..cursor }));
+            }
+        }
+    }
+
+    /// Moves to the next key. Returns false at the end.
+    #[inline]
+    pub(crate) fn advance(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let has_moved = match &mut self.at {
+            CursorPosition::Table(cursor) => cursor.advance(scan)?,
+            CursorPosition::Memtable(cursor) => cursor.advance(scan),
+            CursorPosition::Legacy(entry, rest) => {
+                rest.next(&entry.key.user_key, scan.order)?.map(|next| *entry = next).is_some()
+            }
+        };
+        Ok(has_moved || self.open_next_table(scan)?)
+    }
+
+    #[inline(never)]
+    fn open_next_table(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let Some((run, bound)) = self.rest.take() else { return Ok(false) };
+        Ok(Self::of_run(&run, Some(&bound), scan)?.map(|next| *self = next).is_some())
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.key(),
+            CursorPosition::Memtable(cursor) => cursor.key(),
+            CursorPosition::Legacy(entry, _) => &entry.key.user_key,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn shared_key(&self) -> Bytes {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.shared_key(),
+            CursorPosition::Memtable(cursor) => cursor.entry().shared_key(),
+            CursorPosition::Legacy(entry, _) => entry.key.user_key.clone().into(),
+        }
+    }
+
+    /// Returns the sequence number, which only the legacy format stores.
+    pub(crate) fn seqno(&self) -> SeqNo {
+        match &self.at {
+            CursorPosition::Table(_) => 0,
+            CursorPosition::Memtable(cursor) => cursor.entry().seqno,
+            CursorPosition::Legacy(entry, _) => entry.key.seqno,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn stored_value(&self) -> Result<StoredValue<'_>> {
+        Ok(match &self.at {
+            CursorPosition::Table(cursor) => match cursor.value() {
+                (ValueKind::Inline, value) => StoredValue::Inline(value),
+                (ValueKind::Tombstone, _) => StoredValue::Tombstone,
+                (ValueKind::Blob, value) => {
+                    StoredValue::Blob(&cursor.table, cursor.table.pointer(value)?, value)
+                }
+            },
+            CursorPosition::Memtable(cursor) => cursor.entry().into(),
+            CursorPosition::Legacy(entry, _) if entry.is_tombstone() => StoredValue::Tombstone,
+            CursorPosition::Legacy(entry, _) => StoredValue::Inline(&entry.value),
+        })
+    }
+
+    /// Returns the value, from its blob file if need be; `None` for a tombstone.
+    #[inline]
+    pub(crate) fn read_value(&self, reader: &mut BlockReader) -> Result<Option<Bytes>> {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.read_value(reader),
+            CursorPosition::Memtable(cursor) => Ok(cursor.entry().shared_value()),
+            CursorPosition::Legacy(entry, _) => {
+                Ok((!entry.is_tombstone()).then(|| entry.value.clone().into()))
+            }
+        }
+    }
+}
+
+impl NewestEntries {
+    fn open(
+        entries: VersionedEntries,
+        span: &KeySpan,
+        order: Order,
+    ) -> Result<Option<CursorPosition>> {
+        let (_, limit) = order.orient(&span.start, &span.end);
+        let mut rest = Self { entries: entries.peekable(), limit: limit.clone() };
+        // No stored key is empty.
+        Ok(rest.next(&[], order)?.map(|first| CursorPosition::Legacy(first, rest)))
+    }
+
+    /// Returns the entry of the key after `current`.
+    fn next(&mut self, current: &[u8], order: Order) -> Result<Option<InternalValue>> {
+        while let Some(entry) = self.entries.next().transpose()? {
+            let key = &*entry.key.user_key;
+            if (*key < *self.limit) == (order == Order::Reverse) {
+                break;
+            }
+            let is_hidden = match order {
+                Order::Forward => key == current,
+                // Newer entries follow. An error may be in place of one, and is returned next.
+                Order::Reverse => self.entries.peek().is_some_and(|next| match next {
+                    Ok(next) => *next.key.user_key == *key,
+                    Err(_) => true,
+                }),
+            };
+            if !is_hidden {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
+}

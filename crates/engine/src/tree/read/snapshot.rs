@@ -1,0 +1,184 @@
+//! Snapshots and iterators: views of the tree that are limited to one family.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use bytes::{Buf, Bytes};
+use kiva_base::KeyRange;
+use lsm_tree::SeqNo;
+
+use super::cursor::RunCursor;
+use super::merging_iter::{MergedEntry, MergingIter};
+use super::super_version::{CurrentView, LocalVersion};
+use crate::limits::KEY_SIZE_MAX;
+use crate::tree::error::Result;
+use crate::tree::files::reader::BlockReader;
+use crate::tree::format::bloom::KeyHash;
+use crate::tree::format::table::ScanState;
+use crate::tree::span::{KeySpan, stored_key};
+use crate::tree::write::memtable::MemtableCursor;
+use crate::{Cf, EngineSnapshot, Iter, Order};
+
+pub(crate) struct TreeSnapshot {
+    view: LocalVersion,
+    seqno: SeqNo,
+}
+
+impl TreeSnapshot {
+    pub(crate) fn new(current: &CurrentView) -> Self {
+        let (view, seqno) = current.get();
+        Self { view, seqno }
+    }
+
+    /// Creates a snapshot of the tables alone.
+    pub(crate) fn of_tables(current: &CurrentView) -> Self {
+        Self { view: current.current(), seqno: 0 }
+    }
+
+    fn scan(&self, cf: Cf, range: &KeyRange, order: Order, reader: BlockReader) -> Box<dyn Iter> {
+        let scan = ScanState::new(KeySpan::of(cf, range), order, reader);
+        let state = if range.is_empty() { IterState::Ended } else { IterState::Unopened };
+        let snapshot = Self { view: self.view.clone(), seqno: self.seqno };
+        Box::new(TreeIter { entries: MergingIter::new(scan), cf, rest: None, state, snapshot })
+    }
+
+    /// Returns the sequence numbers that are visible at a key. Tables count as zero.
+    fn visible_at(&self, key: &[u8]) -> Range<SeqNo> {
+        let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
+        deleting.map(|it| it.deleted_at(key, self.seqno)).max().unwrap_or(0)..self.seqno
+    }
+
+    /// Ends a scan at the first bound of a range tombstone, and returns the rest of its span.
+    fn cut_at_tombstone(&self, ScanState { span, order, .. }: &mut ScanState) -> Option<KeySpan> {
+        let deleting = self.view.memtables.iter().filter(|it| it.has_range_tombstones());
+        let ranges = deleting.flat_map(|memtable| memtable.range_tombstones());
+        let bounds = ranges.flat_map(|(range, _)| [range.start, range.end]);
+        let inner = bounds.filter(|bound| *span.start < **bound && **bound < *span.end);
+        let cut = if *order == Order::Forward { inner.min() } else { inner.max() };
+        let cut = Bytes::copy_from_slice(cut?);
+        let low = KeySpan { start: span.start.clone(), end: cut.clone() };
+        let (first, rest) = order.orient(low, KeySpan { start: cut, end: span.end.clone() });
+        *span = first;
+        Some(rest)
+    }
+
+    /// Opens the sources for the first part of a scan, and returns the span that remains.
+    fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<Option<KeySpan>> {
+        let rest = self.cut_at_tombstone(&mut entries.scan);
+        let visible = self.visible_at(&entries.scan.span.start);
+        for memtable in &self.view.memtables {
+            if memtable.may_contain(cf, entries.scan.prefix) {
+                let cursor = MemtableCursor::open(memtable, visible.clone(), &entries.scan);
+                entries.add(cursor.map(RunCursor::of_memtable));
+            }
+        }
+        if visible.start == 0 {
+            let levels = self.view.version.levels_of(&[cf.byte()]);
+            levels.runs().try_for_each(|run| entries.add_run(run))?;
+        }
+        Ok(rest)
+    }
+}
+
+impl EngineSnapshot for TreeSnapshot {
+    fn is_outdated(&self) -> bool {
+        self.view.is_replaced.load(Ordering::Relaxed)
+    }
+
+    fn may_contain(&self, cf: Cf) -> bool {
+        let start = [cf.byte()];
+        let mut tables =
+            self.view.version.levels_of(&start).runs().flat_map(|it| it.first_from(&start));
+        self.view.memtables.iter().any(|memtable| memtable.has_family(cf))
+            || tables.any(|table| table.span.start[0] <= cf.byte())
+    }
+
+    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
+        if key.len() > KEY_SIZE_MAX {
+            return Ok(None);
+        }
+        let key = stored_key(cf, key);
+        let (hash, visible) = (KeyHash::of_key(&key), self.visible_at(&key));
+        let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
+        let found = memtables.find_map(|memtable| memtable.get(&key, hash, &visible));
+        if found.is_some() || visible.start > 0 {
+            return Ok(found.flatten());
+        }
+        let mut reader = BlockReader::default();
+        let mut tables = self.view.version.levels_of(&key).runs().flat_map(|it| it.table_of(&key));
+        let found = tables.find_map(|table| table.get(&key, hash, &mut reader).transpose());
+        reader.report(&self.view.store);
+        found.unwrap_or(Ok(None))
+    }
+
+    fn iter(&self, cf: Cf, range: &KeyRange, order: Order) -> Box<dyn Iter> {
+        self.scan(cf, range, order, BlockReader::default())
+    }
+
+    fn iter_uncached(&self, cf: Cf, range: &KeyRange) -> Box<dyn Iter> {
+        self.scan(cf, range, Order::Forward, BlockReader::without_fill())
+    }
+}
+
+struct TreeIter {
+    entries: MergingIter,
+    cf: Cf,
+    /// Span that follows that of `entries`.
+    rest: Option<KeySpan>,
+    state: IterState,
+    /// Dropped after the cursors, which therefore are not the last owners of a table.
+    snapshot: TreeSnapshot,
+}
+
+enum IterState {
+    Unopened,
+    Open,
+    Ended,
+}
+
+impl TreeIter {
+    /// Returns the next key for which `read` has a result.
+    #[inline]
+    fn find<T>(
+        &mut self,
+        read: impl Fn(&mut MergedEntry<'_>) -> Result<Option<T>>,
+    ) -> Result<Option<(Bytes, T)>> {
+        // An error ends the iteration.
+        match std::mem::replace(&mut self.state, IterState::Ended) {
+            IterState::Unopened => {
+                self.rest = self.snapshot.open_cursors(self.cf, &mut self.entries)?
+            }
+            IterState::Open => {}
+            IterState::Ended => return Ok(None),
+        }
+        loop {
+            while let Some(mut entry) = self.entries.next()? {
+                if let Some(found) = read(&mut entry)? {
+                    let mut key = entry.cursor.shared_key();
+                    key.advance(1);
+                    self.state = IterState::Open;
+                    return Ok(Some((key, found)));
+                }
+            }
+            let Some(rest) = self.rest.take() else { return Ok(None) };
+            self.entries.restart(rest);
+            self.rest = self.snapshot.open_cursors(self.cf, &mut self.entries)?;
+        }
+    }
+}
+
+impl Iter for TreeIter {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>> {
+        self.find(|entry| entry.cursor.read_value(entry.reader))
+    }
+
+    fn next_key(&mut self) -> Result<Option<(Bytes, usize)>> {
+        self.find(|entry| Ok(entry.cursor.stored_value()?.size()))
+    }
+}
+
+impl Drop for TreeIter {
+    fn drop(&mut self) {
+        self.entries.scan.reader.report(&self.snapshot.view.store);
+    }
+}

@@ -1,0 +1,125 @@
+//! The current version and the running compactions, and the edits that lead to the next version.
+//! Nothing here writes to the disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::excise::excise;
+use super::file_usage::FileUsage;
+use super::{Height, L0, TreeVersion, VersionBuilder};
+use crate::tree::compaction::Compaction;
+use crate::tree::format::table::Sstable;
+use crate::tree::span::KeySpan;
+
+/// State from which compactions are picked.
+pub(crate) struct VersionSet {
+    pub(crate) current: Arc<TreeVersion>,
+    pub(crate) usage: FileUsage,
+    /// Compactions, each with the spans that were excised since it began.
+    running: Vec<(Arc<Compaction>, Vec<KeySpan>)>,
+    /// End of the last compaction, by family and height.
+    pub(crate) cursors: BTreeMap<(usize, Height), Bytes>,
+}
+
+impl VersionSet {
+    pub(crate) fn new(version: TreeVersion) -> Self {
+        let mut usage = FileUsage::default();
+        version.tables().for_each(|(_, table)| usage.add(table));
+        Self { current: Arc::new(version), usage, running: Vec::new(), cursors: BTreeMap::new() }
+    }
+
+    pub(crate) fn running(&self) -> impl ExactSizeIterator<Item = &Compaction> {
+        self.running.iter().map(|(job, _)| &**job)
+    }
+
+    pub(crate) fn running_at(&self, position: usize) -> Option<Arc<Compaction>> {
+        self.running.get(position).map(|(job, _)| job.clone())
+    }
+
+    /// Registers a compaction that conflicts with no other.
+    pub(crate) fn start(&mut self, job: Compaction) -> Arc<Compaction> {
+        assert!(!self.running().any(|other| other.conflicts_with(&job)), "compactions overlap");
+        if (job.output + 1..L0).contains(&job.top()) {
+            let family = self.current.family_index(&job.span.start);
+            self.cursors.insert((family, job.top()), job.span.end.clone());
+        }
+        let job = Arc::new(job);
+        self.running.push((job.clone(), Vec::new()));
+        job
+    }
+
+    /// Ends a compaction, and returns the spans that were excised meanwhile.
+    pub(crate) fn end(&mut self, job: &Arc<Compaction>) -> Vec<KeySpan> {
+        let ended = self.running.extract_if(.., |(other, _)| Arc::ptr_eq(other, job));
+        ended.flat_map(|(_, excised)| excised).collect()
+    }
+
+    /// Returns the edit that replaces the inputs of a compaction by its outputs. What was excised
+    /// from the first is excised from the second, so an ingestion need not wait for a compaction.
+    pub(crate) fn replace(
+        &self,
+        job: &Compaction,
+        mut outputs: Vec<Arc<Sstable>>,
+        excised: &[KeySpan],
+    ) -> VersionBuilder {
+        let mut next = VersionBuilder::new(&self.current);
+        for (height, inputs) in &job.inputs {
+            let Some(run) = self.current.levels_of(&job.span.start).run(*height) else { continue };
+            for input in inputs.tables() {
+                let parts =
+                    run.overlapping(&input.span).filter(|it| it.file.id() == input.file.id());
+                parts.for_each(|part| next.remove(*height, part));
+            }
+        }
+        for span in excised {
+            outputs = outputs.iter().flat_map(|table| excise(table, span)).collect();
+        }
+        outputs.into_iter().for_each(|table| next.insert(job.output, table));
+        next
+    }
+
+    /// Removes a span within one family from all levels. The edit must be installed.
+    pub(crate) fn excise(&mut self, next: &mut VersionBuilder, span: &KeySpan) {
+        for (height, run) in next.version.levels_of(&span.start).0.clone() {
+            for table in run.overlapping(span) {
+                next.remove(height, table);
+                excise(table, span).for_each(|part| next.insert(height, part));
+            }
+        }
+        let affected = self.running.iter_mut().filter(|(job, _)| job.span.overlaps(span));
+        affected.for_each(|(_, excised)| excised.push(span.clone()));
+    }
+
+    /// Adds a run that is newer than all tables. A table of at least `bytes_min` that overlaps
+    /// nothing goes straight to the last level, and is not written again. The others go to L0.
+    pub(crate) fn add_run(
+        &self,
+        next: &mut VersionBuilder,
+        run: Vec<Arc<Sstable>>,
+        bytes_min: u64,
+    ) {
+        let tops = next.version.families.iter().filter_map(|levels| Some(levels.0.first()?.0));
+        let tops = tops.chain(self.running().map(Compaction::top));
+        let above_all = tops.map(|top| top + 1).fold(L0, Ord::max);
+        for table in run {
+            let span = &table.span;
+            let is_final = table.totals.data_bytes() >= bytes_min
+                && table.totals.tombstones == 0
+                && !next.version.levels_of(&span.start).runs().any(|run| run.overlaps(span))
+                && self.running.iter().all(|(job, excised)| {
+                    !job.span.overlaps(span) || excised.iter().any(|it| it.covers(span))
+                });
+            next.insert(if is_final { 0 } else { above_all }, table);
+        }
+    }
+
+    /// Switches to a version that is durable.
+    pub(crate) fn install(&mut self, VersionBuilder { version, edit }: VersionBuilder) {
+        // In this order, or a file that only moves would become obsolete.
+        edit.added.iter().for_each(|(_, table)| self.usage.add(table));
+        edit.removed.iter().for_each(|(_, table)| self.usage.remove(table));
+        self.current = Arc::new(version);
+    }
+}

@@ -1,0 +1,134 @@
+//! Flushes.
+//!
+//! ```text
+//! active memtable ──seal──▶ sealed ──flush──▶ run in L0 ──compaction──▶ levels below
+//! ```
+//!
+//! Memtables are sealed between batches and flushed in order, each in one edit of the manifest. So
+//! the durable state is a prefix of the batches at any time.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use bytes::Bytes;
+use kiva_base::KeyRange;
+use lsm_tree::SeqNo;
+
+use super::gaps;
+use super::memtable::{Memtable, MemtableCursor};
+use crate::limits::L0_RUNS_STOP;
+use crate::stats::WriteJob;
+use crate::tree::error::Result;
+use crate::tree::files::output::RunWriter;
+use crate::tree::files::reader::BlockReader;
+use crate::tree::format::table::{ScanState, Sstable};
+use crate::tree::span::KeySpan;
+use crate::tree::version::{TreeFormat, TreeVersion, VersionBuilder};
+use crate::tree::{Shared, lock};
+use crate::{Cf, Order};
+
+impl Shared {
+    /// Makes all earlier writes durable.
+    pub(crate) fn flush(&self) -> Result<()> {
+        // Sealing after the wait lets concurrent callers share a memtable.
+        let flushing = lock(&self.flush_lock);
+        let (active, _) = self.seal(0, 0)?;
+        self.flush_before(active, &flushing)
+    }
+
+    /// Flushes the memtables that are sealed now, and the active one if that frees much space.
+    pub(crate) fn flush_sealed(&self) -> Result<()> {
+        let flushing = lock(&self.flush_lock);
+        if self.views.current().memtables[0].hidden_bytes() >= self.store.options.memtable_bytes {
+            self.seal(0, 0)?;
+        }
+        let active = self.views.current().memtables[0].number();
+        self.flush_before(active, &flushing)
+    }
+
+    /// Flushes the memtables with numbers below this one.
+    pub(crate) fn flush_before(&self, number: u64, _flushing: &MutexGuard<'_, ()>) -> Result<()> {
+        loop {
+            self.check_poison()?;
+            let oldest = self.views.current().memtables.last().cloned();
+            let Some(oldest) = oldest.filter(|it| it.number() < number) else { return Ok(()) };
+            self.purge.release_memtables();
+            self.wait_for_l0(L0_RUNS_STOP)?;
+            self.flush_memtable(&oldest).map_err(|error| self.fail(error))?;
+        }
+    }
+
+    fn flush_memtable(&self, memtable: &Arc<Memtable>) -> Result<()> {
+        let (options, version) = (&self.store.options, self.views.current().version.clone());
+        self.store.is_flush_late.store(self.background.is_flush_late(), Ordering::Relaxed);
+        let threads = (2 * memtable.size() / options.table_bytes) as usize;
+        let spans = memtable.partition(threads.clamp(1, options.compaction_threads()));
+        let (mut tables, mut excised) = (Vec::new(), deleted_spans(memtable));
+        for part in self.map_parts(&spans, |span| self.write_tables(memtable, &version, span)) {
+            let (written, gaps) = part?;
+            tables.extend(written);
+            excised.extend(gaps);
+        }
+        drop(version);
+        let mut versions = lock(&self.versions);
+        let mut next = VersionBuilder::new(&versions.current);
+        excised.iter().for_each(|span| versions.excise(&mut next, span));
+        versions.add_run(&mut next, tables, options.small_table_bytes());
+        // Still under the lock: running compactions would excise the spans.
+        self.commit(&mut versions, next, memtable.size()).map_err(|error| self.fail(error))
+    }
+
+    /// Writes a part of a memtable. Returns its tables, and the [gaps] that some of them fill.
+    fn write_tables(
+        &self,
+        memtable: &Arc<Memtable>,
+        version: &TreeVersion,
+        part: &KeySpan,
+    ) -> Result<(Vec<Arc<Sstable>>, Vec<KeySpan>)> {
+        let (options, mut filled) = (&self.store.options, Vec::new());
+        let mut output = RunWriter::new(&self.store, version, WriteJob::Flush);
+        output.separable_bytes = memtable.separable_bytes();
+        let is_large = memtable.size() >= options.table_bytes_min();
+        for cf in Cf::ALL.into_iter().filter(|cf| memtable.has_family(*cf)) {
+            let family = KeySpan::of(cf, &KeyRange::ALL);
+            let levels = version.levels_of(&family.start);
+            let scan =
+                ScanState::new(family.intersect(part), Order::Forward, BlockReader::uncached());
+            if is_large && version.format != TreeFormat::Legacy {
+                filled.extend(gaps::find(memtable, &scan, levels, options.small_table_bytes()));
+            }
+            // Keys that ascend, but not strictly, overlap the end of the family. The rest does not.
+            let last = levels.runs().filter_map(|run| run.last_before(&family.end));
+            let end = last.map(|it| &it.span.end).max().filter(|_| is_large);
+            let bounds = filled.iter().flat_map(|gap| [&gap.start, &gap.end]);
+            output.split_keys = bounds.chain(end).cloned().collect();
+            let mut next = MemtableCursor::open(memtable, 0..SeqNo::MAX, &scan);
+            while let Some(cursor) = &mut next {
+                let (entry, key) = (cursor.entry(), cursor.entry().key());
+                // Most locks are written and deleted within one memtable.
+                let mut older = levels.runs().filter_map(|run| run.table_of(key));
+                if entry.seqno > memtable.deleted_at(key, SeqNo::MAX)
+                    && (!entry.is_tombstone
+                        || older.any(|it| cf != Cf::Lock || it.may_contain(key)))
+                {
+                    output.add(key, &entry.into(), entry.seqno)?;
+                }
+                if !cursor.advance(&scan) {
+                    break;
+                }
+            }
+        }
+        Ok((output.finish()?, filled))
+    }
+}
+
+/// Returns the spans under the range tombstones of a memtable. Neighbours in a family are joined.
+fn deleted_spans(memtable: &Memtable) -> Vec<KeySpan> {
+    let mut spans: Vec<KeySpan> = Vec::new();
+    for (range, _) in memtable.range_tombstones() {
+        let [start, end] = [range.start, range.end].map(Bytes::copy_from_slice);
+        let neighbour = spans.pop_if(|last| last.end >= start && last.start[0] == start[0]);
+        spans.push(neighbour.into_iter().fold(KeySpan { start, end }, KeySpan::union));
+    }
+    spans
+}
