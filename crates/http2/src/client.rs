@@ -87,6 +87,8 @@ impl Http2Channel {
     pub fn send(&self, request: Request<Body>) -> ChannelFuture {
         let ChannelState { authority, settings, connect, runtime, current } = &*self.0;
         let mut current = lock(current);
+        // The queue stays locked from the check on, so a call is either refused with the others
+        // when the connection closes, or goes to a new one.
         if let Some(connection) = &*current
             && let queue = &mut *lock(&connection.queue)
             && !queue.is_closed
@@ -111,11 +113,15 @@ impl Http2Channel {
         let Some(connection) = lock(&self.0.current).clone() else { return produce() };
         let Ok(mut driver) = connection.driver.try_lock() else { return produce() };
         let Some(driver) = &mut *driver else { return produce() };
+        // Without its waker, `produce` cannot wake the task. If it is woken already, it will write.
         let Some(task) = connection.wakeups.unpark() else { return produce() };
-        let (produced, context) = (produce(), &mut Context::from_waker(&task));
+        let produced = produce();
+        // A socket that is full has to wake the task, since this thread will not come back.
+        let context = &mut Context::from_waker(&task);
         driver.connection.collect_wakeups();
         // After an error the task fails to write as well.
         let is_parked = driver.send(context).is_ok() && driver.park(context);
+        // Only the task opens streams and closes the connection, and its wakeups were taken here.
         if !is_parked || driver.connection.is_idle() || !lock(&connection.queue).calls.is_empty() {
             task.wake();
         }
@@ -160,6 +166,7 @@ impl ClientConnection {
             queue.calls.retain(|(_, stream)| !stream.is_abandoned.load(Ordering::Relaxed));
         }
         queue.calls.push_back((request, stream));
+        // Behind other calls it needs no wakeup: they have caused one, or wait for a free stream.
         if queue.calls.len() == 1 {
             self.wakeups.wake(NO_STREAM);
         }
@@ -170,7 +177,9 @@ impl ClientConnection {
     fn refuse_calls(&self, error: &Status) {
         let closed = CallQueue { calls: VecDeque::new(), is_closed: true };
         let queue = std::mem::replace(&mut *lock(&self.queue), closed);
-        queue.calls.iter().for_each(|(_, stream)| stream.fail(error.clone()));
+        for (_, stream) in &queue.calls {
+            stream.fail(error.clone());
+        }
     }
 
     fn poll_round(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -184,7 +193,8 @@ impl ClientConnection {
                 driver.connection.open(&self.authority, request, stream);
             }
         }
-        let (has_calls, is_closed) = (!queue.calls.is_empty(), queue.is_closed);
+        let has_calls = !queue.calls.is_empty();
+        let is_closed = queue.is_closed;
         drop(queue);
         let is_draining = driver.connection.is_draining();
         if is_draining {
@@ -197,6 +207,7 @@ impl ClientConnection {
             let _ = driver.poll_close(context);
             return Poll::Ready(Ok(()));
         }
+        // Sending may have made room for a waiting call, which no wakeup would tell.
         if (has_calls && driver.connection.can_open()) || !driver.park(context) {
             yield_round(context);
         }
@@ -216,6 +227,8 @@ impl ConnectionTask {
         *lock(&own.driver) = Some(SocketDriver::new(socket, connection));
         if let Err(error) = poll_fn(|context| own.poll_round(context)).await {
             let reason = format!("connection error: {error}");
+            // Calls in the queue are safe to repeat. Those with a stream may have been processed
+            // (§6.8), and get another error.
             own.refuse_calls(&unsent(&*reason));
             if let Some(mut driver) = lock(&own.driver).take() {
                 driver.connection.fail_above(0, &Status::unavailable(reason));

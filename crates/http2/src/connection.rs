@@ -13,7 +13,10 @@ use http_body::Body;
 use tonic::{ConnectError, Status};
 
 use crate::flow_control::ConnectionWindow;
-use crate::frame::{DEFAULT_WINDOW, ErrorCode, FrameHead, NUMBER_MAX, PREFACE, kind, setting};
+use crate::frame::{
+    CONNECTION, DEFAULT_WINDOW, ErrorCode, FrameHead, NUMBER_MAX, PREFACE, kind, payload_size,
+    setting,
+};
 use crate::hpack::HpackDecoder;
 use crate::incoming::{IncomingBody, SharedStream};
 use crate::limits::{INITIAL_STREAMS_MAX, OUTPUT_SIZE, SMALL_CHUNK_SIZE_MAX};
@@ -24,7 +27,7 @@ use crate::stream::{HandlerFuture, OpenStream, Receiving, SendStop, Sending};
 use crate::wakeups::ConnectionWakeups;
 
 /// Payload of the ping after which all requests from before a shutdown have arrived.
-const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
+const SHUTDOWN_PING: [u8; payload_size::PING] = *b"shutdown";
 
 /// Starter of the handlers of a server; `None` on a client.
 pub(crate) type RequestHandler<'a, B> =
@@ -86,21 +89,23 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         settings: Http2Settings,
         wakeups: Arc<ConnectionWakeups>,
     ) -> Self {
-        let (preface, of_role) = match role {
+        // Both ends begin with their settings, a client after its preface (§3.4).
+        let (preface, role_setting) = match role {
             ConnectionRole::Client => (&PREFACE[..], (setting::ENABLE_PUSH, 0)),
             ConnectionRole::Server => {
                 (&[][..], (setting::MAX_CONCURRENT_STREAMS, settings.streams_max))
             }
         };
         let announced = [
-            of_role,
+            role_setting,
             (setting::INITIAL_WINDOW_SIZE, settings.initial_window),
             (setting::MAX_FRAME_SIZE, settings.frame_size_max),
             (setting::MAX_HEADER_LIST_SIZE, settings.headers_size_max),
         ];
         let mut output = OutputBuffer::new(preface);
         output.settings(&announced);
-        output.window_update(0, settings.connection_window - DEFAULT_WINDOW);
+        // No setting changes the window of the connection (§6.9.2).
+        output.window_update(CONNECTION, settings.connection_window - DEFAULT_WINDOW);
         Self {
             role,
             settings,
@@ -128,6 +133,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Returns true if there will be no further streams.
     pub(crate) fn is_draining(&self) -> bool {
+        // Ids are never reused, so a connection that has had the last one must be replaced
+        // (§5.1.1).
         matches!(self.stage, ConnectionStage::Draining(_)) || self.last_stream == NUMBER_MAX
     }
 
@@ -143,6 +150,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Returns true if a client may open another stream now.
     pub(crate) fn can_open(&self) -> bool {
+        // A client need not wait for the server's settings (§3.4). Headers are not subject to flow
+        // control (§6.9), so the size of the output keeps them from piling up.
         self.streams.len() < self.peer_streams_max.unwrap_or(INITIAL_STREAMS_MAX) as usize
             && self.output.size() < OUTPUT_SIZE
             && !self.is_draining()
@@ -150,6 +159,7 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Opens a stream of a client.
     pub(crate) fn open(&mut self, authority: &str, request: Request<B>, shared: Arc<SharedStream>) {
+        // The ids of a client are odd, and ascend (§5.1.1).
         let id = (self.last_stream + 1) | 1;
         let pseudo_fields = [
             (":method", request.method().as_str()),
@@ -173,15 +183,19 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
     pub(crate) fn shut_down(&mut self) {
         if self.stage == ConnectionStage::Open {
             self.stage = ConnectionStage::Announced;
+            // Naming the last stream now would refuse the requests that are on their way. This
+            // frame only stops new ones, and a second follows the answer to the ping (§6.8).
             self.output.go_away(NUMBER_MAX, ErrorCode::NoError);
-            self.output.frame(kind::PING, 0, 0, &SHUTDOWN_PING);
+            self.output.ping(SHUTDOWN_PING);
         }
     }
 
     /// Tells the peer why the connection ends.
     pub(crate) fn go_away(&mut self, code: ErrorCode) {
         let last = match (self.role, self.stage) {
+            // The id is that of a stream which the peer has opened, and a server opens none.
             (ConnectionRole::Client, _) => 0,
+            // It must not grow: the client may have repeated the later calls elsewhere (§6.8).
             (_, ConnectionStage::Draining(last)) => last,
             _ => self.last_stream,
         };
@@ -191,18 +205,25 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
 
     /// Ends all streams above an id.
     pub(crate) fn fail_above(&mut self, id: u32, error: &Status) {
-        self.streams.split_off(&(id + 1)).values().for_each(|it| it.shared.fail(error.clone()));
+        for stream in self.streams.split_off(&(id + 1)).values() {
+            stream.shared.fail(error.clone());
+        }
     }
 
     /// Runs each stream that can make progress once, for as long as `may_continue`.
     pub(crate) fn run(&mut self, may_continue: impl Fn() -> bool) {
         if std::mem::take(&mut self.has_new_windows) {
-            let waiting = self.streams.values().filter(|stream| !stream.chunk.is_empty());
-            waiting.for_each(|stream| stream.shared.schedule());
+            // Settings can open the window of a stream without any `WINDOW_UPDATE` (§6.9.2).
+            for stream in self.streams.values().filter(|stream| !stream.chunk.is_empty()) {
+                stream.shared.schedule();
+            }
         }
+        // The ids of reset streams leave the queue at their turn, which never comes while the peer
+        // keeps its window shut.
         if self.blocked.len() > 2 * self.streams.len() {
             self.blocked.retain(|id| self.streams.contains_key(id));
         }
+        // Those that have waited come first, or newly woken streams could take all room for ever.
         while self.output.room() > 0
             && let Some(id) = self.blocked.pop()
         {
@@ -251,6 +272,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         match catch_unwind(AssertUnwindSafe(|| stream.send(id, &mut self.output))) {
             Ok(SendStop::Blocked) if !stream.is_blocked => {
                 stream.is_blocked = true;
+                // The short rest of a large chunk, or the last of many small ones in this turn,
+                // belongs to a bulk transfer.
                 if stream.sent == sent_before && stream.chunk.len() <= SMALL_CHUNK_SIZE_MAX {
                     self.blocked.push_small(id);
                 } else {
@@ -265,9 +288,13 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
         let is_abandoned = stream.shared.is_abandoned.load(Ordering::Relaxed);
         match self.role {
             _ if has_sent && has_received => drop(self.streams.remove(&id)),
+            // The response is complete, and nobody reads the rest of the request. This code stops
+            // the upload without voiding the response (§8.1).
             ConnectionRole::Server if has_sent && is_abandoned => {
                 self.reset(id, ErrorCode::NoError)
             }
+            // Nobody waits for the rest, and a half-closed stream would keep its place in the
+            // server's limit (§5.1.2).
             ConnectionRole::Client if has_received || is_abandoned => {
                 self.reset(id, ErrorCode::Cancel);
             }
@@ -276,6 +303,8 @@ impl<B: Body<Data = Bytes> + Unpin> Http2Connection<B> {
     }
 
     fn reset(&mut self, id: u32, code: ErrorCode) {
+        // The peer sends on until it sees the reset (§5.4.2). One number excuses such frames
+        // without any state for closed streams.
         self.last_reset = self.last_reset.max(id);
         self.output.frame(kind::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
         if let Some(stream) = self.streams.remove(&id) {

@@ -20,13 +20,16 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::frame::{ErrorCode, ensure, kind, setting};
+use crate::frame::{CONNECTION, ErrorCode, NUMBER_MAX, ensure, payload_size, setting};
 use crate::limits::{CONGESTED_WINDOW, DISTANT_ROUND_TRIP};
 use crate::output::OutputBuffer;
 use crate::settings::Http2Settings;
 
 /// Payload of the ping that measures the round trip.
-pub(crate) const PROBE_PING: [u8; 8] = *b"how far?";
+pub(crate) const PROBE_PING: [u8; payload_size::PING] = *b"how far?";
+
+/// An update of a connection's window is due when 1/16 of it has been read.
+const UPDATE_SHARE: u32 = 16;
 
 /// Part of a connection's window that the readers of its streams reach.
 pub(crate) struct SharedWindow {
@@ -84,7 +87,7 @@ impl SharedWindow {
     pub(crate) fn new(settings: &Http2Settings) -> Self {
         Self {
             released: AtomicU32::new(0),
-            update_size: settings.connection_window / 16,
+            update_size: settings.connection_window / UPDATE_SHARE,
             initial: settings.initial_window.into(),
             growth: AtomicU32::new(0),
         }
@@ -93,6 +96,7 @@ impl SharedWindow {
     /// Notes that bytes have left the memory of the connection. Returns true if an update is due.
     pub(crate) fn release(&self, size: u32) -> bool {
         let before = self.released.fetch_add(size, Ordering::Relaxed);
+        // Only the reader that crosses the threshold wakes the connection.
         before < self.update_size && before + size >= self.update_size
     }
 
@@ -150,6 +154,7 @@ impl ConnectionWindow {
     ) -> bool {
         let window = self.settings.connection_window;
         self.unread -= shared.released.swap(0, Ordering::Relaxed);
+        // Two thresholds, so that a connection near one does not send settings in every round.
         self.is_congested = self.unread >= if self.is_congested { window / 4 } else { window / 2 };
 
         // The settings go first, so that the peer cannot give the new room to unread streams.
@@ -160,15 +165,21 @@ impl ConnectionWindow {
             output.settings(&[(setting::INITIAL_WINDOW_SIZE, initial)]);
         }
 
+        // Grown streams bring their own room, or they would take that of the others.
         let mut size = u64::from(window + shared.growth());
         if self.is_congested {
+            // Shrinking takes back nothing that has arrived, and unread streams may have filled the
+            // whole window by now. The others need room beyond it.
             size += u64::from(window / 2) + streams as u64 * u64::from(CONGESTED_WINDOW);
         }
-        let size = size.min(i32::MAX as u64) as u32;
+        // The peer would end the connection at a larger one (§6.9.1).
+        let size = size.min(NUMBER_MAX.into()) as u32;
+        // A grant cannot be revoked. A window that has become smaller only gets no update for a
+        // while.
         let due = size.saturating_sub(self.unread + self.left);
         if due >= shared.update_size {
             self.left += due;
-            output.window_update(0, due);
+            output.window_update(CONNECTION, due);
         }
         has_changed
     }
@@ -190,9 +201,10 @@ impl ConnectionWindow {
     }
 
     fn probe(&mut self, output: &mut OutputBuffer) {
+        // One at a time: all have the same payload, so their answers could not be told apart.
         if self.probed_at.is_none() {
             self.probed_at = Some(self.now);
-            output.frame(kind::PING, 0, 0, &PROBE_PING);
+            output.ping(PROBE_PING);
         }
     }
 }
@@ -255,16 +267,22 @@ impl StreamWindow {
             self.grow(consumed, shared, connection, output);
             let limit = self.granted + u64::from(shared.initial());
             let own_size = u64::from(shared.initial() + self.growth);
+            // The memory for a message that exceeds the window is reserved already, so it may come
+            // in a full window that takes nothing from `growth_max`.
             let size = if expected > limit {
                 own_size.max(connection.settings.stream_window.into())
             } else {
                 own_size
             };
+            // Early enough that the sender can go on while the update travels (§5.2.3), and late
+            // enough to avoid many tiny ones (§6.9.1).
             let update_at = limit.saturating_sub(size / 4 * 3);
             if consumed >= update_at {
                 if expected > limit {
                     connection.on_large_message(output);
                 }
+                // Up to the end of the message at most. What follows it has no memory yet, and gets
+                // only the stream's own window.
                 let new_limit = expected.clamp(consumed + own_size, consumed + size);
                 self.granted += new_limit - limit;
                 output.window_update(id, (new_limit - limit) as u32);
@@ -297,6 +315,9 @@ impl StreamWindow {
         if connection.is_congested || room == 0 {
             return;
         }
+        // A stream that is read gets the full window at once. Beyond that it doubles only if a
+        // whole window took less than two round trips: then the link is the limit, and not the
+        // reader.
         let wanted = if size < connection.settings.stream_window {
             connection.settings.stream_window - size
         } else if took < 2 * connection.round_trip {

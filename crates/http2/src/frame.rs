@@ -1,15 +1,34 @@
 //! Frames and error codes.
 
-/// First bytes from a client.
+/// First bytes from a client (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// Bytes before the payload of a frame (§4.1).
 pub(crate) const HEADER_SIZE: usize = 9;
-/// Largest stream id, and largest window.
+/// Stream id of the frames that concern the whole connection (§5.1.1).
+pub(crate) const CONNECTION: u32 = 0;
+/// Largest stream id (§5.1.1), and largest window (§6.9.1).
 pub(crate) const NUMBER_MAX: u32 = i32::MAX as u32;
+/// Window of a new connection, and of its streams until settings change theirs (§6.9.2).
 pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
+/// Payload that every peer accepts, and the least that it may announce (§4.2).
 pub(crate) const DEFAULT_FRAME_SIZE: u32 = 16_384;
+/// Largest payload that a peer may announce: the length of a frame has 24 bits (§4.2).
+pub(crate) const FRAME_SIZE_MAX: u32 = (1 << 24) - 1;
 
-/// Types of frames.
+/// Sizes of the fixed parts of payloads, in bytes.
+pub(crate) mod payload_size {
+    /// Stream dependency and weight, in `HEADERS` (§6.2) and `PRIORITY` (§6.3).
+    pub(crate) const PRIORITY: usize = 5;
+    /// Identifier and value of one setting (§6.5.1).
+    pub(crate) const SETTING: usize = 6;
+    /// Opaque bytes that the answer repeats (§6.7).
+    pub(crate) const PING: usize = 8;
+    /// Last stream and error code. Debug data may follow (§6.8).
+    pub(crate) const GOAWAY: usize = 8;
+}
+
+/// Types of frames (§6).
 pub(crate) mod kind {
     pub(crate) const DATA: u8 = 0;
     pub(crate) const HEADERS: u8 = 1;
@@ -23,7 +42,7 @@ pub(crate) mod kind {
     pub(crate) const CONTINUATION: u8 = 9;
 }
 
-/// Flags of frames.
+/// Flags of frames. The meaning of a bit depends on the type (§4.1).
 pub(crate) mod flag {
     pub(crate) const END_STREAM: u8 = 1;
     pub(crate) const ACK: u8 = 1;
@@ -32,7 +51,7 @@ pub(crate) mod flag {
     pub(crate) const PRIORITY: u8 = 0x20;
 }
 
-/// Identifiers of settings.
+/// Identifiers of settings (§6.5.2).
 pub(crate) mod setting {
     pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
     pub(crate) const ENABLE_PUSH: u16 = 2;
@@ -42,7 +61,7 @@ pub(crate) mod setting {
     pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// Reason for the end of a stream or a connection.
+/// Reason for the end of a stream or a connection (§7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ErrorCode {
     NoError = 0,
@@ -99,12 +118,14 @@ impl FrameHead {
         if !self.has(flag::PADDED) {
             return Ok(payload);
         }
+        // The first byte has the length of the padding at the end. Padding that is longer than the
+        // rest of the frame ends the connection (§6.1, §6.2).
         let (&padding, rest) = payload.split_first().ok_or(ErrorCode::FrameSize)?;
         Ok(&rest[..rest.len().checked_sub(padding.into()).ok_or(ErrorCode::Protocol)?])
     }
 }
 
-/// Reads a number of 31 bits.
+/// Reads a number of 31 bits. The bit before it is reserved (§4.1), or a flag that we ignore.
 #[inline]
 pub(crate) fn number(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & NUMBER_MAX

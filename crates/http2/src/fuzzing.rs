@@ -31,12 +31,14 @@ fn feed(
 ) -> Vec<u8> {
     let wakeups = Arc::new(ConnectionWakeups::new(&Http2Settings::MINIMAL));
     let mut connection = Http2Connection::new(role, Http2Settings::MINIMAL, wakeups.clone());
-    let (mut responses, mut sent) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut sent = Vec::new();
     while role == ConnectionRole::Client && responses.len() < 3 {
         let (stream, response) = SharedStream::new(&wakeups);
         connection.open("host", Request::new(Body::new(String::from("body"))), stream);
         responses.push(response);
     }
+    // An empty `SETTINGS` frame, without which nearly every input would fail at once (§3.4).
     let settings = &b"\0\0\0\x04\0\0\0\0\0"[..];
     for input in std::iter::once(settings).chain(frames.chunks(step.max(1))) {
         let received = connection.receive(input, handler);

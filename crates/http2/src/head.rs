@@ -38,12 +38,16 @@ impl MessageHead {
         let decoded = decoder.decode(block, |field, size| {
             total += size;
             count += 1;
+            // The decoded size counts (§6.5.2): one byte of a block can stand for a field of
+            // kilobytes. Beyond the limit nothing is kept, but decoding goes on (§10.5.1).
             self.is_oversized = total > size_max || count > HEADER_FIELDS_MAX;
             self.is_malformed |= self.is_oversized || self.add(field).is_none();
         });
+        // The two tables may differ now, so this is the end of the connection (§4.3).
         decoded.ok_or(ErrorCode::Compression)
     }
 
+    /// Keeps a field; `None` if it makes the message malformed (§8.1.1).
     fn add(&mut self, field: &HeaderField) -> Option<()> {
         let is_first = match field {
             HeaderField::Method(it) => self.method.replace(it.clone()?).is_none(),
@@ -52,10 +56,13 @@ impl MessageHead {
             HeaderField::Path(it) => self.path.replace(it.clone()?).is_none(),
             HeaderField::Status(it) => self.status.replace((*it)?).is_none(),
             HeaderField::Regular(name, Some(value)) => {
+                // A proxy to HTTP/1.1 would take these as orders for its own connection (§8.2.2).
                 if is_hop_by_hop(name) || (name == TE && value != "trailers") {
                     return None;
                 }
                 if name == CONTENT_LENGTH {
+                    // The field has digits only, but `parse` accepts a sign. With two different
+                    // lengths, a proxy and we could disagree on the end of the body.
                     let digits = value.to_str().ok().filter(|it| !it.starts_with('+'))?;
                     let length = digits.parse().ok()?;
                     (*self.content_length.get_or_insert(length) == length).then_some(())?;
@@ -65,15 +72,18 @@ impl MessageHead {
             HeaderField::Regular(_, None) | HeaderField::InvalidName => return None,
         };
         self.pseudo_fields += 1;
+        // A pseudo-field occurs once, and before all regular ones (§8.3).
         (is_first && self.headers.is_empty()).then_some(())
     }
 
     pub(crate) fn into_request<B>(self, body: B) -> Option<Request<B>> {
+        // A request has a method, a scheme and a path, and no status (§8.3, §8.3.1).
         if self.is_malformed || self.status.is_some() {
             return None;
         }
         let mut uri = http::uri::Parts::default();
         uri.authority = self.authority.flatten();
+        // `Uri` rejects a scheme without an authority.
         uri.scheme = Some(self.scheme?).filter(|_| uri.authority.is_some());
         uri.path_and_query = Some(self.path?);
         let mut request = Request::new(body);
@@ -85,6 +95,8 @@ impl MessageHead {
     }
 
     pub(crate) fn into_response(self) -> Option<(StatusCode, HeaderMap)> {
+        // The status is the only pseudo-field of a response (§8.3.2), and trailers have none
+        // (§8.1).
         (!self.is_malformed && self.pseudo_fields == 1).then_some((self.status?, self.headers))
     }
 
@@ -93,7 +105,7 @@ impl MessageHead {
     }
 }
 
-/// Returns true for a field of HTTP/1.1 that HTTP/2 forbids.
+/// Returns true for a field of HTTP/1.1 that HTTP/2 forbids (§8.2.2).
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
     name == CONNECTION
         || name == TRANSFER_ENCODING

@@ -58,8 +58,11 @@ impl SharedStream {
         let mut received = lock(&self.received);
         change(&mut received);
         let reader = received.reader.take();
+        // The reader may run at once on another thread, and needs the lock.
         drop(received);
-        reader.into_iter().for_each(Waker::wake);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
     }
 
     /// Delivers the data of a frame that has `size` bytes with its padding.
@@ -77,6 +80,8 @@ impl SharedStream {
             last.extend_from_slice(data);
             discarded -= data.len();
         });
+        // Padding and data without a reader count against the windows too (§6.1), and nobody else
+        // would return them.
         if discarded > 0 {
             self.release(discarded as u32);
         }
@@ -84,6 +89,7 @@ impl SharedStream {
 
     /// Ends the message with an error, unless it has ended.
     pub(crate) fn fail(&self, error: Status) {
+        // A complete response stays valid when a reset follows it (§8.1).
         self.deliver(|received| _ = received.end.get_or_insert(Err(error)));
     }
 
@@ -96,6 +102,7 @@ impl SharedStream {
 
     /// Makes the connection run the stream.
     pub(crate) fn schedule(&self) {
+        // A stream is queued once, however often it is woken.
         if !self.is_woken.swap(true, Ordering::AcqRel) {
             self.connection.wake(self.id.load(Ordering::Relaxed));
         }
@@ -171,11 +178,13 @@ impl Body for IncomingBody {
             return Poll::Ready(None);
         }
         let mut received = lock(&stream.received);
+        // Data comes before the end, even an error: what has arrived before a reset is delivered.
         let data = received.chunks.pop_front();
         let data = data.unwrap_or_else(|| mem::take(&mut received.last_chunk));
         if !data.is_empty() {
             *has_ended = received.is_complete();
             drop(received);
+            // Only now may the peer send more, so a reader that waits holds its sender back.
             stream.release(data.len() as u32);
             return Poll::Ready(Some(Ok(Frame::data(data.into()))));
         }
@@ -206,11 +215,13 @@ impl Drop for IncomingBody {
             return;
         }
         let mut received = lock(&self.stream.received);
+        // Under the lock, so that each byte is released once: here, or by `deliver_data`.
         self.stream.is_abandoned.store(true, Ordering::Relaxed);
         let unread = mem::take(&mut *received);
         drop(received);
         let size = unread.chunks.iter().map(Vec::len).sum::<usize>() + unread.last_chunk.len();
         self.stream.release(size as u32);
+        // The peer is still sending, so the connection may have to reset the stream.
         if unread.end.is_none() {
             self.stream.schedule();
         }

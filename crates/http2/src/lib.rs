@@ -9,6 +9,8 @@
 //! Handlers and bodies are polled by that task, so a call needs no task of its own, and the
 //! responses of a round share a system call. There is no server push, and priorities are ignored.
 //!
+//! Section numbers in comments are those of RFC 9113, and within `hpack` those of RFC 7541.
+//!
 //! Invariants:
 //!
 //! - Received data counts against the [windows](flow_control) until a body has returned it.

@@ -9,7 +9,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 use tokio::io::AsyncWrite;
 
-use crate::frame::{DEFAULT_FRAME_SIZE, DEFAULT_WINDOW, ErrorCode, FrameHead, flag, kind};
+use crate::frame::{
+    CONNECTION, DEFAULT_FRAME_SIZE, DEFAULT_WINDOW, ErrorCode, FrameHead, flag, kind, payload_size,
+};
 use crate::head::is_hop_by_hop;
 use crate::hpack::HpackEncoder;
 use crate::limits::{COPIED_SIZE_MAX, KEPT_SIZE, OUTPUT_SIZE};
@@ -53,6 +55,7 @@ impl OutputBuffer {
     /// Returns the most data that the next frame may have.
     #[inline]
     pub(crate) fn room(&self) -> usize {
+        // The window alone is no bound: a peer can grant a large one and not read (§10.5).
         if self.size() < OUTPUT_SIZE { self.frame_size_max.min(self.window as usize) } else { 0 }
     }
 
@@ -68,7 +71,11 @@ impl OutputBuffer {
             payload.extend(id.to_be_bytes());
             payload.extend(value.to_be_bytes());
         }
-        self.frame(kind::SETTINGS, 0, 0, &payload);
+        self.frame(kind::SETTINGS, 0, CONNECTION, &payload);
+    }
+
+    pub(crate) fn ping(&mut self, payload: [u8; payload_size::PING]) {
+        self.frame(kind::PING, 0, CONNECTION, &payload);
     }
 
     pub(crate) fn window_update(&mut self, stream: u32, size: u32) {
@@ -77,7 +84,7 @@ impl OutputBuffer {
 
     pub(crate) fn go_away(&mut self, last_stream: u32, code: ErrorCode) {
         let payload = [last_stream, code as u32].map(u32::to_be_bytes);
-        self.frame(kind::GOAWAY, 0, 0, payload.as_flattened());
+        self.frame(kind::GOAWAY, 0, CONNECTION, payload.as_flattened());
     }
 
     pub(crate) fn data(&mut self, stream: u32, data: Bytes, is_last: bool) {
@@ -89,6 +96,7 @@ impl OutputBuffer {
         let head = FrameHead { size: data.len(), kind: kind::DATA, flags, stream };
         self.tail.extend_from_slice(&head.encode());
         self.chunks_size += self.tail.len() + data.len();
+        // The tail ends with the header of this frame, and has to leave before the data.
         self.chunks.extend([self.tail.split().freeze(), data]);
     }
 
@@ -104,14 +112,19 @@ impl OutputBuffer {
         for (name, value) in pseudo_fields {
             self.encoder.encode(name, value.as_bytes(), &mut block);
         }
+        // Handlers also serve HTTP/1.1, whose fields would make this message malformed (§8.2.2).
         for (name, value) in headers.iter().filter(|(name, _)| !is_hop_by_hop(name)) {
             self.encoder.encode(name.as_str(), value.as_bytes(), &mut block);
         }
-        let (mut kind, mut flags) = (kind::HEADERS, if is_last { flag::END_STREAM } else { 0 });
+        // The frames of a block follow each other directly (§4.3). The first one says that the
+        // stream ends, and the last one that the block does (§8.1).
+        let mut kind = kind::HEADERS;
+        let mut flags = if is_last { flag::END_STREAM } else { 0 };
         let mut rest = &block[..];
         while let Some(part) = rest.split_off(..self.frame_size_max) {
             self.frame(kind, flags, stream, part);
-            (kind, flags) = (kind::CONTINUATION, 0);
+            kind = kind::CONTINUATION;
+            flags = 0;
         }
         self.frame(kind, flags | flag::END_HEADERS, stream, rest);
         block.clear();
@@ -138,6 +151,7 @@ impl OutputBuffer {
                 size => self.advance(size),
             }
         }
+        // TLS keeps bytes in a buffer of its own.
         socket.poll_flush(context)
     }
 
@@ -151,6 +165,8 @@ impl OutputBuffer {
             None if size < self.tail.len() => self.tail.advance(size),
             None => {
                 self.tail.clear();
+                // This succeeds only for a buffer that a burst has enlarged, which an idle
+                // connection should not keep.
                 if self.tail.try_reclaim(KEPT_SIZE + 1) {
                     self.tail = BytesMut::with_capacity(KEPT_SIZE);
                 }

@@ -13,11 +13,14 @@ use tokio::task::coop::{has_budget_remaining, unconstrained};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::connection::{ConnectionRole, Http2Connection, RequestHandler};
-use crate::frame::kind;
+use crate::frame::payload_size;
 use crate::limits::{
     CLIENT_READ_SIZE, OUTPUT_SIZE_MAX, READ_SIZE, SIGN_OF_LIFE_INTERVAL, SIGN_OF_LIFE_SIZE_MIN,
 };
 use crate::settings::Keepalive;
+
+/// Payload of a ping whose answer means no more than any other frame.
+const KEEPALIVE_PING: [u8; payload_size::PING] = [0; payload_size::PING];
 
 thread_local! {
     /// Read buffer of all connections of a thread, so that an idle one has none.
@@ -67,6 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         context: &mut Context<'_>,
         handler: RequestHandler<'_, B>,
     ) -> io::Result<()> {
+        // This round will collect the wakeups, which therefore need not schedule the task.
         self.connection.wakeups.unpark();
         self.awaits_input = false;
         if self.connection.is_behind() {
@@ -83,6 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
     }
 
     fn may_read(&self) -> bool {
+        // Pings, settings and errors each demand an answer that no window limits (§10.5).
         self.connection.output.size() < OUTPUT_SIZE_MAX
     }
 
@@ -97,7 +102,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         if buffer.len() < size {
             *buffer = vec![0; size];
         }
-        let (mut input, mut result) = (ReadBuf::new(&mut buffer[..size]), Ok(()));
+        let mut input = ReadBuf::new(&mut buffer[..size]);
+        let mut result = Ok(());
+        // Only a pending read registers the waker, so the task may not sleep before it has had one.
         while result.is_ok()
             && !self.awaits_input
             && let left @ 1.. = input.remaining()
@@ -113,7 +120,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         if !input.filled().is_empty() {
             self.on_input(input.filled().len());
         }
+        // Also after a failed read: the last frames before it may be responses, or say which calls
+        // were not processed.
         if let Err(code) = self.connection.receive(input.filled(), handler) {
+            // One attempt to tell the reason (§5.4.1). Waiting would let the peer keep the
+            // connection.
             self.connection.go_away(code);
             let _ = self.poll_write(context);
             return Err(io::Error::new(ErrorKind::InvalidData, format!("HTTP/2 error: {code:?}")));
@@ -126,6 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
         let now = Instant::now();
         self.connection.window.now = now - self.started;
         if let Some(pinger) = &mut self.pinger {
+            // Any bytes count as an answer: that to the ping may be behind much data.
             pinger.last_read = now;
             if std::mem::take(&mut pinger.is_unanswered) {
                 pinger.timer.as_mut().reset(now + pinger.keepalive.interval);
@@ -138,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
             && *bytes >= SIGN_OF_LIFE_SIZE_MIN
             && now - *since >= SIGN_OF_LIFE_INTERVAL
         {
-            self.connection.output.frame(kind::PING, 0, 0, &[0; 8]);
+            self.connection.output.ping(KEEPALIVE_PING);
         }
     }
 
@@ -154,11 +166,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
             if pinger.is_unanswered {
                 return Err(io::Error::new(ErrorKind::TimedOut, "keep-alive timed out"));
             }
-            let (now, due) = (Instant::now(), pinger.last_read + interval);
+            // The timer is not reset by every read, which keeps reads cheap. So it may be early.
+            let now = Instant::now();
+            let due = pinger.last_read + interval;
             pinger.is_unanswered = now >= due;
             pinger.timer.as_mut().reset(if pinger.is_unanswered { now + timeout } else { due });
             if pinger.is_unanswered {
-                self.connection.output.frame(kind::PING, 0, 0, &[0; 8]);
+                self.connection.output.ping(KEEPALIVE_PING);
             }
         }
         Ok(())
@@ -180,6 +194,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, B: Body<Data = Bytes> + Unpin> SocketDri
 
     /// Ends a round. Returns false if another one is due.
     pub(crate) fn park(&self, context: &Context<'_>) -> bool {
+        // One of these makes sure that the socket will wake the task: for input, or for room to
+        // write.
         (self.awaits_input || !self.may_read())
             && !self.connection.can_run()
             && self.connection.wakeups.park(context.waker())

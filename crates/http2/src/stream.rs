@@ -98,9 +98,11 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
         data: &[u8],
         connection: &ConnectionWindow,
     ) -> Result<(), ErrorCode> {
+        // Nothing follows the end of a stream (§5.1), and no data precedes the response (§8.1).
         ensure(self.receiving != Receiving::Done, ErrorCode::StreamClosed)?;
         ensure(self.receiving == Receiving::Body, ErrorCode::Protocol)?;
         self.window.on_data(frame.size as u32, connection)?;
+        // A body of another length than announced is malformed (§8.1.1). Padding does not count.
         if let Some(left) = &mut self.content_left {
             *left = left.checked_sub(data.len() as u64).ok_or(ErrorCode::Protocol)?;
         }
@@ -116,6 +118,7 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
     pub(crate) fn on_headers(&mut self, head: MessageHead, is_last: bool) -> Result<(), ErrorCode> {
         ensure(self.receiving != Receiving::Done, ErrorCode::StreamClosed)?;
         if self.receiving == Receiving::Body {
+            // Headers after the first ones are trailers, which must end the stream (§8.1).
             let trailers = head.into_trailers().filter(|_| is_last).ok_or(ErrorCode::Protocol)?;
             self.on_end()?;
             self.shared.deliver(|it| (it.trailers, it.end) = (Some(trailers), Some(Ok(()))));
@@ -123,6 +126,8 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
         }
         let response = head.into_response().ok_or(ErrorCode::Protocol)?;
         if response.0.is_informational() {
+            // Any number of interim responses may precede the final one, and none is the end
+            // (§8.1).
             return ensure(!is_last, ErrorCode::Protocol);
         }
         self.receiving = if is_last { Receiving::Done } else { Receiving::Body };
@@ -153,6 +158,8 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
     /// Returns the number of checks in a row at which the peer has kept a large chunk waiting for
     /// the window of this stream, without taking `progress_min` bytes.
     pub(crate) fn check_stall(&mut self, progress_min: u64, output: &OutputBuffer) -> u32 {
+        // Only its own window counts. A stream that waits for the socket or the connection's window
+        // may well have a reader.
         let is_waiting = !self.chunk.is_empty()
             && self.chunk_size >= STALLED_CHUNK_SIZE_MIN
             && output.stream_window + self.credit <= 0;
@@ -167,23 +174,30 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
 
     /// Polls the handler and the body, and writes all frames that are due and allowed.
     pub(crate) fn send(&mut self, id: u32, output: &mut OutputBuffer) -> SendStop {
+        // Before the polls, or a wakeup during them would be lost.
         self.shared.is_woken.swap(false, Ordering::AcqRel);
         let context = &mut Context::from_waker(&self.waker);
         if let Sending::Response(handler) = &mut self.sending {
             let Poll::Ready(Ok(response)) = handler.as_mut().poll(context) else {
                 return SendStop::Idle;
             };
-            let (status, is_last) = (response.status(), response.body().is_end_stream());
+            let status = response.status();
+            // gRPC's errors have no body, and clients expect them in one frame that ends the
+            // stream.
+            let is_last = response.body().is_end_stream();
             output.headers(id, &[(":status", status.as_str())], response.headers(), is_last);
             self.sending =
                 if is_last { Sending::Done } else { Sending::Body(response.into_body()) };
         }
         let Sending::Body(body) = &mut self.sending else { return SendStop::Idle };
         loop {
+            // The body is polled only when its last chunk is gone, so a slow peer slows the
+            // producer down instead of filling the memory.
             if self.chunk.is_empty() {
                 match Pin::new(&mut *body).poll_frame(context) {
                     Poll::Pending => return SendStop::Idle,
                     Poll::Ready(Some(Err(_))) => return SendStop::Failed,
+                    // An empty frame needs no window (§6.9.1), and neither do trailers (§6.9).
                     Poll::Ready(None) => break output.data(id, Bytes::new(), true),
                     Poll::Ready(Some(Ok(frame))) => match frame.trailers_ref() {
                         Some(trailers) => break output.headers(id, &[], trailers, true),
@@ -196,6 +210,7 @@ impl<B: Body<Data = Bytes> + Unpin> OpenStream<B> {
                 continue;
             }
             let size = match (output.stream_window + self.credit, output.room()) {
+                // Settings can shrink a window below zero (§6.9.2).
                 (..=0, _) => return SendStop::Idle,
                 (_, 0) => return SendStop::Blocked,
                 (window, room) => room.min(window as usize).min(self.chunk.len()),

@@ -37,7 +37,9 @@ impl ConnectionWakeups {
         woken.ids.push(stream);
         let task = woken.task.take();
         drop(woken);
-        task.into_iter().for_each(Waker::wake);
+        if let Some(task) = task {
+            task.wake();
+        }
     }
 
     /// Stops wakeups from waking the task, and returns it if it was parked.
@@ -52,6 +54,7 @@ impl ConnectionWakeups {
     /// Makes the next wakeup wake `task`. Returns false if there has been one already.
     pub(crate) fn park(&self, task: &Waker) -> bool {
         let mut woken = lock(&self.woken);
+        // Check and registration share the lock, so no wakeup falls between them.
         woken.task = woken.ids.is_empty().then(|| task.clone());
         woken.task.is_some()
     }

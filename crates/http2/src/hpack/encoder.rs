@@ -1,6 +1,14 @@
 //! Encoder of header blocks.
 
-use super::{FIELD_OVERHEAD, FIRST_DYNAMIC, TABLE_SIZE};
+use super::{
+    CONTINUED, FIELD_OVERHEAD, FIRST_DYNAMIC, INDEXED, LITERAL, LITERAL_WITH_INDEXING, TABLE_SIZE,
+    TABLE_SIZE_UPDATE,
+};
+
+/// Flag before the length of a string without Huffman code (§5.2).
+const PLAIN: u8 = 0;
+/// Value of the seven bits in the first byte of an integer which says that more bytes follow.
+const PREFIX_MAX: usize = 0x7f;
 
 /// Own dynamic table, the oldest entry first. It takes only fields that repeat and are no secrets,
 /// and only while it has room, so nothing is ever evicted.
@@ -25,38 +33,43 @@ impl HpackEncoder {
 
     pub(crate) fn begin(&mut self, block: &mut Vec<u8>) {
         if std::mem::take(&mut self.owes_update) {
-            block.push(0x20);
+            // The new capacity is zero. Without it the peer would end the connection (§4.2).
+            block.push(TABLE_SIZE_UPDATE);
         }
     }
 
     pub(crate) fn encode(&mut self, name: &str, value: &[u8], block: &mut Vec<u8>) {
         let mut entries = self.table.iter().rev();
         if let Some(age) = entries.position(|it| *it.1 == *value && *it.0 == *name) {
-            return integer(0x80, FIRST_DYNAMIC + age, block);
+            return integer(INDEXED, FIRST_DYNAMIC + age, block);
         }
         let size = name.len() + value.len() + FIELD_OVERHEAD;
+        // The size of a block would betray whether a guess matches a secret in the table (§7.1), so
+        // only these names enter it.
         let repeats =
             name.starts_with(':') || ["content-type", "te", "grpc-status"].contains(&name);
         if repeats && size <= self.room {
             self.room -= size;
             self.table.push((name.into(), value.into()));
-            block.push(0x40);
+            block.push(LITERAL_WITH_INDEXING);
         } else {
-            block.push(0);
+            block.push(LITERAL);
         }
+        // The index in that byte is zero, so the name is spelled out too (§6.2).
         for text in [name.as_bytes(), value] {
-            integer(0, text.len(), block);
+            integer(PLAIN, text.len(), block);
             block.extend_from_slice(text);
         }
     }
 }
 
-/// Writes an integer that begins after the first bit of a byte.
+/// Writes an integer that begins after the first bit of a byte (§5.1).
 fn integer(first_bit: u8, value: usize, block: &mut Vec<u8>) {
-    block.push(first_bit | value.min(0x7f) as u8);
-    let Some(mut rest) = value.checked_sub(0x7f) else { return };
-    while rest >= 0x80 {
-        block.push(0x80 | rest as u8);
+    block.push(first_bit | value.min(PREFIX_MAX) as u8);
+    // A value that just fills the prefix needs a further byte too, which is zero.
+    let Some(mut rest) = value.checked_sub(PREFIX_MAX) else { return };
+    while rest >= CONTINUED.into() {
+        block.push(CONTINUED | rest as u8);
         rest >>= 7;
     }
     block.push(rest as u8);

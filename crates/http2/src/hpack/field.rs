@@ -52,6 +52,8 @@ impl HpackEntry {
             b":path" => HeaderField::Path(None),
             b":status" => HeaderField::Status(None),
             b"grpc-status" => HeaderField::Regular(tonic::Status::GRPC_STATUS, None),
+            // Upper case makes a message malformed, and so does an unknown pseudo-field (RFC 9113
+            // §8.2.1, §8.3).
             _ => HeaderName::from_lowercase(name)
                 .map_or(HeaderField::InvalidName, |name| HeaderField::Regular(name, None)),
         };
@@ -65,6 +67,7 @@ impl HpackEntry {
             HeaderField::Scheme(_) => HeaderField::Scheme(value.try_into().ok()),
             HeaderField::Authority(_) => HeaderField::Authority(value.try_into().ok()),
             HeaderField::Path(_) => {
+                // RFC 9113 §8.3.1 allows an absolute path, or the asterisk of `OPTIONS`.
                 let is_path = value.starts_with(b"/") || value == b"*";
                 HeaderField::Path(value.try_into().ok().filter(|_| is_path))
             }
