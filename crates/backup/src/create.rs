@@ -40,7 +40,7 @@ pub struct BackupRequest {
 #[derive(Debug, Clone)]
 pub enum BackupBase {
     /// Full backup of these keys.
-    None(BackupScope),
+    Full(BackupScope),
     /// Incremental backup on the latest one of the location, with its scope.
     Latest,
 }
@@ -69,7 +69,7 @@ impl BackupJob<'_> {
         }
         let catalog = self.location.catalog().await?;
         let (kind, scope, after) = match &request.base {
-            BackupBase::None(scope) => (BackupKind::Full, scope.clone(), Timestamp::ZERO),
+            BackupBase::Full(scope) => (BackupKind::Full, scope.clone(), Timestamp::ZERO),
             BackupBase::Latest => {
                 let BackupManifest { summary, scope, .. } = self.latest_base(&catalog).await?;
                 if !self.has_versions(&scope) {

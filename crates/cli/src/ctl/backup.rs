@@ -175,7 +175,7 @@ async fn create(
     } else if args.location.series.is_some() {
         return Err(CliError::usage("--series chooses the base of an --incremental backup"));
     } else {
-        BackupBase::None(args.selection.scope()?)
+        BackupBase::Full(args.selection.scope()?)
     };
     let request = BackupRequest {
         base,

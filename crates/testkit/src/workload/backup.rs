@@ -125,7 +125,7 @@ async fn create(job: &BackupJob<'_>, base: BackupBase) -> Result<(), BackupError
 async fn create_full(job: &BackupJob<'_>) -> Result<(), BackupError> {
     let scope =
         BackupScope { kinds: ScopeKinds::Txn, keyspace: None, range: KeyRange::prefix(PREFIX) };
-    create(job, BackupBase::None(scope)).await
+    create(job, BackupBase::Full(scope)).await
 }
 
 impl BackupWorkload {
