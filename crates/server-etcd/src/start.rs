@@ -184,7 +184,7 @@ impl EtcdHost {
         let mut stop = self.stop.clone();
         let engine = async {
             self.enabled(&place).await?;
-            let is_founder = self.groups().is_founder().await?;
+            let is_founder = self.groups().elect_founder().await?;
             Box::pin(place.open_engine(self, is_founder)).await
         };
         let engine = tokio::select! {

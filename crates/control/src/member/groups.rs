@@ -148,8 +148,9 @@ impl MemberGroups {
         }
     }
 
-    /// Waits until the founder of etcd's group is recorded.
-    pub async fn is_founder(&self) -> Result<bool, EngineError> {
+    /// Waits until the founder of etcd's group is recorded, and returns true if it is this member.
+    /// The scheduler's leader records itself.
+    pub async fn elect_founder(&self) -> Result<bool, EngineError> {
         let (family, key) = ETCD_FOUNDER;
         let me = self.id().get().to_be_bytes();
         loop {

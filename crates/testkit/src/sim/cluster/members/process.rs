@@ -170,7 +170,7 @@ impl MemberNetwork {
         let host = self.from;
         let mut first_records = WriteBatch::new();
         save_ident(&ident, &mut first_records);
-        if groups.is_founder().await? {
+        if groups.elect_founder().await? {
             self.handle.run(move |it, _| it.etcd_data.check_founder(host)).await;
             groups.found(&mut first_records);
         }
