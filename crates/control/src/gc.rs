@@ -29,7 +29,7 @@ use crate::limits::{GC_INTERVAL, GC_TIMEOUT};
 /// Error of a round.
 pub type GcError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Surroundings of the rounds.
+/// Services that a GC round needs.
 #[async_trait]
 pub trait GcPort: Sync {
     /// Allocates a timestamp from the oracle of the clients.

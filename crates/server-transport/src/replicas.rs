@@ -49,7 +49,7 @@ pub struct RunningReplicas {
     pub network: Network,
 }
 
-/// Surroundings of the replicas of one process.
+/// Services and settings that the replicas of one process need.
 pub struct ReplicaPorts<P> {
     /// Cluster and store ids.
     pub local: LocalStore,
