@@ -143,7 +143,9 @@ impl AuthPolicy {
             AuthChange::RemoveRole { role } => {
                 self.grants_mut(&role)?;
                 self.roles.remove(&role);
-                self.users.values_mut().for_each(|roles| _ = roles.remove(&role));
+                for roles in self.users.values_mut() {
+                    roles.remove(&role);
+                }
             }
             AuthChange::Grant { role, grants } => {
                 if grants.iter().any(|grant| grant.range().is_none()) {

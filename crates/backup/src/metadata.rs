@@ -52,7 +52,9 @@ impl BackupJob<'_> {
         settings: &ExportedSettings,
         manifest: &mut BackupManifest,
     ) -> Result<(), BackupError> {
-        settings.warnings.iter().for_each(|warning| self.progress.note(warning));
+        for warning in &settings.warnings {
+            self.progress.note(warning);
+        }
         let folder = manifest.summary.name();
         let mut writer = DataFileWriter::new(self.location, &folder);
         writer.add(&settings.records).await?;

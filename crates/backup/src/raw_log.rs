@@ -89,7 +89,9 @@ async fn copy_chunks(
         let range =
             range.ok_or_else(|| BackupError::Refused("a store returned unsorted keys".into()))?;
         let mut contents = to_json(&DataSet { range: range.clone(), ..set.clone() });
-        records.iter().for_each(|record| record.encode(&mut contents));
+        for record in &records {
+            record.encode(&mut contents);
+        }
         let digest = xxh3_128(&contents);
         next.digests.insert(digest);
         if last.digests.contains(&digest) {

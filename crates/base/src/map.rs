@@ -93,7 +93,9 @@ mod tests {
     fn neighbouring_keys_spread() {
         let slots = |i: u64| SeededState::new(7).hash_one(i.to_be_bytes()) % 64;
         let mut counts = [0_u32; 64];
-        (0..6_400).for_each(|i| counts[slots(i) as usize] += 1);
+        for i in 0..6_400 {
+            counts[slots(i) as usize] += 1;
+        }
         assert!(counts.iter().all(|&count| (50..170).contains(&count)), "{counts:?}");
     }
 }

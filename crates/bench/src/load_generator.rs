@@ -250,9 +250,9 @@ async fn measure(
         () = tokio::time::sleep(plan.warmup) => {}
         () = signals.received() => measured.is_interrupted = true,
     }
-    control.recorders.iter().for_each(|recorder| {
+    for recorder in &control.recorders {
         recorder.take();
-    });
+    }
     let processor_time = runtime::processor_time();
     let mut taken = runtime::now();
     let mut ticks = tokio::time::interval_at(taken.into(), Duration::from_secs(1));

@@ -121,7 +121,9 @@ impl BenchTarget {
             }
             #[cfg(test)]
             Self::Memory(memory) => {
-                pairs.into_iter().for_each(|(key, value)| memory.put(key, value));
+                for (key, value) in pairs {
+                    memory.put(key, value);
+                }
                 Ok(())
             }
             Self::Etcd(_) | Self::Echo(_) => Err(CliError::usage(NOT_SERVED)),
@@ -150,7 +152,9 @@ impl BenchTarget {
             #[cfg(test)]
             Self::Memory(memory) => {
                 let values = change(keys.iter().map(|key| memory.get(key)).collect());
-                keys.iter().zip(values).for_each(|(key, value)| memory.put(key.clone(), value));
+                for (key, value) in keys.iter().zip(values) {
+                    memory.put(key.clone(), value);
+                }
                 Ok(true)
             }
             Self::Etcd(_) | Self::Echo(_) => Err(CliError::usage(NOT_SERVED)),
@@ -219,7 +223,9 @@ impl BenchTarget {
     ) -> Result<(), CliError> {
         if let (Self::Kiva { client, .. }, KeyFamily::Txn | KeyFamily::Account) = (self, family) {
             let mut transaction = client.begin().await?;
-            pairs.into_iter().for_each(|(key, value)| transaction.put(key, value));
+            for (key, value) in pairs {
+                transaction.put(key, value);
+            }
             let committed = transaction.commit_primary().await?;
             if let Some(secondaries) = committed.and_then(|committed| committed.secondaries) {
                 secondaries.await;

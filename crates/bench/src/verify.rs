@@ -130,7 +130,9 @@ fn read_back(
     for verified in verified {
         let verified =
             verified.map_err(|failure| failure.with_context("verification did not finish"))?;
-        verified.into_iter().for_each(|verified| all.add(verified));
+        for verified in verified {
+            all.add(verified);
+        }
     }
     Ok(all)
 }

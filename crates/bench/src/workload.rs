@@ -167,7 +167,9 @@ impl<'a> ClientWorkload<'a> {
         };
         if outcome.is_err() && family == KeyFamily::Raw {
             // A raw batch is not atomic: some regions may have written their part.
-            indexes.iter().for_each(|&index| self.findings.writes.record_unknown(index, sequence));
+            for &index in &indexes {
+                self.findings.writes.record_unknown(index, sequence);
+            }
         } else {
             self.record_outcome(&indexes, sequence, &outcome);
         }

@@ -358,7 +358,9 @@ impl ServerHandle for EtcdServers {
     }
 
     fn join(self) -> Result<(), CliError> {
-        self.others.into_iter().for_each(RunningServer::join);
+        for server in self.others {
+            server.join();
+        }
         Ok(self.member.join()?)
     }
 }

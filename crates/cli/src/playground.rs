@@ -285,7 +285,9 @@ impl ServerHandle for RunningPlayground {
     }
 
     fn reload(&self) {
-        self.servers.stores().for_each(|store| store.monitor().reload_certificates());
+        for store in self.servers.stores() {
+            store.monitor().reload_certificates();
+        }
     }
 
     /// Stops the whole cluster if any server fails.

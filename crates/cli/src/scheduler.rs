@@ -90,7 +90,9 @@ impl SchedulerArgs {
                 advertise_addr, advertise_peer_addr, initial_cluster, join, ..
             } = &mut config;
             let lists = [advertise_addr, advertise_peer_addr, initial_cluster, join];
-            lists.into_iter().flatten().for_each(strip_https);
+            for list in lists.into_iter().flatten() {
+                strip_https(list);
+            }
         }
         config.validate()?;
         if has_empty_list && config.creates_cluster_alone() {

@@ -83,7 +83,9 @@ impl StoreArgs {
         if security.mode()?.is_some() {
             let advertised =
                 config.advertise_addr.iter_mut().chain(&mut config.advertise_status_addr);
-            advertised.chain(&mut config.schedulers).for_each(strip_https);
+            for address in advertised.chain(&mut config.schedulers) {
+                strip_https(address);
+            }
         }
         config.validate()?;
         let security = security.open(&[config.advertise_addr.as_ref().unwrap_or(&config.addr)])?;

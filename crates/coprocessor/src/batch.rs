@@ -55,8 +55,12 @@ impl Batch {
     pub(crate) fn retain(&mut self, kept: &[bool]) {
         self.rows = kept.iter().filter(|it| **it).count();
         if self.rows < kept.len() {
-            self.columns.iter_mut().filter_map(OnceCell::get_mut).for_each(|it| it.retain(kept));
-            self.stored.iter_mut().for_each(|(_, pairs)| retain(pairs, kept));
+            for column in self.columns.iter_mut().filter_map(OnceCell::get_mut) {
+                column.retain(kept);
+            }
+            if let Some((_, pairs)) = &mut self.stored {
+                retain(pairs, kept);
+            }
         }
     }
 }

@@ -73,7 +73,9 @@ impl Collation {
             return text.into();
         }
         let mut key = Vec::with_capacity(2 * text.len() + size_of::<CharacterKey>());
-        valid_prefix(text).chars().for_each(|it| self.key_of(it).append_to(&mut key));
+        for character in valid_prefix(text).chars() {
+            self.key_of(character).append_to(&mut key);
+        }
         key.into()
     }
 

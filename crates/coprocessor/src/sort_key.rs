@@ -84,5 +84,7 @@ impl SortKeyEncoder {
 
 /// Reverses the order of sort keys.
 pub(crate) fn invert(key: &mut [u8]) {
-    key.iter_mut().for_each(|byte| *byte = !*byte);
+    for byte in key {
+        *byte = !*byte;
+    }
 }

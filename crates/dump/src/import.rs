@@ -137,7 +137,11 @@ async fn run(
     };
     bar.finish_and_clear();
     match outcome {
-        Ok(remarks) => remarks.iter().for_each(|remark| note(remark)),
+        Ok(remarks) => {
+            for remark in remarks.iter() {
+                note(remark);
+            }
+        }
         Err(failure) => return Err(explain(failure, written, args.check)),
     }
     let object = json!({ "rows": written, "written": !args.check });

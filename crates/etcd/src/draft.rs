@@ -307,7 +307,9 @@ impl Draft {
             Ok(true)
         })?;
         let deleted = changes.len() as i64;
-        changes.into_iter().for_each(|change| self.push(change));
+        for change in changes {
+            self.push(change);
+        }
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
     }
 

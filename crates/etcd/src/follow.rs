@@ -190,7 +190,9 @@ impl EtcdMember {
                 BTreeSet::from_iter(batch.iter().flat_map(|it| &it.kv).map(|it| it.lease));
             ids.retain(|id| *id != 0 && self.leases().get(*id).is_none());
             let mut leases = try_join_all(ids.into_iter().map(|id| source.lease(id))).await?;
-            leases.iter_mut().for_each(|lease| lease.ttl = lease.ttl.max(1));
+            for lease in &mut leases {
+                lease.ttl = lease.ttl.max(1);
+            }
             self.follow_step(FollowStep { events: batch.to_vec(), leases, ..Default::default() })
                 .await?;
         }

@@ -52,10 +52,11 @@ impl EtcdMember {
             let replies = self.forward(port, commands).await;
             queue.expect_again(senders.len());
             match replies {
-                Ok(replies) => senders
-                    .into_iter()
-                    .zip(replies)
-                    .for_each(|(sender, reply)| drop(sender.send(to_result(reply)))),
+                Ok(replies) => {
+                    for (sender, reply) in senders.into_iter().zip(replies) {
+                        let _ = sender.send(to_result(reply));
+                    }
+                }
                 Err(error) => fail_all(senders, &error),
             }
         }

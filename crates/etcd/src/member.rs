@@ -165,7 +165,9 @@ impl EtcdMember {
                 // reported by the next tick.
                 let stored = self.local_view().map(|view| view.state);
                 self.clock.sleep(TICK).await;
-                stored.iter().for_each(|state| self.hub.skip_to(state));
+                if let Ok(state) = &stored {
+                    self.hub.skip_to(state);
+                }
             }
         };
         let queues = [[&self.remote, &self.remote_renewals]; FORWARDS_MAX].into_iter().flatten();

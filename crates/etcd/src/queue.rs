@@ -169,7 +169,9 @@ impl CommandQueue {
         let is_due = state.consumer.as_ref().is_some_and(|(count, _)| state.is_due(*count));
         let consumer = state.consumer.take_if(|_| is_due);
         drop(state);
-        consumer.into_iter().for_each(|(_, waker)| waker.wake());
+        if let Some((_, waker)) = consumer {
+            waker.wake();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
@@ -179,7 +181,9 @@ impl CommandQueue {
 
 /// Answers commands with an error.
 pub(crate) fn fail_all(senders: impl IntoIterator<Item = ReplySender>, error: &EtcdError) {
-    senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone()))));
+    for sender in senders {
+        let _ = sender.send(Err(error.clone()));
+    }
 }
 
 #[cfg(test)]

@@ -158,7 +158,9 @@ pub(crate) fn collect(
     }
     keep_first(&mut kvs);
     if request.keys_only {
-        kvs.iter_mut().for_each(|version| version.value = Bytes::new());
+        for version in &mut kvs {
+            version.value = Bytes::new();
+        }
     }
     Ok(RangeResponse { header: header(revision), more: matching > kvs.len(), count: seen, kvs })
 }

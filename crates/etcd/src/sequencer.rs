@@ -140,7 +140,9 @@ impl<'a> Sequencer<'a> {
         if !draft.has_writes() {
             return Ok(None);
         }
-        replies.iter_mut().flat_map(|(_, reply)| reply).for_each(|reply| reply.sequence += 1);
+        for reply in replies.iter_mut().flat_map(|(_, reply)| reply) {
+            reply.sequence += 1;
+        }
         let mut entries = draft.into_entries(self.member.options.entry_size).peekable();
         while let Some(entry) = entries.next() {
             let entry = entry?;

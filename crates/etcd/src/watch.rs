@@ -449,7 +449,9 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.watches.values().for_each(|watch| self.member.hub.unsubscribe(self.id, &watch.keys));
+        for watch in self.watches.values() {
+            self.member.hub.unsubscribe(self.id, &watch.keys);
+        }
         self.member.hub.remove_stream(self.id);
     }
 }

@@ -140,7 +140,9 @@ impl InFlightWrites {
         }
         let writes = self.shared.writes();
         let from = writes.range(range.start().clone()..);
-        from.take_while(|(key, _)| range.contains(key)).for_each(|(_, write)| visit(write));
+        for (_, write) in from.take_while(|(key, _)| range.contains(key)) {
+            visit(write);
+        }
     }
 }
 

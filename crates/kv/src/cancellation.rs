@@ -109,8 +109,9 @@ mod tests {
     fn looked_at(end: impl FnOnce(&ManualClock, Arc<()>)) -> u32 {
         let engine = MemoryEngine::new();
         let mut batch = WriteBatch::new();
-        (0..10 * CANCELLATION_CHECK_STEPS)
-            .for_each(|key| batch.put(Cf::Default, &key.to_be_bytes(), b"v"));
+        for key in 0..10 * CANCELLATION_CHECK_STEPS {
+            batch.put(Cf::Default, &key.to_be_bytes(), b"v");
+        }
         engine.write(&batch).unwrap();
         let (clock, caller) = (Arc::new(ManualClock::default()), Arc::new(()));
         let deadline = Some(Moment::after_start(Duration::from_secs(1)));

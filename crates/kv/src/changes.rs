@@ -94,7 +94,9 @@ impl Command for ScanChangesCommand {
 
     fn visit_locks(reply: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
         if let Ok(ChangePage::Locked(locks)) = reply {
-            locks.iter().for_each(visit);
+            for lock in locks {
+                visit(lock);
+            }
         }
     }
 }

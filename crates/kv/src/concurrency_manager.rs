@@ -309,9 +309,9 @@ impl ConcurrencyManager {
     }
 
     fn drop_memory_locks(&self, leader: Option<LeaderRegion>) {
-        leader.into_iter().for_each(|mut leader| {
+        if let Some(mut leader) = leader {
             self.update_counted(&mut leader.memory_locks, |locks| *locks = MemoryLocks::default());
-        });
+        }
     }
 
     fn leader_regions(&self) -> SampledGuard<MutexGuard<'_, BTreeMap<RegionId, LeaderRegion>>> {

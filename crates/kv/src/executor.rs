@@ -640,11 +640,17 @@ impl Shared {
             match accessed {
                 KeyAccess::Region => add_waits(&replica.region().range),
                 KeyAccess::Range(start, end) | KeyAccess::WholeRange(start, end) => {
-                    self.api.stored_range(C::MODE, start, end).iter().for_each(&mut add_waits);
+                    if let Some(range) = self.api.stored_range(C::MODE, start, end) {
+                        add_waits(&range);
+                    }
                 }
                 KeyAccess::StoredRange(range) => add_waits(range),
                 KeyAccess::Key(key) => add_waits(&single_key(key)),
-                KeyAccess::Keys(keys) => keys.iter().for_each(|key| add_waits(&single_key(key))),
+                KeyAccess::Keys(keys) => {
+                    for key in keys.iter() {
+                        add_waits(&single_key(key));
+                    }
+                }
             }
             Ok(())
         })?;

@@ -117,7 +117,9 @@ impl Executor {
             start = Key(kiva_base::successor(last.key.as_bytes()));
             let writes = |lock: &&LockInfo| matches!(lock.kind, LockKind::Put | LockKind::Delete);
             let old: Vec<_> = locks.iter().filter(writes).collect();
-            old.iter().for_each(|lock| self.concurrency_manager().on_lock_met(lock));
+            for lock in &old {
+                self.concurrency_manager().on_lock_met(lock);
+            }
             if let Some(lock) = old.first() {
                 let reason = format!("transaction {} is not resolved yet", lock.start_ts);
                 return Err(RegionError::ServerIsBusy { reason })?;

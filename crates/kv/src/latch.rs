@@ -188,7 +188,9 @@ impl Drop for LatchGuard {
     fn drop(&mut self) {
         let mut woken = Vec::new();
         self.shared.lock().release(self.ticket, &self.request, &mut woken);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 }
 

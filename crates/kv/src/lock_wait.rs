@@ -164,7 +164,9 @@ impl LockWaitQueues {
         // Waiters of this queue now wait for the new holder, which may have closed a cycle.
         let woken = if has_new_holder { state.wake_deadlocked(&stored) } else { Vec::new() };
         drop(state);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
         Ok(handle)
     }
 
@@ -213,14 +215,18 @@ impl LockWaitQueues {
             }
         }
         drop(state);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     /// Wakes all waiters of a region that is no longer led here. They retry and get the routing
     /// error.
     pub(crate) fn on_leadership_lost(&self, region: RegionId) {
         let woken = self.state().wake_region(region);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     /// Returns all current waits, oldest transactions first.
@@ -240,7 +246,9 @@ impl LockWaitQueues {
         waiter.deadlock = Some(Deadlock::of(cycle));
         let waker = waiter.wake();
         drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

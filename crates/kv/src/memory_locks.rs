@@ -179,7 +179,9 @@ impl MemoryLocks {
             {
                 self.clear(&range);
             }
-            changed_lock(&op).into_iter().for_each(|key| self.remove(key));
+            if let Some(key) = changed_lock(&op) {
+                self.remove(key);
+            }
         }
     }
 
@@ -205,7 +207,9 @@ impl MemoryLocks {
     /// Removes all locks of a range.
     pub(crate) fn clear(&mut self, range: &KeyRange) {
         let keys: Vec<_> = self.in_range(range).map(|(key, _)| key).collect();
-        keys.iter().for_each(|key| self.remove(key));
+        for key in &keys {
+            self.remove(key);
+        }
     }
 
     fn remove(&mut self, key: &[u8]) {

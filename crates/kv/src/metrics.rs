@@ -171,7 +171,9 @@ impl KindTotals {
 
     fn add(&mut self, other: &Self) {
         self.took += other.took;
-        self.stages.iter_mut().zip(other.stages).for_each(|(stage, more)| *stage += more);
+        for (stage, more) in self.stages.iter_mut().zip(other.stages) {
+            *stage += more;
+        }
         self.found_bytes += other.found_bytes;
         self.failed += other.failed;
     }
@@ -209,7 +211,9 @@ impl CommandTotals {
     /// Returns the sum over all kinds.
     pub fn all(&self) -> KindTotals {
         let mut all = KindTotals::default();
-        self.kinds.iter().for_each(|totals| all.add(totals));
+        for totals in self.kinds.iter() {
+            all.add(totals);
+        }
         all
     }
 
@@ -309,7 +313,9 @@ impl CommandMetrics {
                     failed: metrics.failed.get(),
                 });
             }
-            all.refused.iter_mut().zip(&thread.refused).for_each(|(sum, it)| *sum += it.get());
+            for (sum, it) in all.refused.iter_mut().zip(&thread.refused) {
+                *sum += it.get();
+            }
         }
         all
     }

@@ -212,7 +212,9 @@ impl Command for Prewrite {
 
     fn visit_locks(reply: &Self::Reply, visit: &mut dyn FnMut(&LockInfo)) {
         let refusals = reply.as_ref().err();
-        refusals.into_iter().flatten().for_each(|refusal| lock_of(Some(refusal), visit));
+        for refusal in refusals.into_iter().flatten() {
+            lock_of(Some(refusal), visit);
+        }
     }
 
     fn feature(&self) -> Option<Feature> {

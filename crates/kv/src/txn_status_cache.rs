@@ -106,7 +106,9 @@ mod tests {
     fn the_oldest_transaction_is_evicted_first() {
         let cache = TxnStatusCache::default();
         let last = TXN_STATUS_CACHE_MAX as u64 + 1;
-        (1..=last).for_each(|start_ts| cache.update(Timestamp(start_ts), Timestamp::MAX));
+        for start_ts in 1..=last {
+            cache.update(Timestamp(start_ts), Timestamp::MAX);
+        }
         assert_eq!(skipped(&cache, 5, Isolation::Snapshot), (2..=last).collect::<Vec<_>>());
     }
 }

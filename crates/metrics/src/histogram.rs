@@ -116,7 +116,9 @@ impl<const FIRST: u64> AddAssign for HistogramSnapshot<FIRST> {
 impl<const FIRST: u64> Sum for HistogramSnapshot<FIRST> {
     fn sum<I: Iterator<Item = Self>>(snapshots: I) -> Self {
         let mut all = Self::default();
-        snapshots.for_each(|snapshot| all += snapshot);
+        for snapshot in snapshots {
+            all += snapshot;
+        }
         all
     }
 }
@@ -127,7 +129,9 @@ mod tests {
 
     fn of(values: impl IntoIterator<Item = u64>) -> HistogramSnapshot {
         let histogram = AtomicHistogram::default();
-        values.into_iter().for_each(|value| histogram.record_unshared(value));
+        for value in values {
+            histogram.record_unshared(value);
+        }
         histogram.snapshot()
     }
 
@@ -161,7 +165,11 @@ mod tests {
         let histogram = <AtomicHistogram>::default();
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                scope.spawn(|| (0..20_000).for_each(|_| histogram.record(3)));
+                scope.spawn(|| {
+                    for _ in 0..20_000 {
+                        histogram.record(3);
+                    }
+                });
             }
         });
         assert_eq!((histogram.snapshot().count(), histogram.snapshot().sum), (80_000, 240_000));

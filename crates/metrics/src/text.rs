@@ -143,7 +143,9 @@ mod tests {
     #[test]
     fn buckets_are_cumulative_and_in_seconds() {
         let (mut text, histogram) = (MetricsText::default(), AtomicHistogram::default());
-        [10, 11, 100_000_000].into_iter().for_each(|us| histogram.record(us));
+        for us in [10, 11, 100_000_000] {
+            histogram.record(us);
+        }
         text.histogram("took", "Took.").seconds(&[("type", "get")], &histogram.snapshot());
         let text = text.into_string();
         let lines: Vec<_> = text.lines().skip(2).collect();

@@ -236,7 +236,13 @@ impl Servers {
     pub(crate) fn stop_on_failure(&self) -> BoxFuture<'static, ()> {
         let stores = self.stores.values().map(|(trigger, _)| trigger);
         let triggers = Vec::from_iter(stores.chain([&self.schedulers_trigger]).cloned());
-        self.failed().map(move |()| triggers.iter().for_each(|it| it.request())).boxed()
+        self.failed()
+            .map(move |()| {
+                for trigger in &triggers {
+                    trigger.request();
+                }
+            })
+            .boxed()
     }
 
     /// Stops all servers, and blocks until requests are answered and data is flushed.
@@ -246,7 +252,9 @@ impl Servers {
 
     /// Stops the stores before the schedulers, which receive their last heartbeats.
     fn stop(&mut self) -> Result<(), ClusterOpenError> {
-        self.stores.values().for_each(|(trigger, _)| trigger.request());
+        for (trigger, _) in self.stores.values() {
+            trigger.request();
+        }
         let mut outcome = Ok(());
         for (_, store) in std::mem::take(&mut self.stores).into_values() {
             outcome = outcome.and(store.join().map_err(ClusterOpenError::from));

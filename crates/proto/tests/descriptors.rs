@@ -24,8 +24,12 @@ impl Compiled {
         let mut compiled = Self::default();
         for file in &files.file {
             let package = file.package();
-            file.message_type.iter().for_each(|message| compiled.add_message(package, message));
-            file.enum_type.iter().for_each(|variants| compiled.add_enum(package, variants));
+            for message in &file.message_type {
+                compiled.add_message(package, message);
+            }
+            for variants in &file.enum_type {
+                compiled.add_enum(package, variants);
+            }
             for service in &file.service {
                 for method in &service.method {
                     let path = format!("/{package}.{}/{}", service.name(), method.name());
@@ -47,8 +51,12 @@ impl Compiled {
 
     fn add_message(&mut self, scope: &str, message: &DescriptorProto) {
         let name = format!("{scope}.{}", message.name());
-        message.nested_type.iter().for_each(|nested| self.add_message(&name, nested));
-        message.enum_type.iter().for_each(|variants| self.add_enum(&name, variants));
+        for nested in &message.nested_type {
+            self.add_message(&name, nested);
+        }
+        for variants in &message.enum_type {
+            self.add_enum(&name, variants);
+        }
         let fields = message.field.iter().map(|field| (plain(field.name()), field.number()));
         self.messages.insert(name, fields.collect());
     }

@@ -264,25 +264,33 @@ impl Cluster {
 fn main() {
     let mut cluster = Cluster::new();
     let ids: Vec<NodeId> = cluster.inboxes.keys().copied().collect();
-    ids.iter().for_each(|&id| cluster.start(id));
+    for &id in &ids {
+        cluster.start(id);
+    }
     println!("{NODES} nodes start as followers, without a leader");
 
     let clocks = cluster.inboxes.clone();
     let (stop, stopped) = channel::<()>();
     let clock = std::thread::spawn(move || {
         while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(TICK) {
-            clocks.values().for_each(|inbox| drop(inbox.send(Event::Tick)));
+            for inbox in clocks.values() {
+                let _ = inbox.send(Event::Tick);
+            }
         }
     });
 
     cluster.wait_until(|cluster| cluster.leader.is_some(), |_| ());
-    (1..=KILL_AFTER).for_each(|number| cluster.propose(number));
+    for number in 1..=KILL_AFTER {
+        cluster.propose(number);
+    }
     let (term, killed) = cluster.leader.take().expect("a leader is elected");
     cluster.kill(killed);
     cluster.progress.remove(&killed);
     println!("node {killed}, the leader of term {term}, is killed");
     cluster.wait_until(|cluster| cluster.leader.is_some_and(|(newer, _)| newer > term), |_| ());
-    (KILL_AFTER + 1..=PROPOSALS).for_each(|number| cluster.propose(number));
+    for number in KILL_AFTER + 1..=PROPOSALS {
+        cluster.propose(number);
+    }
 
     println!("node {killed} restarts with its log and an empty state machine");
     cluster.start(killed);

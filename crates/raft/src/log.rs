@@ -332,7 +332,9 @@ impl RaftLog {
         self.restored = last.index;
         // Receipts of in-flight writes say nothing about the new log.
         self.durable = Index::ZERO;
-        self.writes.iter_mut().for_each(|write| write.covers = Index::ZERO);
+        for write in &mut self.writes {
+            write.covers = Index::ZERO;
+        }
         self.snapshot = Some(snapshot);
     }
 

@@ -236,7 +236,9 @@ impl Membership {
             return Err(MembershipError::AlreadyJoint);
         }
         let mut after = self.clone();
-        changes.iter().for_each(|change| after.step(*change));
+        for change in changes {
+            after.step(*change);
+        }
         let removed = self.voters.iter().filter(|id| !after.voters.contains(id)).count();
         let added = after.voters.iter().filter(|id| !self.voters.contains(id)).count();
         if removed + added > 1 && !after.voters.is_empty() {
@@ -256,7 +258,9 @@ impl Membership {
         let mut after = self.clone();
         after.outgoing.clone_from(&self.voters);
         after.leave = leave;
-        changes.iter().for_each(|change| after.step(*change));
+        for change in changes {
+            after.step(*change);
+        }
         Ok(after)
     }
 

@@ -296,7 +296,9 @@ mod tests {
     #[test]
     fn acknowledged_appends_are_not_in_flight_any_more() {
         let mut progress = progress(0, 1, ProgressState::Replicate);
-        (1..=4).for_each(|last| sent(&mut progress, last, 10));
+        for last in 1..=4 {
+            sent(&mut progress, last, 10);
+        }
         assert!(progress.inflights.is_full(4, 1000));
         assert!(progress.inflights.is_full(9, 40));
         progress.accept(Index(3), || Index(1));

@@ -69,7 +69,9 @@ impl DelayedGroup {
         let mut waits = Vec::new();
         for step in 0.. {
             if step < STEPS {
-                (0..burst).for_each(|number| request(&mut self.group, step * burst + number));
+                for number in 0..burst {
+                    request(&mut self.group, step * burst + number);
+                }
             }
             self.step();
             let answered = done(&self.group) - before;
@@ -145,10 +147,10 @@ fn a_pre_vote_saves_an_election() {
         let mut delayed = DelayedGroup::new(|config| config.pre_vote = is_on);
         let before = delayed.group.term(1);
         delayed.group.isolate(3);
-        (0..5).for_each(|_| {
+        for _ in 0..5 {
             delayed.group.tick(3, 20);
             delayed.group.stabilise_only(&[3]);
-        });
+        }
         delayed.group.heal();
         delayed.group.tick(1, 2);
         delayed.group.stabilise();

@@ -239,7 +239,9 @@ fn section_5_2_leaders_need_a_majority_of_all_voters() {
             [(3, 0, true), (3, 1, true), (3, 2, false), (4, 1, true), (4, 2, false), (5, 3, false)]
         {
             let mut group = Group::of(count, |config| config.pre_vote = pre_vote);
-            (count - down + 1..=count).for_each(|node| group.isolate(node));
+            for node in count - down + 1..=count {
+                group.isolate(node);
+            }
             group.campaign(1);
             let (role, term) = match (wins, pre_vote) {
                 (true, _) => (RoleName::Leader, 1),
@@ -346,7 +348,9 @@ fn section_5_2_split_votes_are_rare() {
     for role in [RoleName::Follower, RoleName::Candidate] {
         let mut conflicts = 0;
         let mut group = Group::of(5, plain);
-        (1..=5).for_each(|node| group.isolate(node));
+        for node in 1..=5 {
+            group.isolate(node);
+        }
         for _ in 0..1_000 {
             for node in 1..=5 {
                 let term = group.term(node);
@@ -366,7 +370,9 @@ fn section_5_2_split_votes_are_rare() {
             let terms: Vec<u64> = (1..=5).map(|node| group.term(node)).collect();
             let mut first = 0;
             while first == 0 {
-                (1..=5).for_each(|node| group.tick(node, 1));
+                for node in 1..=5 {
+                    group.tick(node, 1);
+                }
                 first = (1..=5).filter(|&node| group.term(node) > terms[node as usize - 1]).count();
             }
             conflicts += usize::from(first > 1);
@@ -430,7 +436,9 @@ fn section_5_3_an_entry_commits_when_a_majority_has_it() {
     ] {
         let mut group = Group::led(count, plain);
         group.propose(1, "x").expect("node 1 leads");
-        (2..=count).filter(|node| !acceptors.contains(node)).for_each(|node| group.isolate(node));
+        for node in (2..=count).filter(|node| !acceptors.contains(node)) {
+            group.isolate(node);
+        }
         group.stabilise();
         assert_eq!(group.commit(1), if commits { 2 } else { 1 }, "{count} {acceptors:?}");
     }
@@ -613,7 +621,9 @@ fn section_5_4_2_only_entries_of_the_current_term_are_committed_by_counting() {
 #[test]
 fn section_5_4_2_entries_of_an_older_term_commit_with_the_next_leaders_first() {
     let mut group = Group::led(5, plain);
-    (3..=5).for_each(|node| group.isolate(node));
+    for node in 3..=5 {
+        group.isolate(node);
+    }
     group.propose(1, "x").expect("node 1 leads");
     group.propose(1, "y").expect("node 1 leads");
     group.stabilise();
@@ -741,7 +751,9 @@ fn section_5_3_a_proposal_needs_a_leader() {
     let mut group = Group::of(3, plain);
     let refused = Err(ProposeError::NotLeader { leader: None });
     assert_eq!(group.propose(1, "x"), refused);
-    (2..=3).for_each(|node| group.isolate(node));
+    for node in 2..=3 {
+        group.isolate(node);
+    }
     group.campaign(1);
     assert_eq!(group.role(1), RoleName::Candidate);
     assert_eq!(group.propose(1, "x"), refused);

@@ -274,7 +274,9 @@ pub fn encode_membership(members: &Membership, out: &mut Vec<u8>) {
     let lists = [members.voters(), members.outgoing(), members.learners(), members.learners_next()];
     for list in lists {
         encode_varint(list.len() as u64, out);
-        list.iter().for_each(|id| encode_varint(id.get(), out));
+        for id in list {
+            encode_varint(id.get(), out);
+        }
     }
     out.push(match members.leave() {
         Leave::Automatic => 0,

@@ -40,7 +40,9 @@ impl Shared {
             let items =
                 DirectoryItems::new(directory).map(|item| item.expect("it was encoded here"));
             let store_items = items.filter(|item| !matches!(item, DirectoryItem::Region(..)));
-            store_items.for_each(|item| self.index_item(item, &mut cursor, 0));
+            for item in store_items {
+                self.index_item(item, &mut cursor, 0);
+            }
         }
     }
 

@@ -163,7 +163,7 @@ impl From<DirectoryItem<'_>> for InspectedItem {
             DirectoryItem::Tombstone(region, tombstone) => Self::Tombstone(region, tombstone),
             DirectoryItem::Region(item, entries) => {
                 let mut runs: Vec<InspectedRun> = Vec::new();
-                entries.for_each(|(index, slot)| {
+                for (index, slot) in entries {
                     let id = EntryId::new(slot.term, index);
                     let bytes = u64::from(slot.size);
                     let membership_changes = usize::from(slot.kind == EntryKind::Membership);
@@ -185,7 +185,7 @@ impl From<DirectoryItem<'_>> for InspectedItem {
                             });
                         }
                     }
-                });
+                }
                 Self::Region {
                     region: item.region,
                     sequence: item.sequence,

@@ -78,7 +78,9 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
     let incomplete = std::mem::take(&mut files.incomplete);
     let mut found = find_end(files);
     let gone: Vec<u32> = found.used.range(..=found.dropped).map(|(number, _)| *number).collect();
-    gone.iter().for_each(|number| drop(found.used.remove(number)));
+    for number in &gone {
+        found.used.remove(number);
+    }
 
     // Finish the file operations that a crash interrupted.
     let last = found.used.keys().next_back().copied();

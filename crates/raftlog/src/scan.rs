@@ -166,7 +166,7 @@ pub(crate) fn corrupt_entries(bytes: &[u8], record: &ScannedRecord) -> Vec<Corru
     let mut at = record.payload_at();
     for item in DirectoryItems::new(&record.directory) {
         let Ok(DirectoryItem::Region(item, runs)) = item else { continue };
-        runs.for_each(|(index, slot)| {
+        for (index, slot) in runs {
             let size = slot.size as usize;
             let body = bytes.get(at..at + size);
             let is_good = |body| size == 0 || crc32fast::hash(body) == slot.checksum;
@@ -174,7 +174,7 @@ pub(crate) fn corrupt_entries(bytes: &[u8], record: &ScannedRecord) -> Vec<Corru
                 bad.push(CorruptEntry { region: item.region, index, offset: at as u32 });
             }
             at += size;
-        });
+        }
     }
     bad
 }

@@ -87,7 +87,9 @@ impl SegmentWriter {
         buffer.extend_from_slice(&[0; RECORD_HEADER]);
         buffer.extend_from_slice(directory);
         if let Some(batch) = batch {
-            batch.pieces.iter().for_each(|piece| piece.copy_into(buffer));
+            for piece in &batch.pieces {
+                piece.copy_into(buffer);
+            }
         }
         let size = buffer.len();
         assert_eq!(size, RECORD_HEADER + directory.len() + payload_size, "sizes were added up");

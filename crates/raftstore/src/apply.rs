@@ -228,9 +228,9 @@ impl ApplyLoop {
             else {
                 // The entry is committed, so the other replicas apply it: the proposal must not be
                 // reported as refused.
-                waiting.into_iter().flatten().for_each(|completion| {
+                for completion in waiting.into_iter().flatten() {
                     completion.complete(Err(ProposalError::Unknown));
-                });
+                }
                 continue;
             };
             assert_eq!(
@@ -306,7 +306,9 @@ impl ApplyLoop {
             }
         }
         for (completions, outcome) in self.completions.drain(..) {
-            completions.into_iter().for_each(|completion| completion.complete(outcome.clone()));
+            for completion in completions {
+                completion.complete(outcome.clone());
+            }
         }
         Ok(())
     }
@@ -456,7 +458,9 @@ impl ApplyDelegate {
         let pieces: Vec<_> = apply_split(&self.record, split)?.into_iter().map(Arc::new).collect();
         let (first, others) = pieces.split_first().expect("the old region is the first");
         meta::save_region(first, out.batch);
-        others.iter().for_each(|piece| meta::save_initial_region(piece.region.clone(), out.batch));
+        for piece in others {
+            meta::save_initial_region(piece.region.clone(), out.batch);
+        }
         self.set_record(first.clone());
         out.range_changes
             .push(RegionEvent::Shrunk { region: first.region.id, version: self.version });

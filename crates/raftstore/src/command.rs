@@ -127,7 +127,9 @@ impl<'a> LogCommand<'a> {
             bytes.extend_from_slice(start);
             bytes.extend_from_slice(&new.region.get().to_be_bytes());
             encode_varint(new.peers.len() as u64, &mut bytes);
-            new.peers.iter().for_each(|id| bytes.extend_from_slice(&id.get().to_be_bytes()));
+            for id in &new.peers {
+                bytes.extend_from_slice(&id.get().to_be_bytes());
+            }
         }
         bytes.into()
     }

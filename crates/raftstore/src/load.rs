@@ -128,7 +128,11 @@ mod tests {
     #[test]
     fn keys_are_sampled_only_when_enabled() {
         let counter = AccessCounter::default();
-        let read = |count| (0..count).for_each(|_| counter.record(Access::Read, b"k"));
+        let read = |count| {
+            for _ in 0..count {
+                counter.record(Access::Read, b"k");
+            }
+        };
         read(LOAD_SAMPLE_EVERY * 3);
         assert!(counter.take_sample(true).is_empty());
         read(LOAD_SAMPLE_EVERY * 3);

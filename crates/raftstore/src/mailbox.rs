@@ -189,9 +189,11 @@ pub fn loop_of(region: RegionId, loops: usize) -> usize {
 pub fn route_result(mailboxes: &[Mailbox], number: usize, done: ApplyResult) {
     let of = |region| &mailboxes[loop_of(region, mailboxes.len())];
     match done {
-        ApplyResult::SplitFlushed(new_peers) => new_peers.into_iter().for_each(|new_peer| {
-            of(new_peer.record.region.id).send(StoreMsg::CreatePeer(new_peer));
-        }),
+        ApplyResult::SplitFlushed(new_peers) => {
+            for new_peer in new_peers {
+                of(new_peer.record.region.id).send(StoreMsg::CreatePeer(new_peer));
+            }
+        }
         ApplyResult::Notify(region, message) => of(region).send(*message),
         done => mailboxes[number].send(StoreMsg::Applied(vec![done])),
     }
@@ -216,7 +218,9 @@ impl Inbox {
         for envelope in envelopes {
             match &envelope.content {
                 Content::StoreAlive => {
-                    self.loops.iter().for_each(|mailbox| mailbox.deliver(envelope.clone()));
+                    for mailbox in self.loops.iter() {
+                        mailbox.deliver(envelope.clone());
+                    }
                 }
                 Content::SafeTs(safe) if self.loops.len() > 1 => {
                     self.deliver_apart(&envelope, safe)
@@ -246,7 +250,9 @@ impl Inbox {
     pub fn report(&self, feedback: &Feedback) {
         match feedback {
             Feedback::Unreachable(_) => {
-                self.loops.iter().for_each(|mailbox| mailbox.report(feedback.clone()));
+                for mailbox in self.loops.iter() {
+                    mailbox.report(feedback.clone());
+                }
             }
             Feedback::SnapshotSent { region, .. } => self.of(*region).report(feedback.clone()),
         }

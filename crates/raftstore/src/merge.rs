@@ -197,7 +197,9 @@ pub(crate) fn encode_step(step: &MergeStep, bytes: &mut Vec<u8>) {
     bytes.push(kind);
     bytes.extend_from_slice(&epoch.conf_ver.to_be_bytes());
     bytes.extend_from_slice(&epoch.version.to_be_bytes());
-    region.into_iter().for_each(|region| encode_named(region, bytes));
+    if let Some(region) = region {
+        encode_named(region, bytes);
+    }
 }
 
 /// Reads a step.

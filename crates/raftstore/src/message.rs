@@ -120,7 +120,9 @@ pub struct SplitRequest {
 impl SplitRequest {
     /// Moves each key back to its `boundary`, so that all versions of a key stay in one region.
     pub(crate) fn align_to_boundaries(mut self, boundary: fn(&Bytes) -> Bytes) -> Self {
-        self.keys.iter_mut().for_each(|key| *key = boundary(key));
+        for key in &mut self.keys {
+            *key = boundary(key);
+        }
         self
     }
 }

@@ -362,7 +362,9 @@ pub fn save_ring_slot(
     for (region, ApplyState { applied, truncated }) in states {
         let ids = [applied.index.0, applied.term.0, truncated.index.0, truncated.term.0];
         encode_varint(region.get(), &mut bytes);
-        ids.into_iter().for_each(|number| encode_varint(number, &mut bytes));
+        for number in ids {
+            encode_varint(number, &mut bytes);
+        }
     }
     batch.put(Cf::Local, &key, &bytes);
 }
@@ -397,7 +399,9 @@ pub fn encode_region(record: &RegionRecord) -> Vec<u8> {
         bytes.extend_from_slice(bound);
     }
     encode_varint(region.peers.len() as u64, &mut bytes);
-    region.peers.iter().for_each(|peer| encode_peer(peer, &mut bytes));
+    for peer in &region.peers {
+        encode_peer(peer, &mut bytes);
+    }
     codec::encode_membership(membership, &mut bytes);
     encode_merge(merge.as_ref(), &mut bytes);
     if let Some(start_ts) = flashback {
@@ -644,7 +648,9 @@ mod tests {
         let (mut second, mut third) = (first.clone(), first.clone());
         (first.region.id, second.region.id, third.region.id) = (region(1), region(2), region(3));
         write(&|batch| {
-            [&first, &second, &third].into_iter().for_each(|record| save_region(record, batch));
+            for record in [&first, &second, &third] {
+                save_region(record, batch);
+            }
             save_apply_state(region(1), at(10), batch);
             save_apply_state(region(2), at(20), batch);
             save_apply_state(region(3), at(30), batch);

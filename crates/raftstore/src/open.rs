@@ -180,7 +180,9 @@ pub fn open(
              latest directory; if that is gone, see `kiva ctl recover`"
         );
     }
-    loops.iter_mut().for_each(|pair| pair.store.wake_gradually());
+    for pair in &mut loops {
+        pair.store.wake_gradually();
+    }
     let router = {
         let (engine, log, loops) = (engine.clone(), log.clone(), mailboxes.clone());
         Router::new(

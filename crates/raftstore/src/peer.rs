@@ -651,7 +651,9 @@ impl PeerFsm {
                         )
                     }
                 };
-                waiting.into_iter().for_each(|write| self.add_log_write(write, out));
+                for write in waiting {
+                    self.add_log_write(write, out);
+                }
             }
             ApplyResult::PeerDestroyed { .. } => {
                 unreachable!("only destroyed peers lose their data")

@@ -208,9 +208,9 @@ impl ProposalQueue {
             ProposalError::Unknown
         };
         let old = self.queue.iter_mut().take_while(|pending| pending.proposed_at < proposed_before);
-        old.flat_map(|pending| &mut pending.completions).for_each(|completion| {
+        for completion in old.flat_map(|pending| &mut pending.completions) {
             answer([completion.log_waiter.take(), completion.waiter.take()], &Err(outcome.clone()));
-        });
+        }
     }
 
     /// Answers all entries as unknown, because the peer is destroyed.
@@ -295,7 +295,9 @@ mod tests {
         let taken = proposals.take(id(3, 9));
         assert_eq!(first.heard(), Some(STALE), "index 7 was decided before");
         assert_eq!((taken.len(), second.heard(), second.is_held()), (1, None, true));
-        taken.into_iter().for_each(|completion| completion.complete(Ok(())));
+        for completion in taken {
+            completion.complete(Ok(()));
+        }
         assert_eq!((second.heard(), second.is_held()), (Some(Ok(())), false));
     }
 
@@ -323,7 +325,9 @@ mod tests {
         assert_eq!((first.heard(), first.is_held()), (Some(Err(ProposalError::Unknown)), true));
         assert_eq!(second.heard(), None);
         let taken = proposals.take(id(3, 7));
-        taken.into_iter().for_each(|completion| completion.complete(Ok(())));
+        for completion in taken {
+            completion.complete(Ok(()));
+        }
         assert!(!first.is_held(), "answered once, released when applied");
     }
 

@@ -119,7 +119,9 @@ impl Rebuild {
                     !record.region.range.is_empty()
                 });
                 let replayed = replay(engine, log, &old, state.applied)?;
-                records.iter_mut().for_each(|record| record.flashback = replayed.flashback);
+                for record in &mut records {
+                    record.flashback = replayed.flashback;
+                }
                 meta::remove_region(source, &mut local);
                 snapshot::subtract(&old.region.range, &ranges_of(&records))
             }

@@ -156,7 +156,9 @@ impl RangeTable {
 
     fn set(&mut self, region: RegionId, ranges: &[KeyRange]) {
         self.release(region);
-        ranges.iter().for_each(|range| self.add(region, range));
+        for range in ranges {
+            self.add(region, range);
+        }
     }
 
     /// Adds a range and merges it with adjacent ones of the same region.
@@ -266,7 +268,9 @@ mod tests {
                 prop_assert_eq!(ranges.claim(region, &wanted).is_ok(), is_free);
                 if is_free {
                     model.retain(|_, holder| *holder != region);
-                    keys.iter().for_each(|(a, b)| model.extend((*a..*b).map(|key| (key, region))));
+                    for (a, b) in &keys {
+                        model.extend((*a..*b).map(|key| (key, region)));
+                    }
                 }
                 for key in 0..20_u8 {
                     let one = KeyRange::new(vec![key], vec![key, 0]).unwrap();

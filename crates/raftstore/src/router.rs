@@ -313,7 +313,9 @@ impl Router {
     /// Delivers a timestamp that the scheduler has allocated after `requested_at`.
     pub fn on_timestamp(&self, requested_at: Moment, ts: Timestamp) {
         let loops = self.shared.loops.iter();
-        loops.for_each(|mailbox| mailbox.send(StoreMsg::Timestamp(requested_at, ts)));
+        for mailbox in loops {
+            mailbox.send(StoreMsg::Timestamp(requested_at, ts));
+        }
     }
 
     /// Returns the safe timestamp of a region, or zero if it is unknown or the region has no local
@@ -335,7 +337,9 @@ impl Router {
 
     /// Refuses all further requests.
     pub fn close(&self) {
-        self.shared.loops.iter().for_each(Mailbox::close);
+        for mailbox in self.shared.loops.iter() {
+            mailbox.close();
+        }
     }
 }
 

@@ -193,12 +193,20 @@ impl Drop for StoreThreads {
     /// Refuses new requests, gives the loops a short time to finish, and returns when every waiter
     /// is answered and every thread has ended.
     fn drop(&mut self) {
-        self.mailboxes.iter().for_each(Mailbox::close);
-        self.loops.drain(..).for_each(join);
+        for mailbox in &self.mailboxes {
+            mailbox.close();
+        }
+        for thread in self.loops.drain(..) {
+            join(thread);
+        }
         // Late requests are answered by being dropped.
-        self.mailboxes.iter().for_each(Mailbox::abandon);
+        for mailbox in &self.mailboxes {
+            mailbox.abandon();
+        }
         // Ends when the last loop has dropped its sender.
-        self.worker.take().into_iter().for_each(join);
+        if let Some(thread) = self.worker.take() {
+            join(thread);
+        }
         for (stop, thread) in self.maintenance.drain(..) {
             drop(stop);
             join(thread);
@@ -240,8 +248,12 @@ impl Drop for ThreadGuard {
     fn drop(&mut self) {
         if self.how == ThreadEnd::Failed {
             // Waiters keep the mailbox alive, and would wait forever.
-            self.group.mailboxes.iter().for_each(Mailbox::abandon);
-            self.group.all_workers.iter().for_each(|workers| workers.fail());
+            for mailbox in &self.group.mailboxes {
+                mailbox.abandon();
+            }
+            for workers in &self.group.all_workers {
+                workers.fail();
+            }
         }
         if self.how != ThreadEnd::Running {
             drop(self.group.alive.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -398,20 +410,28 @@ impl LoopDriver {
         }
         let transport = &mut self.parts.transport;
         if !envelopes.is_empty() {
-            envelopes.into_iter().for_each(|(to, envelope)| transport.send(to, envelope));
+            for (to, envelope) in envelopes {
+                transport.send(to, envelope);
+            }
             transport.flush();
         }
-        snapshots.into_iter().for_each(|(to, snapshot)| transport.send_snapshot(to, snapshot));
+        for (to, snapshot) in snapshots {
+            transport.send_snapshot(to, snapshot);
+        }
         self.apply_queue.push(apply, tasks);
         self.run_engine_work(clock)?;
-        reports.into_iter().for_each(|report| self.parts.placement.report_region(report));
-        stale_peer_checks
-            .into_iter()
-            .for_each(|(record, peer)| self.parts.placement.check_stale_peer(record, peer));
-        split_id_requests
-            .into_iter()
-            .for_each(|request| self.parts.placement.request_split_ids(request));
-        request_timestamp.into_iter().for_each(|now| self.parts.placement.request_timestamp(now));
+        for report in reports {
+            self.parts.placement.report_region(report);
+        }
+        for (record, peer) in stale_peer_checks {
+            self.parts.placement.check_stale_peer(record, peer);
+        }
+        for request in split_id_requests {
+            self.parts.placement.request_split_ids(request);
+        }
+        if let Some(now) = request_timestamp {
+            self.parts.placement.request_timestamp(now);
+        }
         Some(())
     }
 

@@ -284,7 +284,9 @@ impl StoreLoop {
                 }
             },
             StoreMsg::AnnounceCommit(region) => {
-                self.peer_for_update(region).into_iter().for_each(PeerFsm::announce_commit);
+                if let Some(peer) = self.peer_for_update(region) {
+                    peer.announce_commit();
+                }
             }
             StoreMsg::Admin(region, admin) => match self.peer_for_update(region) {
                 Some(peer) => peer.admin(admin),
@@ -296,9 +298,11 @@ impl StoreLoop {
                 let request = request.align_to_boundaries(self.options.boundary);
                 match self.peer_for_update(region) {
                     Some(peer) => peer.request_split(request),
-                    None => request.waiter.into_iter().for_each(|waiter| {
-                        let _ = waiter.send(Err(region_not_found(region).into()));
-                    }),
+                    None => {
+                        if let Some(waiter) = request.waiter {
+                            let _ = waiter.send(Err(region_not_found(region).into()));
+                        }
+                    }
                 }
             }
             StoreMsg::CreatePeer(new_peer) => self.create_peer(new_peer),
@@ -313,15 +317,19 @@ impl StoreLoop {
             StoreMsg::Feedback(feedback) => self.on_feedback(&feedback),
             StoreMsg::Synced(due) => {
                 self.is_disk_stalled = false;
-                due.into_iter().for_each(|due| self.on_synced(due, now));
+                for due in due {
+                    self.on_synced(due, now);
+                }
             }
             StoreMsg::Applied(applied) => {
-                applied.into_iter().for_each(|applied| match applied {
-                    ApplyResult::SafeTsComputed { found, scans } => {
-                        self.on_safe_ts_computed(&found, scans, now)
-                    }
-                    applied => self.on_applied(applied),
-                });
+                for applied in applied {
+                    match applied {
+                        ApplyResult::SafeTsComputed { found, scans } => {
+                            self.on_safe_ts_computed(&found, scans, now)
+                        }
+                        applied => self.on_applied(applied),
+                    };
+                }
             }
             StoreMsg::Placement(command) => self.on_placement_command(command),
             StoreMsg::Timestamp(requested_at, ts) => self.on_timestamp(requested_at, ts),
@@ -406,7 +414,9 @@ impl StoreLoop {
     }
 
     fn insert(&mut self, region: RegionId, mut peer: PeerFsm) {
-        self.observer.iter().for_each(|observer| peer.set_observer(observer.clone()));
+        if let Some(observer) = &self.observer {
+            peer.set_observer(observer.clone());
+        }
         self.regions.insert(region, peer.read_delegate().clone());
         peer.mark_dirty(&mut self.dirty);
         self.peers.insert(region, peer);

@@ -153,7 +153,9 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
         encode_varint(to.store.get(), out);
     }
     let numbers = [region.get(), from.id.get(), to.id.get(), epoch.conf_ver, epoch.version];
-    numbers.into_iter().for_each(|number| encode_varint(number, out));
+    for number in numbers {
+        encode_varint(number, out);
+    }
     if let Some((from, to)) = other_nodes {
         encode_varint(from.get(), out);
         encode_varint(to.get(), out);
@@ -175,7 +177,9 @@ fn encode_envelope(envelope: &Envelope, stores: Option<(StoreId, StoreId)>, out:
             encode_varint(safe.len() as u64, out);
             for SafeTs { region, version, index, ts } in safe {
                 let numbers = [region.get(), *version, index.0, ts.0];
-                numbers.into_iter().for_each(|it| encode_varint(it, out));
+                for number in numbers {
+                    encode_varint(number, out);
+                }
             }
         }
         Content::Compare(ConsistencyMsg::Digest { index, sum }) => {

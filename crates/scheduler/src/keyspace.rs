@@ -162,7 +162,9 @@ mod tests {
         ] {
             let changed = all.change_state(1, next, 8);
             assert_eq!(changed.is_ok(), is_possible, "{next:?}");
-            changed.into_iter().for_each(|changed| all.put(changed));
+            if let Ok(changed) = changed {
+                all.put(changed);
+            }
         }
         assert!(all.change_state(0, Disabled, 8).is_err(), "it is always enabled");
         assert!(all.change_state(9, Disabled, 8).is_err());

@@ -173,10 +173,9 @@ impl LeaderLoop {
     /// Returns when a write fails.
     async fn run_maintenance(&self, scheduler: &Scheduler, observer: &dyn LeaderObserver) {
         while scheduler.maintain().await.is_ok() {
-            scheduler
-                .patrol()
-                .into_iter()
-                .for_each(|instruction| observer.send_instruction(instruction));
+            for instruction in scheduler.patrol() {
+                observer.send_instruction(instruction);
+            }
             // Membership changes follow each other quickly; otherwise there is no hurry.
             let interval = if self.update_members(scheduler, observer).await {
                 LEADERSHIP_POLL_INTERVAL

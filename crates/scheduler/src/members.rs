@@ -363,7 +363,9 @@ mod tests {
         let (member, changes) = members.join(request, Some(&progress(active, active)))?;
         let sign = |member: &Member| if member.is_removed { -1 } else { 1 };
         let saved = changes.iter().map(|it| sign(it) * it.id.get() as i64).collect();
-        changes.into_iter().for_each(|member| members.put(member));
+        for member in changes {
+            members.put(member);
+        }
         assert_eq!(members.get(member.id), Some(&member));
         Ok(saved)
     }

@@ -63,7 +63,9 @@ pub fn records_for_stores(evidence: StoreEvidence, first: &Member, wall_ms: u64)
         StateCommand::AdvanceSafePoint(safe_point),
         StateCommand::PutConfig(ScheduleConfig { gc_life: Duration::ZERO, ..Default::default() }),
     ];
-    commands.iter().for_each(|command| batch.append(&command.records()));
+    for command in &commands {
+        batch.append(&command.records());
+    }
     batch
 }
 

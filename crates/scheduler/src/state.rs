@@ -384,7 +384,11 @@ impl State {
             StateCommand::ExtendTimestampWindow { end_ms } => self.window_end_ms = end_ms,
             StateCommand::ReserveIds { end } => self.ids_end = end,
             StateCommand::PutMember(member) => self.members.put(member),
-            StateCommand::PutMembers(all) => all.into_iter().for_each(|it| self.members.put(it)),
+            StateCommand::PutMembers(all) => {
+                for member in all {
+                    self.members.put(member);
+                }
+            }
             StateCommand::PutStore(store) => self.put_store(store),
             StateCommand::PutStoreLog(store, log) => {
                 self.logs.insert(store, log);
@@ -406,7 +410,9 @@ impl State {
             StateCommand::PutKeyspace(keyspace) => self.keyspaces.put(keyspace),
             StateCommand::PutAuthPolicy(policy) => self.auth_policy = Arc::new(policy),
             StateCommand::PutOperatorOutcomes(ended) => {
-                ended.into_iter().for_each(|outcome| self.operator_history.put(outcome));
+                for outcome in ended {
+                    self.operator_history.put(outcome);
+                }
             }
             StateCommand::RemoveMetaStorage(_) => {}
             StateCommand::AdvanceSafePoint(safe_point) => self.safe_points.advance_to(safe_point),
@@ -489,7 +495,9 @@ impl StateCommand {
             Self::ExtendTimestampWindow { end_ms } => put(WINDOW, &end_ms.to_be_bytes()),
             Self::ReserveIds { end } => put(IDS, &end.to_be_bytes()),
             Self::PutMembers(all) => {
-                all.iter().for_each(|it| batch.append(&Self::PutMember(it.clone()).records()));
+                for member in all {
+                    batch.append(&Self::PutMember(member.clone()).records());
+                }
             }
             Self::PutMember(member) => {
                 put(&key_with_id(MEMBER, member.id.get()), &wire::encode_member(member));

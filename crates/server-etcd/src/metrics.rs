@@ -107,10 +107,14 @@ fn write_standalone(host: &EtcdHost, group: &EtcdGroup, out: &mut MetricsText) {
     let peers = || sampled.peers.iter().map(|(id, it)| (format!("{:x}", id.get()), it));
     let mut family =
         out.histogram("etcd_network_peer_round_trip_time_seconds", "Probes of members.");
-    peers().for_each(|(to, it)| _ = family.seconds(&[("To", &to)], &it.0.snapshot()));
+    for (to, (round_trips, _)) in peers() {
+        family.seconds(&[("To", &to)], &round_trips.snapshot());
+    }
     let mut family =
         out.counter("etcd_network_peer_sent_failures_total", "Failed probes of members.");
-    peers().for_each(|(to, it)| _ = family.sample(&[("To", &to)], it.1));
+    for (to, (_, failures)) in peers() {
+        family.sample(&[("To", &to)], *failures);
+    }
     #[cfg(feature = "etcd")]
     host.metrics.calls.write(out);
 }

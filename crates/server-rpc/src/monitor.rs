@@ -153,7 +153,9 @@ impl Monitor {
     fn metrics(&self) -> String {
         let sources = self.parts().sources.clone();
         let mut text = MetricsText::default();
-        sources.iter().for_each(|write| write(&mut text));
+        for write in sources.iter() {
+            write(&mut text);
+        }
         text.into_string()
     }
 

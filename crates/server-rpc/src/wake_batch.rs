@@ -70,7 +70,9 @@ impl WakeBatch {
             // driver again.
             wakeups.driver.register(context.waker());
             mem::swap(&mut tasks, &mut *wakeups.due.lock().unwrap_or_else(PoisonError::into_inner));
-            tasks.drain(..).for_each(Waker::wake);
+            for task in tasks.drain(..) {
+                task.wake();
+            }
             Poll::Pending
         })
     }

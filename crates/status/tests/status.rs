@@ -363,7 +363,9 @@ fn fast_commands_even_load_and_outdated_reports_limit_nothing() {
     let mut it = three();
     it.activity.record(1, NOW_MS, activity(1_000, 900, &[("replication", 90)]));
     it.activity.record(2, NOW_MS - 30_000, StoreActivity { refused: 9, ..activity(7, 7, &[]) });
-    it.facts.regions.iter_mut().for_each(|region| region.load.keys_read = 5_000);
+    for region in &mut it.facts.regions {
+        region.load.keys_read = 5_000;
+    }
     assert_eq!(it.limit(), "workload");
     assert_eq!(tables::load(&it.status()), "100 commands/s, p99 900 µs.");
 }
@@ -462,7 +464,9 @@ fn the_page_of_a_large_cluster_is_small() {
     let mut it = cluster(&["a"; 100]);
     it.facts.regions = (0..1_000).map(|id| region(id, format!("{id:04}"), &[1, 2, 3])).collect();
     for (sample, ago_ms) in (0..).zip((0..360).rev().map(|it| it * 10_000)) {
-        it.facts.regions.iter_mut().for_each(|it| it.load.keys_read = it.id * sample % 977);
+        for region in &mut it.facts.regions {
+            region.load.keys_read = region.id * sample % 977;
+        }
         it.heat.record(NOW_MS - ago_ms, &it.facts.regions);
     }
     let status = it.status();
@@ -473,7 +477,9 @@ fn the_page_of_a_large_cluster_is_small() {
 #[test]
 fn extreme_reports_and_a_step_of_the_clock_cause_no_panic() {
     let mut it = three();
-    it.facts.regions.iter_mut().for_each(|region| region.load.keys_read = u64::MAX);
+    for region in &mut it.facts.regions {
+        region.load.keys_read = u64::MAX;
+    }
     for time_ms in [0, NOW_MS + 900_000, NOW_MS - 50_000, NOW_MS - 20_000, u64::MAX, NOW_MS] {
         for (store, interval_ms) in [(1, 0), (2, u64::MAX), (3, 1)] {
             let most = activity(u64::MAX, u64::MAX, &[("a", u64::MAX), ("b", u64::MAX)]);

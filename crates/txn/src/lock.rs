@@ -171,11 +171,15 @@ impl Lock {
         }
         if let Some(secondaries) = &self.async_commit {
             codec::encode_varint(secondaries.len() as u64, &mut out);
-            secondaries.iter().for_each(|key| put_key(key, &mut out));
+            for key in secondaries {
+                put_key(key, &mut out);
+            }
         }
         if !self.rollbacks.is_empty() {
             codec::encode_varint(self.rollbacks.len() as u64, &mut out);
-            self.rollbacks.iter().for_each(|&ts| put_timestamp(ts, &mut out));
+            for &ts in &self.rollbacks {
+                put_timestamp(ts, &mut out);
+            }
         }
         if let Some(generation) = self.generation {
             codec::encode_varint(generation.get(), &mut out);

@@ -155,7 +155,9 @@ impl State {
     fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
         let engine = MemoryEngine::new();
         let mut batch = WriteBatch::new();
-        self.pairs.iter().for_each(|(cf, key, value)| batch.put(*cf, key, value));
+        for (cf, key, value) in &self.pairs {
+            batch.put(*cf, key, value);
+        }
         engine.write(&batch).expect("memory can be written");
         engine.snapshot()
     }
@@ -327,7 +329,11 @@ impl Model {
             client.resolved_locks.clear();
             match self.modes[number] {
                 Mode::OnePhase => state.send(number, Request::Prewrite(None, 1)),
-                _ => (0..2).for_each(|at| state.send(number, Request::Prewrite(Some(at), 1))),
+                _ => {
+                    for at in 0..2 {
+                        state.send(number, Request::Prewrite(Some(at), 1));
+                    }
+                }
             }
         }
         Ok(())
@@ -416,17 +422,21 @@ impl Model {
                 } else {
                     TxnResult::Unknown
                 });
-                (0..2).for_each(|at| state.send(number, Request::Rollback(at)));
+                for at in 0..2 {
+                    state.send(number, Request::Rollback(at));
+                }
                 return;
             }
         };
-        keys.iter().for_each(|&at| answers[at] = Some(commit_ts));
+        for &at in keys.iter() {
+            answers[at] = Some(commit_ts);
+        }
         let [Some(one), Some(other)] = *answers else { return };
         if self.modes[number] == Mode::Large && generation < GENERATIONS {
             *answers = [None; 2];
-            (0..2).for_each(|at| {
+            for at in 0..2 {
                 state.send(number, Request::Prewrite(Some(at), generation + 1));
-            });
+            }
             return;
         }
         if one.is_zero() || other.is_zero() {
@@ -438,7 +448,9 @@ impl Model {
         let commit_ts = one.max(other);
         client.stage = Stage::Finished(TxnResult::Committed(commit_ts));
         if self.modes[number] == Mode::Async {
-            (0..2).for_each(|at| state.send(number, Request::Commit(at, commit_ts)));
+            for at in 0..2 {
+                state.send(number, Request::Commit(at, commit_ts));
+            }
         }
     }
 

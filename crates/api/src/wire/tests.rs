@@ -11,7 +11,9 @@ const SEEDS: u64 = 500;
 
 /// Runs a round trip with many seeds.
 pub(crate) fn for_each_seed(round_trip: impl Fn(&mut Samples)) {
-    (0..SEEDS).for_each(|seed| round_trip(&mut Samples(seed)));
+    for seed in 0..SEEDS {
+        round_trip(&mut Samples(seed));
+    }
 }
 
 /// Generator of values, equal for equal seeds.

@@ -71,7 +71,9 @@ impl ManualClock {
         let over = mem::replace(&mut timers.waiting, later);
         // A woken task may read the clock or sleep again at once.
         drop(timers);
-        over.into_values().for_each(Waker::wake);
+        for waker in over.into_values() {
+            waker.wake();
+        }
     }
 
     /// Sets the wall time in Unix milliseconds, as an administrator might. Wakes no sleep.

@@ -95,7 +95,9 @@ fn show_table(content: StatusTable, out: &mut Output) -> std::io::Result<()> {
         return Ok(());
     }
     let mut table = Table::new(content.header);
-    content.rows.iter().for_each(|row| table.row(row.iter().map(|cell| printable(cell))));
+    for row in &content.rows {
+        table.row(row.iter().map(|cell| printable(cell)));
+    }
     out.line(&format!("\n{}", content.title))?;
     out.table(&table)
 }

@@ -41,7 +41,11 @@ pub(super) fn analyze(
                 let is_null = matches!(value, Value::Null);
                 encode(value, of, &mut datum, &mut key)?;
                 match at.checked_sub(usize::from(has_handle)) {
-                    None => histogram.iter_mut().for_each(|it| it.add(&datum)),
+                    None => {
+                        if let Some(histogram) = &mut histogram {
+                            histogram.add(&datum);
+                        }
+                    }
                     Some(at) if is_null => collectors[at].nulls += 1,
                     Some(at) => collectors[at].add(&key, weight.cast_signed())?,
                 }

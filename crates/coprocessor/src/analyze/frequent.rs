@@ -55,7 +55,9 @@ mod tests {
     fn the_most_frequent_values_are_kept_and_the_smaller_of_equals() {
         for (size, expected) in [(0, ""), (3, "c3 f3 b2"), (9, "c3 f3 b2 e2 a1 d1")] {
             let mut values = FrequentValues::new(size);
-            b"abbcccdeefff".iter().for_each(|value| values.add(&[*value]));
+            for value in b"abbcccdeefff" {
+                values.add(&[*value]);
+            }
             let text = |it: FrequentValue| format!("{}{}", char::from(it.data[0]), it.count);
             assert_eq!(Vec::from_iter(values.finish().into_iter().map(text)).join(" "), expected);
         }

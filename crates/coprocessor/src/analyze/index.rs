@@ -34,7 +34,9 @@ pub(super) fn analyze(
         }
     }
     let top_n = frequent.finish();
-    top_n.iter().for_each(|it| frequencies.remove(&it.data, it.count));
+    for it in &top_n {
+        frequencies.remove(&it.data, it.count);
+    }
     let (count, fm_sketch) = (scanner.scanned as i64, Some(distinct.into_message()));
     Ok(AnalyzeIndexResp {
         hist: Some(histogram.into_message()),
@@ -125,7 +127,9 @@ mod tests {
     #[test]
     fn buckets_merge_and_never_split_a_value() {
         let mut builder = HistogramBuilder::new(3);
-        b"abbbcdefgg".iter().for_each(|value| builder.add(&[*value]));
+        for value in b"abbbcdefgg" {
+            builder.add(&[*value]);
+        }
         let buckets = builder.histogram.buckets.iter();
         let buckets =
             buckets.map(|it| (it.lower_bound[0], it.upper_bound[0], it.count, it.repeats));

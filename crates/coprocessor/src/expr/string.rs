@@ -182,7 +182,9 @@ fn reverse(call: &mut Call<'_>, unit: Unit) -> Result<Kernel> {
             let text = charset::repaired(text, char::REPLACEMENT_CHARACTER);
             return text.chars().rev().try_for_each(|it| out.write_character(it));
         }
-        out.grow(text.len())?.iter_mut().zip(text.iter().rev()).for_each(|(to, it)| *to = *it);
+        for (to, it) in out.grow(text.len())?.iter_mut().zip(text.iter().rev()) {
+            *to = *it;
+        }
         Ok(())
     }))
 }
@@ -217,7 +219,9 @@ fn change_case(
             let mut changed = charset::characters(text).map(|it| of_character(charset, it));
             return changed.try_for_each(|it| out.write_character(it));
         }
-        out.grow(text.len())?.iter_mut().zip(text).for_each(|(to, byte)| *to = of_ascii(byte));
+        for (to, byte) in out.grow(text.len())?.iter_mut().zip(text) {
+            *to = of_ascii(byte);
+        }
         Ok(())
     }))
 }

@@ -161,7 +161,9 @@ impl<'a> Translator<'a> {
     fn escape(&mut self, start: &'a str) -> Result<'a, ()> {
         if self.skip("Q") {
             let quoted = self.until(r"\E").unwrap_or_else(|| std::mem::take(&mut self.rest));
-            quoted.chars().for_each(|it| self.literal(it));
+            for character in quoted.chars() {
+                self.literal(character);
+            }
         } else if ["A", "z", "b", "B"].iter().any(|it| self.skip(it)) {
             _ = write!(self.out, "(?-u:{})", self.since(start));
         } else {

@@ -444,7 +444,9 @@ proptest! {
         let condition = Expr { children, ..call_by_number(signature, []) };
         let plan = plan([source, selection([condition]), top_n(column(1), true, 2)], &[0, 1, 2]);
         let mut encoded = DagRequest { encode_type, flags: 66, ..plan }.encode_to_vec();
-        encoded.get_mut(position).into_iter().for_each(|wrong| *wrong = byte);
+        if let Some(wrong) = encoded.get_mut(position) {
+            *wrong = byte;
+        }
         let mut table = table();
         table.0.retain(|it, _| *it < key(3));
         table.0.insert([&key(3)[..], &row].concat().into(), row.into());

@@ -66,7 +66,9 @@ impl Mutator {
             let lists = step.selection.iter_mut().chain(&mut step.projection);
             let aggregates = step.aggregation.iter_mut().map(|it| &mut it.agg_func);
             for expressions in lists.map(|it| &mut it.exprs).chain(aggregates) {
-                expressions.iter_mut().take(1).for_each(|it| self.expr(it));
+                for expression in expressions.iter_mut().take(1) {
+                    self.expr(expression);
+                }
             }
         }
         plan.encode_to_vec().into()

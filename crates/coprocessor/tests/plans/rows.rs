@@ -146,7 +146,9 @@ fn decimal_datum(input: &mut &[u8]) -> String {
     for width in groups.into_iter().filter(|width| *width > 0) {
         let mut bytes = take(input, [0, 1, 1, 2, 2, 3, 3, 4, 4, 4][width]).to_vec();
         bytes[0] ^= if digits.is_empty() { 0x80 } else { 0 };
-        bytes.iter_mut().filter(|_| is_negative).for_each(|byte| *byte = !*byte);
+        for byte in bytes.iter_mut().filter(|_| is_negative) {
+            *byte = !*byte;
+        }
         digits += &format!("{:0width$}", big_endian(&bytes));
     }
     decimal(is_negative, &digits[..whole], &digits[whole..])

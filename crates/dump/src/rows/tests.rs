@@ -125,7 +125,9 @@ fn import_is_the_inverse_of_export() {
         for layout in &layouts {
             if layout.format == RowFormat::Lines {
                 pairs.retain(|key, _| !key.is_empty() && !key.iter().any(|b| b"\r\n".contains(b)));
-                pairs.values_mut().for_each(|row| *row = (Vec::new(), 0));
+                for row in pairs.values_mut() {
+                    *row = (Vec::new(), 0);
+                }
             }
             let rows = pairs.iter().map(|(key, (value, ttl))| (&key[..], &value[..], *ttl));
             let written = write(layout, rows);

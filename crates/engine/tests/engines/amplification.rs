@@ -33,7 +33,9 @@ fn write(engine: &TreeEngine, cf: Cf, keys: impl Iterator<Item = Vec<u8>>, size:
     let (keys, before, values) = (Vec::from_iter(keys), written(engine), noise(1, 128 << 10));
     for keys in keys.chunks(values.len() / size) {
         let mut batch = WriteBatch::new();
-        keys.iter().zip(values.chunks(size)).for_each(|(key, value)| batch.put(cf, key, value));
+        for (key, value) in keys.iter().zip(values.chunks(size)) {
+            batch.put(cf, key, value);
+        }
         batch.put(Cf::Local, b"applied", &keys[0]);
         engine.write(&batch).expect("writes");
         engine.flush().expect("flushes");

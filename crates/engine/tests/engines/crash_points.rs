@@ -48,7 +48,9 @@ fn run(path: &Path, hook: impl Fn(&str, &Path) -> io::Result<()> + Send + Sync +
 fn assert_recovers(path: &Path, steps: u32, point: usize) {
     let found = all(&*TreeEngine::open(path, Options::default()).expect("opens").snapshot());
     let model = MemoryEngine::new();
-    (0..steps).for_each(|number| step(&model, number).expect("memory"));
+    for number in 0..steps {
+        step(&model, number).expect("memory");
+    }
     let before = all(&*model.snapshot());
     step(&model, steps).expect("memory");
     assert!(found == before || found == all(&*model.snapshot()), "call {point}, step {steps}");
@@ -100,8 +102,12 @@ fn a_power_failure_at_any_point_leaves_whole_steps() {
             Ok(())
         });
         let Unsynced { contents, names } = &*unsynced.lock().expect("no panic");
-        contents.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
-        names.iter().for_each(|path| fs::remove_file(path).unwrap());
+        for (path, content) in contents {
+            fs::write(path, content).unwrap();
+        }
+        for path in names {
+            fs::remove_file(path).unwrap();
+        }
         assert_recovers(directory.path(), steps, point);
     }
 }

@@ -226,7 +226,9 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
             Step::Thin(first) => {
                 let mut batch = WriteBatch::new();
                 let keys = model.keys().enumerate().filter(|(place, _)| place % 4 != *first);
-                keys.for_each(|(_, (cf, key))| batch.delete(*cf, key));
+                for (_, (cf, key)) in keys {
+                    batch.delete(*cf, key);
+                }
                 tree.write(&batch).expect("writes");
                 memory.write(&batch).expect("writes");
                 apply(&mut model, &batch);

@@ -143,7 +143,9 @@ fn sparse_tables_are_compacted_where_no_other_compaction_fits() {
     ingest(&engine, items);
     assert_eq!(engine.reclaim_space().expect("looks"), 0, "all entries are live");
     let mut batch = WriteBatch::new();
-    keys().filter(|key| key[3] % 5 > 0).for_each(|key| batch.delete(Cf::Write, &key));
+    for key in keys().filter(|key| key[3] % 5 > 0) {
+        batch.delete(Cf::Write, &key);
+    }
     engine.write(&batch).expect("writes");
     let left = all(&*engine.snapshot());
     let reader = engine.snapshot();
@@ -553,7 +555,9 @@ fn batches_and_ingestions_are_atomic_under_concurrency() {
     let engine = open(&directory, 256 * 1024, 2);
     let batch = |cf, number: u32| {
         let mut batch = WriteBatch::new();
-        (0..KEYS).for_each(|key| batch.put(cf, &[key], &number.to_be_bytes()));
+        for key in 0..KEYS {
+            batch.put(cf, &[key], &number.to_be_bytes());
+        }
         batch
     };
     let number_of = |snapshot: &dyn EngineSnapshot, cf| {
@@ -675,12 +679,20 @@ fn apply_step(engine: &dyn Engine, step: &Step) {
     let mut batch = WriteBatch::new();
     match step {
         Step::Put(key, byte) => {
-            Cf::ALL.into_iter().for_each(|cf| batch.put(cf, &[*key], &value(*byte)));
+            for cf in Cf::ALL {
+                batch.put(cf, &[*key], &value(*byte));
+            }
         }
-        Step::Delete(key) => Cf::ALL.into_iter().for_each(|cf| batch.delete(cf, &[*key])),
+        Step::Delete(key) => {
+            for cf in Cf::ALL {
+                batch.delete(cf, &[*key]);
+            }
+        }
         Step::DeleteRange(start, end) => {
             let range = KeyRange::new(vec![*start], vec![*end]).expect("runs forward");
-            Cf::ALL.into_iter().for_each(|cf| batch.delete_range(cf, &range));
+            for cf in Cf::ALL {
+                batch.delete_range(cf, &range);
+            }
         }
         Step::Ingest(items) => {
             let items = Cf::ALL.into_iter().flat_map(|cf| {

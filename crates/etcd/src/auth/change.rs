@@ -66,7 +66,9 @@ fn apply(auth: &mut AuthState, change: Change) -> EtcdResult<()> {
         Change::RoleDelete(it) => {
             refuse_if(auth.is_enabled && it.role == ROOT, EtcdError::INVALID_AUTH_CHANGE)?;
             auth.roles.remove(&it.role).ok_or(EtcdError::ROLE_NOT_FOUND)?;
-            auth.users.values_mut().for_each(|user| user.roles.retain(|role| *role != it.role));
+            for user in auth.users.values_mut() {
+                user.roles.retain(|role| *role != it.role);
+            }
         }
         Change::RoleGrantPermission(it) => {
             let new = it.perm.ok_or(EtcdError::NO_PERMISSION_GIVEN)?;

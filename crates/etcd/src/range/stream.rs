@@ -58,7 +58,9 @@ impl RangeCursor {
         let mut kvs = view.page(&self.rest, revision, STREAM_PART_SIZE)?;
         let wanted = if count_only { 0 } else { limit(&self.request) - self.sent };
         kvs.truncate(wanted);
-        kvs.iter_mut().filter(|_| keys_only).for_each(|version| version.value.clear());
+        for version in kvs.iter_mut().filter(|_| keys_only) {
+            version.value.clear();
+        }
         self.sent += kvs.len();
         if let Some(last) = kvs.last() {
             let rest = KeyRange::new(successor(&last.key), self.rest.end().clone());

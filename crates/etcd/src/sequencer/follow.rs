@@ -19,7 +19,9 @@ impl Sequencer<'_> {
         if step.to() == FollowStage::TakenOver {
             // The source has had the renewals.
             let ids = self.member.leases().ids();
-            ids.into_iter().for_each(|id| _ = self.member.renew(id));
+            for id in ids {
+                _ = self.member.renew(id);
+            }
         }
         step.events.iter().flat_map(|event| &event.kv).try_for_each(check_version)?;
         for events in step.events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {

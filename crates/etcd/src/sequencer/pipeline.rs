@@ -196,7 +196,9 @@ impl<'a> BatchPipeline<'a> {
     /// Drives the proposals, and answers finished batches in order. Returns true if there were any.
     fn answer_applied(&mut self, context: &mut Context<'_>) -> bool {
         let count = self.batches.len();
-        self.batches.iter_mut().for_each(|batch| _ = batch.applied.poll_unpin(context));
+        for batch in &mut self.batches {
+            _ = batch.applied.poll_unpin(context);
+        }
         let is_done = |batch: &mut BatchInFlight| matches!(batch.applied, MaybeDone::Done(_));
         while let Some(batch) = self.batches.pop_front_if(is_done)
             && let MaybeDone::Done(result) = batch.applied

@@ -212,11 +212,15 @@ impl WatchHub {
             None if self.flaws.has(EtcdFlaw::SnapshotSkipsEvents) => {}
             None => {
                 state.ring_start = stored.revision + 1;
-                state.streams.values_mut().for_each(notify);
+                for position in state.streams.values_mut() {
+                    notify(position);
+                }
             }
         }
         drop(guard);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, HubState> {

@@ -90,7 +90,9 @@ mod tests {
                 Vec::from_iter((0..ranges.len()).filter(|at| ranges[*at].contains(key)))
             );
         }
-        ranges.iter().for_each(|range| index.update(range, |_| false));
+        for range in &ranges {
+            index.update(range, |_| false);
+        }
         assert!(index.is_empty());
     }
 }

@@ -173,7 +173,9 @@ fn damaged_frames_cause_no_panic_and_leak_no_stream() {
         for mut seed in 0..10_000 {
             let mut below = |bound: usize| split_mix::next(&mut seed) as usize % bound;
             let mut frames = valid.clone();
-            (0..=below(3)).for_each(|_| frames[below(valid.len())] ^= 1 << below(8));
+            for _ in 0..=below(3) {
+                frames[below(valid.len())] ^= 1 << below(8);
+            }
             exchange(&frames, below(100));
         }
     }

@@ -144,7 +144,9 @@ impl RecentCommits {
         let oldest_ms = fresh.physical_ms().saturating_sub(RECENT_COMMITS_AGE_MS);
         let old = index.arrivals.iter().take_while(|entry| entry.1.physical_ms() < oldest_ms);
         let count = old.take(RECENT_COMMITS_STEP).count();
-        (0..count).for_each(|_| index.evict());
+        for _ in 0..count {
+            index.evict();
+        }
     }
 
     fn index(&self) -> SampledGuard<MutexGuard<'_, CommitIndex>> {
@@ -241,7 +243,9 @@ mod tests {
     fn a_watched_region_lists_exactly_the_keys_of_an_interval() {
         let recent = elected(10_000);
         recent.watch(region(), ms(10));
-        (11..=5_000).for_each(|at_ms| commit(&recent, at_ms));
+        for at_ms in 11..=5_000 {
+            commit(&recent, at_ms);
+        }
         assert_eq!(count(&recent, 20, 23), Some(3));
         assert_eq!(count(&recent, 10, 10 + RECENT_COMMITS_STEP as u64), Some(RECENT_COMMITS_STEP));
         assert_eq!(count(&recent, 10, 9_000), Some(4_990));
@@ -251,7 +255,9 @@ mod tests {
     fn evicted_keys_make_their_interval_unknown() {
         let recent = elected(2);
         recent.watch(region(), ms(10));
-        [30, 20, 40].into_iter().for_each(|at_ms| commit(&recent, at_ms));
+        for at_ms in [30, 20, 40] {
+            commit(&recent, at_ms);
+        }
         assert_eq!((count(&recent, 29, 50), count(&recent, 30, 50)), (None, Some(1)));
         recent.on_timestamp(region(), TERM, ms(41 + RECENT_COMMITS_AGE_MS));
         assert_eq!((count(&recent, 39, 50), recent.index().size), (None, 0));

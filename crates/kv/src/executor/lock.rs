@@ -126,7 +126,9 @@ impl Executor {
                 // Clients read zero as "unknown".
                 lock.ms_since_last_update = u64::try_from(ms).unwrap_or(u64::MAX).max(1);
                 let ago = lock.ms_since_last_update;
-                lock.shared.iter_mut().for_each(|lock| lock.ms_since_last_update = ago);
+                for lock in &mut lock.shared {
+                    lock.ms_since_last_update = ago;
+                }
                 KeyError::Locked(lock)
             }
             (refusal, _) => refusal,

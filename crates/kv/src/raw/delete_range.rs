@@ -99,7 +99,9 @@ pub(crate) fn delete_chunk(
     let mut first: Option<Bytes> = None;
     let mut delete = |first: Option<Bytes>, end: &Bytes| {
         let run = first.and_then(|first| KeyRange::new(first, end.clone()));
-        run.iter().for_each(|run| batch.delete_range(cf, run));
+        if let Some(run) = &run {
+            batch.delete_range(cf, run);
+        }
         batch.size()
     };
     let (mut count, mut size) = (0, 0);

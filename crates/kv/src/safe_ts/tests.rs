@@ -47,9 +47,9 @@ impl Region {
     fn scan_locks(&mut self) -> Option<(LockScanId, OldestLocks)> {
         let scan_id = self.locks.start_scan()?;
         let mut found = OldestLocks::none();
-        self.start_timestamps
-            .iter()
-            .for_each(|(key, start)| found.add_scanned(key.clone(), Some(*start)));
+        for (key, start) in self.start_timestamps.iter() {
+            found.add_scanned(key.clone(), Some(*start));
+        }
         Some((scan_id, found))
     }
 
@@ -82,11 +82,15 @@ fn the_oldest_lock_is_never_reported_too_young() {
         if random(100) < 45 {
             region.lock(key, clock - random(clock.min(500)), LockKind::Put);
         } else {
-            (0..4).for_each(|next| region.release(key + next));
+            for next in 0..4 {
+                region.release(key + next);
+            }
         }
         if clock % 1_000 == 0 {
             // All transactions end now and then.
-            (0..2 * OLDEST_LOCKS_MAX as u64 + 4).for_each(|key| region.release(key));
+            for key in 0..2 * OLDEST_LOCKS_MAX as u64 + 4 {
+                region.release(key);
+            }
         }
         running_scan = match running_scan {
             None => region.scan_locks(),
@@ -110,7 +114,9 @@ fn more_locks_than_are_tracked_are_scanned_again() {
     let mut region = Region::known();
     assert_eq!(region.locks.oldest(), Timestamp::MAX);
     let count = 3 * OLDEST_LOCKS_MAX as u64;
-    (1..=count).for_each(|start| region.lock(start, start, LockKind::Delete));
+    for start in 1..=count {
+        region.lock(start, start, LockKind::Delete);
+    }
     assert!(region.locks.known.len() <= OLDEST_LOCKS_MAX);
     for start in 1..=count {
         assert!(region.locks.oldest() <= Timestamp(start));

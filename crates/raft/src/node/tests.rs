@@ -142,7 +142,9 @@ impl Group {
 
     fn tick(&mut self, ticks: u32) {
         for _ in 0..ticks {
-            self.members.iter_mut().for_each(|member| member.node.tick());
+            for member in &mut self.members {
+                member.node.tick();
+            }
             self.settle();
         }
     }

@@ -175,7 +175,9 @@ impl Leader {
 
     /// Releases memory that a quiescent node does not need.
     pub(crate) fn shrink(&mut self) {
-        self.progress.iter_mut().for_each(|progress| progress.inflights.shrink());
+        for progress in &mut self.progress {
+            progress.inflights.shrink();
+        }
     }
 
     /// Appends a command.
@@ -267,7 +269,9 @@ impl Leader {
     /// Sends the commit index to all members with the next [`Ready`](crate::Ready).
     pub(crate) fn announce_commit(&mut self) {
         self.is_send_due = true;
-        self.progress.iter_mut().for_each(|progress| progress.is_commit_due = true);
+        for progress in &mut self.progress {
+            progress.is_commit_due = true;
+        }
     }
 
     /// Handles applied entries. Leaves a joint configuration with automatic leave.

@@ -278,7 +278,9 @@ fn section_6_a_joint_configuration_needs_both_majorities() {
         (&ids(&[1, 4, 5])[..], &ids(&[1, 2, 3])[..])
     );
     for partitioned in [[2, 3], [4, 5]] {
-        partitioned.iter().for_each(|&node| group.isolate(node));
+        for &node in &partitioned {
+            group.isolate(node);
+        }
         let before = group.commit(1);
         group.propose(1, "x").expect("node 1 leads");
         group.stabilise();
@@ -291,7 +293,9 @@ fn section_6_a_joint_configuration_needs_both_majorities() {
         assert_eq!(group.commit(1), before + 1);
     }
     // Elections need both as well.
-    [2, 3].into_iter().for_each(|node| group.isolate(node));
+    for node in [2, 3] {
+        group.isolate(node);
+    }
     group.campaign(4);
     assert_eq!(group.role(4), RoleName::Candidate, "1 and 5 are a majority of one half only");
     group.heal();

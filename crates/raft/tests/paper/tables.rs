@@ -10,7 +10,9 @@ fn section_5_3_a_proposal_needs_a_majority_of_all_voters() {
         [(3, 0), (3, 1), (3, 2), (4, 0), (4, 1), (4, 2), (5, 0), (5, 1), (5, 2), (5, 3)]
     {
         let mut group = Group::of(count, plain);
-        (count - down + 1..=count).for_each(|node| group.isolate(node));
+        for node in count - down + 1..=count {
+            group.isolate(node);
+        }
         group.campaign(1);
         let wins = 2 * (count - down) > count;
         assert_eq!(group.propose(1, "x").is_ok(), wins, "{count} - {down}");

@@ -12,7 +12,9 @@ impl Simulation {
         let all: Vec<NodeId> = self.peers.keys().copied().collect();
         if self.has_faults_stopped {
             // Snapshots are still built after the faults have stopped.
-            all.iter().for_each(|node| self.compact(*node));
+            for node in &all {
+                self.compact(*node);
+            }
             return;
         }
         let node = self.rng.pick(&all);

@@ -100,7 +100,9 @@ impl Runner {
             }
             "restore" => {
                 let lines = self.table.restore(args)?;
-                lines.into_iter().for_each(|line| self.group.note(line));
+                for line in lines {
+                    self.group.note(line);
+                }
                 Ok(())
             }
             "forget" => {
@@ -201,7 +203,9 @@ impl Runner {
             }
             "status" => {
                 let lines = print::status(&self.at(args)?.status());
-                lines.into_iter().for_each(|line| self.group.note(line));
+                for line in lines {
+                    self.group.note(line);
+                }
                 Ok(())
             }
             "log" => {
@@ -212,7 +216,9 @@ impl Runner {
             }
             "network" => {
                 let lines: Vec<String> = self.group.network.iter().map(print::message).collect();
-                lines.into_iter().for_each(|line| self.group.note(line));
+                for line in lines {
+                    self.group.note(line);
+                }
                 Ok(())
             }
             // Does nothing: a line for a debugger breakpoint.
@@ -336,7 +342,9 @@ impl Runner {
             .filter(|message| wanted(message))
             .map(|message| format!("  {}", print::message(message)))
             .collect();
-        lines.into_iter().for_each(|line| self.group.note(line));
+        for line in lines {
+            self.group.note(line);
+        }
         self.group.deliver(wanted);
         Ok(())
     }
@@ -347,9 +355,9 @@ impl Runner {
         let network = std::mem::take(&mut self.group.network);
         let (lost, left): (Vec<_>, Vec<_>) = network.into_iter().partition(wanted);
         self.group.network = left;
-        lost.iter().for_each(|message| {
+        for message in &lost {
             self.group.note(format!("{} (lost)", print::message(message)));
-        });
+        }
         Ok(())
     }
 

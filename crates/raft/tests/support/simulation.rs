@@ -480,7 +480,11 @@ impl Simulation {
             98 => match self.rng.below(3) {
                 0 => self.with(node, |peer| peer.node().announce_commit()),
                 1 => self.quiesce(&all),
-                _ => all.iter().for_each(|node| self.with(*node, |peer| peer.node().wake())),
+                _ => {
+                    for node in &all {
+                        self.with(*node, |peer| peer.node().wake());
+                    }
+                }
             },
             _ => {
                 self.trace(|| format!("{anybody} campaigns"));

@@ -116,7 +116,9 @@ impl CheckedLog {
             Op::Write(parts) => {
                 let mut state = self.latest().clone();
                 let mut batch = LogBatch::new();
-                parts.iter().for_each(|part| self.add(part, &mut state, &mut batch));
+                for part in parts.iter() {
+                    self.add(part, &mut state, &mut batch);
+                }
                 // After a failed write the batch may still be on the disk.
                 self.states.push((u64::MAX, state));
                 let written = self.log().write(&batch)?;

@@ -66,7 +66,9 @@ impl ApplyStateRing {
         }
         for region in here.drain(..) {
             let delegate = regions.get_mut(&region).filter(|it| it.ring_position == replaced);
-            delegate.into_iter().for_each(|delegate| save_single(region, delegate, batch));
+            if let Some(delegate) = delegate {
+                save_single(region, delegate, batch);
+            }
         }
         here.extend(together.iter().map(|(region, _)| *region));
         meta::save_ring_slot(self.ring, place, together.into_iter(), batch);

@@ -81,7 +81,9 @@ impl PeerFsm {
         let (IngestPhase::Running, Some(record)) = (self.hot.ingest, &self.record) else { return };
         self.hot.ingest = IngestPhase::Waiting;
         out.apply.push(ApplyMsg::Register(record.clone(), state));
-        self.hot.proposals.take(state.applied).into_iter().for_each(|it| it.complete(Ok(())));
+        for completion in self.hot.proposals.take(state.applied) {
+            completion.complete(Ok(()));
+        }
         let (region, changes) = (self.region, Vec::new());
         self.on_applied(ApplyResult::Entries { region, state, changes, written }, options, out);
     }

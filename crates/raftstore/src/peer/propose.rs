@@ -71,9 +71,9 @@ impl PeerFsm {
         }
         if self.hot.buffering_since.take().is_some() {
             // The region may have another range or another leader by now.
-            std::mem::take(&mut self.hot.pending_writes)
-                .into_iter()
-                .for_each(|write| self.add_write(write));
+            for write in std::mem::take(&mut self.hot.pending_writes) {
+                self.add_write(write);
+            }
         }
         self.refuse_below_read_ts();
         let mut pending_writes = std::mem::take(&mut self.hot.pending_writes);
@@ -109,16 +109,18 @@ impl PeerFsm {
         match proposed {
             Ok(Proposed::Appended(entry)) => {
                 if self.hot.state.applied.index >= self.hot.last_range_change {
-                    completions.iter_mut().for_each(Completion::on_logged);
+                    for completion in &mut completions {
+                        completion.on_logged();
+                    }
                 }
                 self.hot.proposals.push(entry, self.clock.ticks, completions);
             }
             Ok(Proposed::Forwarded { .. }) => unreachable!("forwarding is disabled"),
             Err(error) => {
                 let refusal = self.to_region_error(error);
-                completions.into_iter().for_each(|completion| {
+                for completion in completions {
                     completion.complete(Err(refusal.clone().into()));
-                });
+                }
             }
         }
     }
@@ -422,7 +424,7 @@ impl PeerReads {
 }
 
 fn refuse(waiters: impl IntoIterator<Item = ReadWaiter>, refusal: &RegionError) {
-    waiters.into_iter().for_each(|waiter| {
+    for waiter in waiters {
         let _ = waiter.send(Err(refusal.clone()));
-    });
+    }
 }

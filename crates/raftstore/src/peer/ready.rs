@@ -57,7 +57,9 @@ impl PeerFsm {
             if !committed.is_empty() {
                 self.on_committed(committed, options, out);
             }
-            reads.into_iter().for_each(|outcome| self.on_read_outcome(outcome));
+            for outcome in reads {
+                self.on_read_outcome(outcome);
+            }
             if has_events {
                 self.repeat_reads_for_new_leader();
             }

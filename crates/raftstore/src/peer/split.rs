@@ -102,7 +102,9 @@ impl PeerFsm {
                 keys.retain(|key| key != record.region.range.start());
                 if keys.is_empty() {
                     let regions = vec![record.region.clone()];
-                    waiter.into_iter().for_each(|waiter| drop(waiter.send(Ok(regions.clone()))));
+                    if let Some(waiter) = waiter {
+                        let _ = waiter.send(Ok(regions.clone()));
+                    }
                     return;
                 }
                 self.check_split(&record, version, &keys)
@@ -110,9 +112,11 @@ impl PeerFsm {
         };
         match refusal {
             None => self.start_split(keys, waiter),
-            Some(refusal) => waiter.into_iter().for_each(|waiter| {
-                let _ = waiter.send(Err(refusal.clone().into()));
-            }),
+            Some(refusal) => {
+                if let Some(waiter) = waiter {
+                    let _ = waiter.send(Err(refusal.clone().into()));
+                }
+            }
         }
     }
 

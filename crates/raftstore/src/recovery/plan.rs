@@ -224,10 +224,14 @@ fn intervals<'a>(
         *slot = slot.filter(|it| it.epoch.version > region.epoch.version).or(Some(region));
     };
     for region in known {
-        intervals[of(&region.range)].iter_mut().for_each(|it| keep_newer(&mut it.known, region));
+        for interval in &mut intervals[of(&region.range)] {
+            keep_newer(&mut interval.known, region);
+        }
     }
     for region in working.values() {
-        intervals[of(&region.range)].iter_mut().for_each(|it| keep_newer(&mut it.working, region));
+        for interval in &mut intervals[of(&region.range)] {
+            keep_newer(&mut interval.working, region);
+        }
     }
     for replica in replicas {
         let region = &replica.record.region;

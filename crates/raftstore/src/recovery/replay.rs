@@ -104,7 +104,9 @@ fn add_in_range(op: Op<'_>, range: &KeyRange, batch: &mut WriteBatch) {
         Op::DeleteRange { cf, start, end } => {
             let deleted = KeyRange::new(start.to_vec(), end.to_vec());
             let inside = deleted.map(|it| it.intersect(range)).filter(|it| !it.is_empty());
-            inside.iter().for_each(|inside| batch.delete_range(cf, inside));
+            if let Some(inside) = &inside {
+                batch.delete_range(cf, inside);
+            }
         }
         Op::Put { .. } | Op::Delete { .. } => {}
     }

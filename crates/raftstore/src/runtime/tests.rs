@@ -171,7 +171,9 @@ impl World {
         let watch = |_: EngineCall<'_>| thread::yield_now();
         cluster.wrap_engine = Box::new(move |engine| Arc::new(ObservedEngine { engine, watch }));
         cluster.observer = Some(Arc::new(Lockless));
-        (1..=2).for_each(|number| cluster.crash(number));
+        for number in 1..=2 {
+            cluster.crash(number);
+        }
         let world = Arc::new(Self {
             stores: [1, 2].map(|number| Store {
                 router: cluster.router(number),
@@ -196,7 +198,9 @@ impl World {
         while !condition() {
             self.clock.advance(OPTIONS.tick);
             // Shuttle has no timeouts, so a message has to wake the loops.
-            self.stores.iter().for_each(|store| drop(store.status()));
+            for store in &self.stores {
+                drop(store.status());
+            }
         }
     }
 

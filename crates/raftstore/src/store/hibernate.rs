@@ -103,7 +103,9 @@ impl Hibernation {
         mut each: impl FnMut(RegionId, &mut PeerFsm),
     ) {
         for region in &self.awake {
-            peers.get_mut(region).into_iter().for_each(|peer| each(*region, peer));
+            if let Some(peer) = peers.get_mut(region) {
+                each(*region, peer);
+            }
         }
     }
 
@@ -147,7 +149,9 @@ impl StoreLoop {
         let mut startup_queue = Vec::from_iter(std::mem::take(&mut self.hibernation.awake));
         startup_queue.sort_unstable_by_key(|region| self.wake_order(*region));
         self.hibernation.startup_queue = startup_queue.into();
-        self.peers.all_mut().for_each(|peer| peer.set_awake(false));
+        for peer in self.peers.all_mut() {
+            peer.set_awake(false);
+        }
     }
 
     /// Advances the awake peers by the tick of this nominal moment. `counts_for_election` is false
@@ -217,7 +221,9 @@ impl StoreLoop {
         }
         let waking = self.hibernation.startup_queue.len().min(self.hibernation.election_budget());
         let woken: Vec<_> = self.hibernation.startup_queue.drain(..waking).collect();
-        woken.into_iter().for_each(|region| self.wake(region));
+        for region in woken {
+            self.wake(region);
+        }
         self.wake_watchers();
         self.check_hibernating();
         let interval = u64::from(self.options.heartbeat_ticks);
@@ -252,7 +258,9 @@ impl StoreLoop {
     }
 
     fn begin_rest(&mut self, region: RegionId, watches: Vec<StoreId>) {
-        self.peers.get_mut(&region).into_iter().for_each(|peer| peer.set_awake(false));
+        if let Some(peer) = self.peers.get_mut(&region) {
+            peer.set_awake(false);
+        }
         let (wake_order, hibernation) = (self.wake_order(region), &mut self.hibernation);
         hibernation.awake.remove(&region);
         for store in &watches {
@@ -329,7 +337,9 @@ impl StoreLoop {
             let regions = regions.iter().map(|(_, region)| *region);
             woken.extend(regions.filter(is_silent).take(count - woken.len()));
         }
-        woken.into_iter().for_each(|region| self.wake(region));
+        for region in woken {
+            self.wake(region);
+        }
     }
 
     fn check_hibernating(&mut self) {

@@ -82,10 +82,12 @@ impl StoreLoop {
                 }
                 None => self.answer_for_merged_region(*region, *from, *to),
             },
-            MergeMsg::Refused => known.into_iter().for_each(|peer| {
-                peer.on_merge_refused(*epoch);
-                peer.mark_dirty(&mut self.dirty);
-            }),
+            MergeMsg::Refused => {
+                if let Some(peer) = known {
+                    peer.on_merge_refused(*epoch);
+                    peer.mark_dirty(&mut self.dirty);
+                }
+            }
             MergeMsg::Request { source, is_cancel } => {
                 let is_refused = match known {
                     Some(peer) => {

@@ -14,7 +14,9 @@ use crate::transport::{Content, Envelope};
 impl StoreLoop {
     /// Sets the observer of all regions of this loop.
     pub fn set_observer(&mut self, observer: Arc<dyn RegionObserver>) {
-        self.peers.all_mut().for_each(|peer| peer.set_observer(observer.clone()));
+        for peer in self.peers.all_mut() {
+            peer.set_observer(observer.clone());
+        }
         self.observer = Some(observer);
     }
 

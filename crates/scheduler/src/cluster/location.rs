@@ -71,7 +71,9 @@ impl Locations {
         let mut counts = vec![0; self.levels.len()];
         let Some(here) = self.labels.get(&store) else { return counts };
         for there in others.filter_map(|other| self.labels.get(&other)) {
-            counts[..self.common_levels(here, there)].iter_mut().for_each(|count| *count += 1);
+            for count in &mut counts[..self.common_levels(here, there)] {
+                *count += 1;
+            }
         }
         counts
     }

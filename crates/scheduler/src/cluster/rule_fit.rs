@@ -75,7 +75,9 @@ impl ClusterView {
         match self.rule_slots(&region.range, role) {
             Some(slots) => {
                 let mut assignment = RuleAssignment::new(&slots, &self.locations);
-                peers.iter().for_each(|peer| _ = assignment.assign(peer.store));
+                for peer in &peers {
+                    _ = assignment.assign(peer.store);
+                }
                 let is_assigned = |peer: &&&Peer| assignment.assigned.contains(&Some(peer.store));
                 peers.iter().filter(|peer| !is_assigned(peer)).map(|peer| peer.id).collect()
             }

@@ -219,10 +219,9 @@ fn a_group_is_scattered_with_one_move_per_region() {
     for (view, _) in &started {
         let operator = &view.operator;
         assert_eq!(operator.description, "scatter-region");
-        operator
-            .receiving_store()
-            .into_iter()
-            .for_each(|it| *arriving.entry(it.get()).or_default() += 1);
+        if let Some(store) = operator.receiving_store() {
+            *arriving.entry(store.get()).or_default() += 1;
+        }
         let Some(OperatorStep::TransferLeader(leader)) = operator.steps().last() else {
             panic!("{operator}")
         };

@@ -9,7 +9,9 @@ fn rule(name: &str, level: u32, range: (&'static str, &'static str), role: RuleR
 
 fn rules(all: impl IntoIterator<Item = Rule>) -> Rules {
     let mut rules = Rules::default();
-    all.into_iter().for_each(|rule| rules.put(rule));
+    for rule in all {
+        rules.put(rule);
+    }
     rules
 }
 

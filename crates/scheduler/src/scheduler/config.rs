@@ -52,7 +52,9 @@ impl Scheduler {
         })
         .await?;
         let mut state = self.shared.state_mut();
-        settings.iter().for_each(|(name, _)| state.overrides_mut().unset(name));
+        for (name, _) in settings {
+            state.overrides_mut().unset(name);
+        }
         Ok(())
     }
 

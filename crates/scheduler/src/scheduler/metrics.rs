@@ -97,7 +97,9 @@ impl Scheduler {
     pub fn region_census(&self) -> RegionCensus {
         let (regions, cluster) = self.regions_with_cluster();
         let mut census = RegionCensus::default();
-        regions.iter().for_each(|report| census.add(report, &cluster));
+        for report in regions.iter() {
+            census.add(report, &cluster);
+        }
         census
     }
 

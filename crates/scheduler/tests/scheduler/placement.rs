@@ -97,7 +97,9 @@ impl TestCluster {
         let whole = Region { range: KeyRange::ALL, peers: vec![first.peers[0]], ..first.clone() };
         let whole = Region { epoch: Epoch::FIRST, ..whole };
         done(scheduler.bootstrap(store(1), RegionHeartbeat::new(whole))).unwrap();
-        (2..=STORES).for_each(|id| done(scheduler.put_store(store(id))).unwrap());
+        for id in 2..=STORES {
+            done(scheduler.put_store(store(id))).unwrap();
+        }
         let mut cluster = Self {
             engine,
             clock,
@@ -108,7 +110,9 @@ impl TestCluster {
             lost_below: BTreeMap::new(),
             logs: BTreeMap::new(),
         };
-        (1..=REGIONS).for_each(|region| cluster.report(region));
+        for region in 1..=REGIONS {
+            cluster.report(region);
+        }
         cluster
     }
 
@@ -229,7 +233,9 @@ impl TestCluster {
                 if !self.leaders.values().all(|report| self.has_majority(report)) {
                     self.failed_store = before;
                 }
-                (1..=REGIONS).for_each(|region| self.report(region));
+                for region in 1..=REGIONS {
+                    self.report(region);
+                }
             }
             Event::RecoverStores => {
                 self.failed_store = None;

@@ -484,7 +484,9 @@ impl TestScheduler {
     /// look for the automatic finish.
     fn version_after(&self, time: Duration, nodes: &[ClusterNode]) -> u32 {
         self.clock.advance(time);
-        nodes.iter().for_each(|node| self.scheduler.on_version_report(*node, NEW_BINARY).unwrap());
+        for node in nodes {
+            self.scheduler.on_version_report(*node, NEW_BINARY).unwrap();
+        }
         done(self.scheduler.finish_upgrade_after(DAY)).unwrap();
         self.scheduler.cluster_version().0
     }

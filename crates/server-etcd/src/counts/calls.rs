@@ -136,7 +136,9 @@ impl CallMetrics {
             {
                 let sum = methods.entry(labels).or_default();
                 sum.started += own.started;
-                sum.handled.iter_mut().zip(own.handled).for_each(|(sum, own)| *sum += own);
+                for (sum, own) in sum.handled.iter_mut().zip(own.handled) {
+                    *sum += own;
+                }
                 sum.durations += own.durations.snapshot();
             }
         }
@@ -144,9 +146,13 @@ impl CallMetrics {
             .sample(&[], received);
         out.counter("etcd_network_client_grpc_sent_bytes_total", "Responses.").sample(&[], sent);
         let mut family = out.counter("grpc_server_started_total", "Calls that have begun.");
-        methods.iter().for_each(|(labels, it)| _ = family.sample(labels, it.started));
+        for (labels, counts) in &methods {
+            family.sample(labels, counts.started);
+        }
         let mut family = out.histogram("grpc_server_handling_seconds", "Durations of calls.");
-        methods.iter().for_each(|(labels, it)| _ = family.seconds(labels, &it.durations));
+        for (labels, counts) in &methods {
+            family.seconds(labels, &counts.durations);
+        }
         let mut family = out.counter("grpc_server_handled_total", "Calls that have ended.");
         for (&[kind, service, method], counts) in &methods {
             for (code, count) in (0..).map(code_name).zip(counts.handled) {

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kiva_net::TlsCredentials;
-
 use super::MetricsText;
 use crate::port_memory::BackpressureCounts;
 use crate::runtime::{PortSecurity, RunningServer};
@@ -33,7 +31,9 @@ impl MonitoredPorts {
 
     pub(super) fn reload_certificates(&self) {
         let ports = self.all();
-        ports.iter().flat_map(|port| port.security.credentials()).for_each(TlsCredentials::reload);
+        for credentials in ports.iter().flat_map(|port| port.security.credentials()) {
+            credentials.reload();
+        }
     }
 
     pub(super) fn write_metrics(&self, out: &mut MetricsText) {

@@ -53,7 +53,9 @@ impl BackgroundRuntime {
             // The supervisor of the task has reported a panic.
             let _ = self.block_on(task);
         }
-        self.runtime.take().into_iter().for_each(join_runtime);
+        if let Some(runtime) = self.runtime.take() {
+            join_runtime(runtime);
+        }
     }
 }
 
@@ -74,7 +76,9 @@ pub fn join_runtime(runtime: Runtime) {
         let wait = || left.take().map(|it| it.shutdown_timeout(RUNTIME_JOIN_TIMEOUT));
         let _ = thread::Builder::new().spawn_scoped(scope, wait);
     });
-    left.into_iter().for_each(Runtime::shutdown_background);
+    if let Some(runtime) = left {
+        runtime.shutdown_background();
+    }
 }
 
 #[cfg(test)]

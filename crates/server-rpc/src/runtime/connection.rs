@@ -86,7 +86,9 @@ pub(super) async fn handle_connection(
         return;
     };
     let kind = if guard.is_anonymous() {
-        slot.iter().for_each(ConnectionSlot::mark_anonymous);
+        if let Some(slot) = &slot {
+            slot.mark_anonymous();
+        }
         ConnectionKind::Anonymous
     } else {
         port_service.admission.clone().map_or(ConnectionKind::Other, ConnectionKind::Store)

@@ -216,7 +216,9 @@ mod tests {
         let table = ConnectionTable::new(|| 10_000);
         let idle = table.open().unwrap();
         let all: Vec<_> = (0..=ANONYMOUS_CONNECTIONS_MAX).map(|_| table.open().unwrap()).collect();
-        all.iter().for_each(ConnectionSlot::mark_anonymous);
+        for slot in &all {
+            slot.mark_anonymous();
+        }
         let closed: Vec<_> = (0..all.len()).filter(|&at| is_evicted(&all[at])).collect();
         assert_eq!((closed, is_evicted(&idle)), (vec![0], false));
     }

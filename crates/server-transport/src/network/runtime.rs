@@ -41,6 +41,8 @@ impl TaskSpawner {
 
 impl Drop for TransportRuntime {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(join_runtime);
+        if let Some(runtime) = self.runtime.take() {
+            join_runtime(runtime);
+        }
     }
 }

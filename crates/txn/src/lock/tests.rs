@@ -76,7 +76,9 @@ fn a_shared_lock_has_one_encoding_for_all_its_holders() {
     let exclusive = alone.encode();
     let two = |kind, locks: &[&Vec<u8>]| {
         let mut record = vec![VERSION_SHARED, kind, locks.len() as u8];
-        locks.iter().for_each(|lock| put_key(&Key((*lock).clone().into()), &mut record));
+        for lock in locks {
+            put_key(&Key((*lock).clone().into()), &mut record);
+        }
         Lock::decode(&record.into())
     };
     assert_eq!(two(b'S', &[&exclusive]), Ok(Lock { shared_with: Some(vec![]), ..alone.clone() }));

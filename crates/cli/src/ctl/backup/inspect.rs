@@ -79,7 +79,9 @@ pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<
     for name in &catalog.incomplete {
         note(&format!("{name} is no backup: it is in progress, or was interrupted (see --resume)"));
     }
-    catalog.damaged.values().for_each(|error| note(&error.to_string()));
+    for error in catalog.damaged.values() {
+        note(&error.to_string());
+    }
     match catalog.damaged.len() {
         0 => Ok(()),
         count => Err(CliError::refused(format!("unreadable backups: {count}"))),

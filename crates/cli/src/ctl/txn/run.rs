@@ -149,10 +149,14 @@ async fn execute(
             args.show(&pairs, Style::new(flags, &args.plain), out)?;
         }
         TxnStatement::Put { pairs } => {
-            scan::pairs(pairs, encoding)?.into_iter().for_each(|it| txn.put(it.key, it.value));
+            for pair in scan::pairs(pairs, encoding)? {
+                txn.put(pair.key, pair.value);
+            }
         }
         TxnStatement::Delete { keys } => {
-            scan::keys(keys, encoding)?.into_iter().for_each(|key| txn.delete(key));
+            for key in scan::keys(keys, encoding)? {
+                txn.delete(key);
+            }
         }
         TxnStatement::Commit | TxnStatement::Rollback => {}
     }

@@ -128,7 +128,9 @@ pub(crate) fn a_durable_snapshot_has_only_flushed_writes<H: Harness>() {
     let h = H::open();
     h.put(Cf::Local, "a", "flushed");
     h.engine().flush().expect("flushes");
-    ["a", "b"].iter().for_each(|key| h.put(Cf::Local, key, "recent"));
+    for key in ["a", "b"] {
+        h.put(Cf::Local, key, "recent");
+    }
     let durable = h.engine().durable_snapshot().expect("it can tell");
     assert_eq!(show(&*durable, Cf::Local, &KeyRange::ALL, Order::Forward), "a=flushed");
     assert_eq!(durable.get(Cf::Local, b"b").expect("reads"), None);

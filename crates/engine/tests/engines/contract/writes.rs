@@ -200,11 +200,15 @@ pub(crate) fn an_ingestion_appears_at_once<H: Harness>() {
 
 pub(crate) fn an_ingestion_replaces_its_ranges_and_nothing_else<H: Harness>() {
     let h = H::open();
-    ["a", "b", "d", "f"].iter().for_each(|key| h.put(Cf::Default, key, "flushed"));
+    for key in ["a", "b", "d", "f"] {
+        h.put(Cf::Default, key, "flushed");
+    }
     h.engine().flush().expect("flushes");
     let mut ingestion = h.engine().begin_ingestion();
     ingestion.add(Cf::Default, b"d", Some(b"new")).expect("adds");
-    [Cf::Default, Cf::Write].iter().for_each(|cf| h.put(*cf, "c", "recent"));
+    for cf in [Cf::Default, Cf::Write] {
+        h.put(cf, "c", "recent");
+    }
     let before = h.engine().snapshot();
     let ranges = [range("c", "f"), range("b", "e"), KeyRange::EMPTY];
     ingestion.commit(&ranges.map(|range| (Cf::Default, range))).expect("ingests");

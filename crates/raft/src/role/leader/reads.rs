@@ -244,7 +244,9 @@ impl Leader {
             self.rounds.lease_start = Some(self.ticks);
         }
         if state.config.flaws.has(Flaw::ReadByEarlierRound) {
-            self.reads.waiting.iter_mut().for_each(|read| read.round = Some(confirmed));
+            for read in &mut self.reads.waiting {
+                read.round = Some(confirmed);
+            }
         }
         while let Some(read) = self.reads.pop_confirmed(confirmed) {
             self.respond(state, read);

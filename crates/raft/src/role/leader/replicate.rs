@@ -285,6 +285,8 @@ impl Leader {
     /// Retries reads from the log store.
     pub(crate) fn on_log_fetched(&mut self) {
         self.is_send_due = true;
-        self.progress.iter_mut().for_each(|progress| progress.awaits_log_fetch = false);
+        for progress in &mut self.progress {
+            progress.awaits_log_fetch = false;
+        }
     }
 }

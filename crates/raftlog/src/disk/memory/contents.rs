@@ -101,7 +101,9 @@ impl FileContents {
 
     /// Fails a sync: unsynced sectors become durable only if they are written again.
     pub(super) fn fail_sync(&mut self) {
-        self.unsynced.values_mut().for_each(|unsynced| unsynced.is_given_up = true);
+        for unsynced in self.unsynced.values_mut() {
+            unsynced.is_given_up = true;
+        }
     }
 
     /// Returns the contents after a crash. `draw(n)` returns a number below `n`; larger numbers

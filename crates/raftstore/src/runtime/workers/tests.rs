@@ -239,8 +239,9 @@ impl Loop {
         counts.in_sync = 2;
         drop(counts);
         self.changed.notify_all();
-        (0..jobs)
-            .for_each(|_| self.mailbox.send_without_wake(StoreMsg::Synced(Default::default())));
+        for _ in 0..jobs {
+            self.mailbox.send_without_wake(StoreMsg::Synced(Default::default()));
+        }
         self.workers.synced(moment(0), moment(0));
     }
 
@@ -289,7 +290,9 @@ fn play(are_guests: bool) {
         })
     });
     let threads = members.into_iter().chain(clients);
-    threads.for_each(|thread| thread.join().expect("no thread panics"));
+    for thread in threads {
+        thread.join().expect("no thread panics");
+    }
     let counts = shared.counts();
     assert_eq!((counts.requests, counts.receipts), (CLIENTS, CLIENTS));
 }

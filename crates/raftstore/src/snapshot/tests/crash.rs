@@ -148,7 +148,9 @@ fn data_and_record_survive_together() {
     let received = receive(&open(&MemoryDisk::new()), &chunks).expect("arrives");
     for outcome in [None, Some(FailedWrite::Lost), Some(FailedWrite::Happened)] {
         let store = engine(&old());
-        outcome.into_iter().for_each(|outcome| store.fail_next_write(outcome));
+        if let Some(outcome) = outcome {
+            store.fail_next_write(outcome);
+        }
         let installed = install(&store, &received, &[], local());
         assert_eq!(installed.is_ok(), outcome.is_none());
         for survivors in 0..=store.unsynced() {

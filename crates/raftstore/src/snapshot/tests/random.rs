@@ -123,7 +123,9 @@ proptest! {
             chunks.push(garbage(kind, chunks.len() as u32, payload));
         }
         let mut count = chunk::ChunkTotals::default();
-        chunks.iter().for_each(|chunk| count.add(chunk));
+        for chunk in &chunks {
+            count.add(chunk);
+        }
         chunks.push(match &tail {
             Some(payload) => garbage(ChunkKind::Tail, chunks.len() as u32, payload),
             None => chunk::tail(id, count.totals(middle.len() as u64)),

@@ -76,7 +76,9 @@ fn a_file_must_match_its_name() {
     make_file(&disk, "7-3-18.snapshot", &whole);
     let foreign =
         ["0-3-17.snapshot", "07-3-17.snapshot", "7-3-17-1.snapshot", "7-3.snapshot", "other"];
-    foreign.iter().for_each(|name| make_file(&disk, name, &whole));
+    for name in &foreign {
+        make_file(&disk, name, &whole);
+    }
     assert_eq!(open(&disk).list(), []);
     assert_eq!(names(&disk), foreign, "what is not called like ours is not touched");
 }

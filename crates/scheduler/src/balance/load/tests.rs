@@ -23,7 +23,9 @@ fn plans(
     moved: &mut RecentLoadMoves,
 ) -> Vec<(u64, OperatorPlan)> {
     let mut regions = RegionMap::default();
-    all.into_iter().for_each(|report| _ = regions.observe(report).unwrap());
+    for report in all {
+        regions.observe(report).unwrap();
+    }
     let mut plans = Vec::new();
     while let Some(found) = next_load_move(&regions, &cluster(), moved, |id| !moved.contains(id)) {
         moved.record(&found, regions.by_id(found.region).unwrap(), Moment::default());

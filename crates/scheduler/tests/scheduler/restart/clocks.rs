@@ -177,7 +177,9 @@ fn stores_outvote_a_single_member_however_late_they_start() {
     test.elect(3 * HOUR_MS);
     test.clock.advance(60 * SECOND);
     done(test.scheduler.maintain()).unwrap();
-    (1..=3).for_each(|id| test.report(store_node(id), 0));
+    for id in 1..=3 {
+        test.report(store_node(id), 0);
+    }
     assert_eq!((test.timestamp_lead_ms(), test.barrier_ttl()), (Some(0), Some(540)));
 }
 
@@ -190,7 +192,9 @@ fn a_client_that_asks_before_the_stores_run_does_not_settle_a_wrong_clock() {
         assert!(waiting.as_mut().now_or_never().is_none());
         test.clock.advance(20 * SECOND);
     }
-    (1..=3).for_each(|id| test.report(store_node(id), 0));
+    for id in 1..=3 {
+        test.report(store_node(id), 0);
+    }
     assert_eq!(done(waiting).unwrap().physical_ms(), test.reading(0));
 }
 
