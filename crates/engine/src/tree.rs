@@ -63,6 +63,9 @@ use self::write::memtable::Memtable;
 use crate::stats::EngineStats;
 use crate::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 
+/// Position of an operation in the order of all writes.
+pub(crate) type SeqNo = u64;
+
 /// LSM engine in a directory. The directory stays locked while a snapshot or iterator is alive.
 ///
 /// Dropping the engine flushes earlier writes as far as possible.

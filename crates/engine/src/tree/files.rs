@@ -13,14 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use lsm_tree::DescriptorTable;
 use xxhash_rust::xxh3::Xxh3;
 
 use self::cache::BlockCache;
 use super::Options;
 use super::error::{Result, io_error};
 use super::format::frame::{FrameEncoder, FrameHandle};
-use super::format::legacy::{LegacyCache, LegacyTable};
+use super::format::legacy::{DescriptorCache, LegacyCache, LegacyTable};
 use super::sharded::Sharded;
 use super::span::KeySpan;
 use crate::limits::WRITE_BUFFER_BYTES;
@@ -37,7 +36,7 @@ pub(crate) struct FileStore {
     pub(crate) legacy_cache: LegacyCache,
     /// Part of the cache size that is set aside for the legacy cache.
     pub(crate) reserved_cache: AtomicU64,
-    pub(crate) descriptors: Arc<DescriptorTable>,
+    pub(crate) descriptors: DescriptorCache,
     pub(crate) reads: Sharded<ReadCounters>,
     /// Bytes written, by [`WriteJob`].
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
@@ -71,7 +70,7 @@ impl FileStore {
             cache: cache::with_capacity(options.cache_bytes),
             legacy_cache: LegacyCache::new(options.cache_bytes),
             reserved_cache: AtomicU64::new(0),
-            descriptors: Arc::new(DescriptorTable::new(options.open_files)),
+            descriptors: DescriptorCache::new(options.open_files),
             reads: Sharded::new(ReadCounters::default),
             written: Default::default(),
             // The page cache is not reproducible.
@@ -142,7 +141,7 @@ impl FileGuard {
 impl Drop for FileGuard {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut() {
-            self.store.descriptors.remove_for_table(&(0, self.id).into());
+            self.store.descriptors.remove(self.id);
             let path = self.path();
             if let Err(error) = self.store.io("remove", &path, || fs::remove_file(&path)) {
                 tracing::warn!(%error, "an obsolete file stays until the next start");

@@ -20,7 +20,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kiva_base::{KeyRange, RangeSet};
-use lsm_tree::SeqNo;
 
 use self::memtable::Memtable;
 use self::skip_list::MemtableEntry;
@@ -30,7 +29,7 @@ use super::read::snapshot::TreeSnapshot;
 use super::span::{KeySpan, stored_key};
 use super::version::TreeFormat;
 use super::version::approximate_size::approximate;
-use super::{Shared, lock};
+use super::{SeqNo, Shared, lock};
 use crate::limits::RANGE_DELETE_KEY_WEIGHT;
 use crate::{Cf, EngineSnapshot, Op, Order, WriteBatch};
 

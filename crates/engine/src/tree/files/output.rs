@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::SeqNo;
 
 use super::{FileStore, TABLES_DIR};
 use crate::Cf;
@@ -15,6 +14,7 @@ use crate::limits::{
     TABLE_DATA_FACTOR,
 };
 use crate::stats::WriteJob;
+use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::format::legacy::LegacyWriter;
 use crate::tree::format::table::{Sstable, TableWriter};

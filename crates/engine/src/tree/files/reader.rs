@@ -147,9 +147,10 @@ pub(crate) fn malformed(file: &TreeFile) -> EngineError {
 }
 
 fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
-    let (store, key) = (&file.guard.store, (0, file.id()).into());
+    let store = &file.guard.store;
     let failed = |error| read_error(&file.guard.path(), error);
-    let (open, mut buffer) = (store.descriptors.access_for_table(&key), vec![0; len]);
+    let open = store.descriptors.get(file.id());
+    let mut buffer = vec![0; len];
     if !non_blocking::may_block() && !store.is_in_memory {
         if open.as_ref().is_some_and(|open| os::read_from_page_cache(open, &mut buffer, offset)) {
             return Ok(buffer.into());
@@ -160,7 +161,7 @@ fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
         Some(open) => open,
         None => {
             let open = Arc::new(File::open(file.guard.path()).map_err(failed)?);
-            store.descriptors.insert_for_table(key, open.clone());
+            store.descriptors.insert(file.id(), open.clone());
             open
         }
     };

@@ -4,26 +4,55 @@
 //! to an older binary. Its tables stay readable afterwards, until compactions have replaced them.
 //! The library orders entries by sequence numbers, which are therefore kept in this format.
 
+mod cursor;
 pub(crate) mod manifest;
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{Cache, Checksum, CompressionType, InternalValue, SeqNo, Slice, Table, ValueType};
+use lsm_tree::{
+    Cache, Checksum, CompressionType, DescriptorTable, InternalValue, Slice, Table, ValueType,
+};
 
+pub(crate) use self::cursor::LegacyCursor;
 use super::table::{Lookup, ScanState, Sstable, TableTotals};
 use crate::stats::WriteJob;
 use crate::tree::error::{Result, damaged, io_error, read_error};
 use crate::tree::files::{FileFormat, FileGuard, FileMeta, FileStore, TreeFile};
-use crate::tree::lock;
 use crate::tree::span::KeySpan;
+use crate::tree::{SeqNo, lock};
 use crate::{EngineError, Order};
 
 /// Entries by key and then newest first, or in the reverse of that order.
-pub(crate) type VersionedEntries = Box<dyn Iterator<Item = Result<InternalValue>> + Send>;
+type VersionedEntries = Box<dyn Iterator<Item = Result<InternalValue>> + Send>;
+
+/// Id of the tree in the library's caches, which can serve several.
+const TREE_ID: u64 = 0;
+
+/// Open files by id. Those of both formats share the library's cache, and thus one limit.
+pub(crate) struct DescriptorCache(Arc<DescriptorTable>);
+
+impl DescriptorCache {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self(Arc::new(DescriptorTable::new(capacity)))
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<File>> {
+        self.0.access_for_table(&(TREE_ID, id).into())
+    }
+
+    pub(crate) fn insert(&self, id: u64, file: Arc<File>) {
+        self.0.insert_for_table((TREE_ID, id).into(), file);
+    }
+
+    pub(crate) fn remove(&self, id: u64) {
+        self.0.remove_for_table(&(TREE_ID, id).into());
+    }
+}
 
 /// Block cache of the library, which is freed with its last table.
 pub(crate) struct LegacyCache {
@@ -64,9 +93,9 @@ impl LegacyTable {
     pub(crate) fn open(guard: FileGuard, checksum: u128, base_seqno: SeqNo) -> Result<Sstable> {
         let (path, store) = (guard.path(), &guard.store);
         let size = path.metadata().map_err(|error| read_error(&path, error))?.len();
-        let (cache, files) = (store.legacy_cache.get(), Some(store.descriptors.clone()));
+        let (cache, files) = (store.legacy_cache.get(), Some(store.descriptors.0.clone()));
         let sum = Checksum::from_raw(checksum);
-        let table = Table::recover(path.clone(), sum, 0, 0, cache, files, false, false)
+        let table = Table::recover(path.clone(), sum, 0, TREE_ID, cache, files, false, false)
             .map_err(|error| convert("open", &path, error))?;
         let about = &table.metadata;
         let span = KeySpan::inclusive(about.key_range.min(), about.key_range.max());
@@ -94,7 +123,7 @@ impl LegacyTable {
     }
 
     /// Returns the entries of a span in the order of a scan. They may pass its end.
-    pub(crate) fn entries(&self, span: &KeySpan, scan: &ScanState) -> Result<VersionedEntries> {
+    fn entries(&self, span: &KeySpan, scan: &ScanState) -> Result<VersionedEntries> {
         let (table, path) = (&self.table, self.table.path.clone());
         let base_seqno = self.base_seqno.load(Ordering::Relaxed);
         let adapt = move |entry: lsm_tree::Result<InternalValue>| {

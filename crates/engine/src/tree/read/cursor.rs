@@ -1,17 +1,16 @@
 //! Cursors over a memtable or a run, which show the newest entry of each key.
 
-use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::{InternalValue, SeqNo};
 
 use crate::Order;
+use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::blob::BlobPointer;
 use crate::tree::format::block::ValueKind;
-use crate::tree::format::legacy::VersionedEntries;
+use crate::tree::format::legacy::LegacyCursor;
 use crate::tree::format::table::{ScanState, Sstable, TableCursor};
 use crate::tree::span::KeySpan;
 use crate::tree::version::run::SortedRun;
@@ -53,14 +52,7 @@ pub(crate) struct RunCursor {
 enum CursorPosition {
     Table(TableCursor),
     Memtable(MemtableCursor),
-    Legacy(InternalValue, NewestEntries),
-}
-
-/// Filter for the newest entry of each key in a legacy table.
-struct NewestEntries {
-    entries: Peekable<VersionedEntries>,
-    /// Far bound of the scan.
-    limit: Bytes,
+    Legacy(LegacyCursor),
 }
 
 impl RunCursor {
@@ -74,7 +66,7 @@ impl RunCursor {
             None => TableCursor::open(table, scan)?.map(CursorPosition::Table),
             Some(legacy) => {
                 let span = scan.span.intersect(&table.span);
-                NewestEntries::open(legacy.entries(&span, scan)?, &span, scan.order)?
+                LegacyCursor::open(legacy, &span, scan)?.map(CursorPosition::Legacy)
             }
         };
         Ok(first.map(|at| Self { at, rest: None }))
@@ -113,9 +105,7 @@ impl RunCursor {
         let has_moved = match &mut self.at {
             CursorPosition::Table(cursor) => cursor.advance(scan)?,
             CursorPosition::Memtable(cursor) => cursor.advance(scan),
-            CursorPosition::Legacy(entry, rest) => {
-                rest.next(&entry.key.user_key, scan.order)?.map(|next| *entry = next).is_some()
-            }
+            CursorPosition::Legacy(cursor) => cursor.advance(scan.order)?,
         };
         Ok(has_moved || self.open_next_table(scan)?)
     }
@@ -131,7 +121,7 @@ impl RunCursor {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.key(),
             CursorPosition::Memtable(cursor) => cursor.key(),
-            CursorPosition::Legacy(entry, _) => &entry.key.user_key,
+            CursorPosition::Legacy(cursor) => cursor.key(),
         }
     }
 
@@ -140,7 +130,7 @@ impl RunCursor {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.shared_key(),
             CursorPosition::Memtable(cursor) => cursor.entry().shared_key(),
-            CursorPosition::Legacy(entry, _) => entry.key.user_key.clone().into(),
+            CursorPosition::Legacy(cursor) => cursor.shared_key(),
         }
     }
 
@@ -149,7 +139,7 @@ impl RunCursor {
         match &self.at {
             CursorPosition::Table(_) => 0,
             CursorPosition::Memtable(cursor) => cursor.entry().seqno,
-            CursorPosition::Legacy(entry, _) => entry.key.seqno,
+            CursorPosition::Legacy(cursor) => cursor.seqno(),
         }
     }
 
@@ -164,8 +154,9 @@ impl RunCursor {
                 }
             },
             CursorPosition::Memtable(cursor) => cursor.entry().into(),
-            CursorPosition::Legacy(entry, _) if entry.is_tombstone() => StoredValue::Tombstone,
-            CursorPosition::Legacy(entry, _) => StoredValue::Inline(&entry.value),
+            CursorPosition::Legacy(cursor) => {
+                cursor.value().map_or(StoredValue::Tombstone, StoredValue::Inline)
+            }
         })
     }
 
@@ -175,44 +166,7 @@ impl RunCursor {
         match &self.at {
             CursorPosition::Table(cursor) => cursor.read_value(reader),
             CursorPosition::Memtable(cursor) => Ok(cursor.entry().shared_value()),
-            CursorPosition::Legacy(entry, _) => {
-                Ok((!entry.is_tombstone()).then(|| entry.value.clone().into()))
-            }
+            CursorPosition::Legacy(cursor) => Ok(cursor.shared_value()),
         }
-    }
-}
-
-impl NewestEntries {
-    fn open(
-        entries: VersionedEntries,
-        span: &KeySpan,
-        order: Order,
-    ) -> Result<Option<CursorPosition>> {
-        let (_, limit) = order.orient(&span.start, &span.end);
-        let mut rest = Self { entries: entries.peekable(), limit: limit.clone() };
-        // No stored key is empty.
-        Ok(rest.next(&[], order)?.map(|first| CursorPosition::Legacy(first, rest)))
-    }
-
-    /// Returns the entry of the key after `current`.
-    fn next(&mut self, current: &[u8], order: Order) -> Result<Option<InternalValue>> {
-        while let Some(entry) = self.entries.next().transpose()? {
-            let key = &*entry.key.user_key;
-            if (*key < *self.limit) == (order == Order::Reverse) {
-                break;
-            }
-            let is_hidden = match order {
-                Order::Forward => key == current,
-                // Newer entries follow. An error may be in place of one, and is returned next.
-                Order::Reverse => self.entries.peek().is_some_and(|next| match next {
-                    Ok(next) => *next.key.user_key == *key,
-                    Err(_) => true,
-                }),
-            };
-            if !is_hidden {
-                return Ok(Some(entry));
-            }
-        }
-        Ok(None)
     }
 }

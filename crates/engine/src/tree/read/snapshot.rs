@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
 use kiva_base::KeyRange;
-use lsm_tree::SeqNo;
 
 use super::cursor::RunCursor;
 use super::merging_iter::{MergedEntry, MergingIter};
 use super::super_version::{CurrentView, LocalVersion};
 use crate::limits::KEY_SIZE_MAX;
+use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::bloom::KeyHash;

@@ -13,13 +13,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use lsm_tree::SeqNo;
-
 use crate::tree::files::FileStore;
-use crate::tree::lock;
 use crate::tree::sharded::Sharded;
 use crate::tree::version::TreeVersion;
 use crate::tree::write::memtable::Memtable;
+use crate::tree::{SeqNo, lock};
 
 /// A consistent set of memtables and tables.
 pub(crate) struct SuperVersion {

@@ -12,7 +12,6 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use kiva_base::KeyRange;
-use lsm_tree::SeqNo;
 
 use super::gaps;
 use super::memtable::{Memtable, MemtableCursor};
@@ -24,7 +23,7 @@ use crate::tree::files::reader::BlockReader;
 use crate::tree::format::table::{ScanState, Sstable};
 use crate::tree::span::KeySpan;
 use crate::tree::version::{TreeFormat, TreeVersion, VersionBuilder};
-use crate::tree::{Shared, lock};
+use crate::tree::{SeqNo, Shared, lock};
 use crate::{Cf, Order};
 
 impl Shared {

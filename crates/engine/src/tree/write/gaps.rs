@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::SeqNo;
 
 use super::memtable::{Memtable, MemtableCursor};
 use crate::Order;
+use crate::tree::SeqNo;
 use crate::tree::error::Result;
 use crate::tree::files::reader::BlockReader;
 use crate::tree::format::table::ScanState;

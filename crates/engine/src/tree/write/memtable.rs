@@ -9,17 +9,15 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use lsm_tree::SeqNo;
-
 use super::skip_list::{KeyStart, MemtableEntry, NODE_SIZE, NodeNumber, SkipList, key_start};
 use crate::limits::{
     MEMTABLE_BYTES_PER_FILTER_WORD, MEMTABLE_FILTER_WORDS_MAX, RANGE_TOMBSTONES_MAX,
     STEPS_BEFORE_SEEK,
 };
-use crate::tree::Options;
 use crate::tree::format::bloom::KeyHash;
 use crate::tree::format::table::{Lookup, ScanState};
 use crate::tree::span::KeySpan;
+use crate::tree::{Options, SeqNo};
 use crate::{Cf, Order};
 
 const _: () = assert!(Cf::ALL.len() <= u8::BITS as usize, "each family has a bit");

@@ -11,8 +11,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use lsm_tree::SeqNo;
 use smallvec::SmallVec;
+
+use crate::tree::SeqNo;
 
 /// Number of levels. Each has a quarter of the nodes of the one below: enough for millions.
 const HEIGHT: usize = 10;
