@@ -27,6 +27,8 @@ const RATE_SECONDS: f64 = 4.0;
 pub const RATE_MIN: u64 = 1 << 20;
 /// A limit starts at this many times the lowest one at least: pressure has other causes too.
 const START_FACTOR: f64 = 8.0;
+/// Multiple of the writers' rate from which a limit no longer binds.
+const SLACK_FACTOR: f64 = 2.0;
 /// Interval between adjustments.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Delays below this are left to later writes: a timer is no more exact.
@@ -76,8 +78,11 @@ impl WriteThrottle {
         self.adjust(pressure, now);
         let mut wait = Duration::ZERO;
         if let Some(limit) = self.limit {
+            // A write waits only for the bytes before it, so one of any size is admitted in the
+            // end.
             wait = Some(self.paid_until.since(now + BURST)).filter(|wait| *wait <= wait_max)?;
             let cost = Duration::from_secs_f64(bytes as f64 / limit);
+            // From now at the earliest, or a long pause would buy a burst of any size.
             self.paid_until = self.paid_until.max(now) + cost;
         }
         self.bytes += bytes as u64;
@@ -91,22 +96,31 @@ impl WriteThrottle {
         }
         let seconds = now.since(std::mem::replace(&mut self.adjusted, now)).as_secs_f64();
         let rate = std::mem::take(&mut self.bytes) as f64 / seconds;
+        // Moving averages, weighted by time because calls come at any intervals.
         self.rate += (rate - self.rate) * (seconds / RATE_SECONDS).min(1.0);
         self.pressure += (pressure - self.pressure) * (seconds / PRESSURE_SECONDS).min(1.0);
+        // Positive below the target, where the limit rises, and negative above it.
         let error = GAIN * (PRESSURE_TARGET - self.pressure);
         let is_pressed = self.pressure >= PRESSURE_START;
         let start = self.rate.max(START_FACTOR * self.rate_min);
         // The limit ends when it no longer binds, not at the first relief.
-        let base = self.base.filter(|base| is_pressed || base * exp(error) < 2.0 * self.rate);
+        let base =
+            self.base.filter(|base| is_pressed || base * exp(error) < SLACK_FACTOR * self.rate);
+        // The integral part. A long time without calls counts as one second: nothing is known about
+        // the pressure during it.
         let drift = exp(error * seconds.min(1.0) / DRIFT_SECONDS);
         let base = base.or(is_pressed.then_some(start));
-        self.base = base.map(|base| (base * drift).clamp(self.rate_min, 2.0 * start));
+        // Without the upper bound it would drift far above writers who do not use it, and take long
+        // to come down when they do.
+        self.base = base.map(|base| (base * drift).clamp(self.rate_min, SLACK_FACTOR * start));
         self.limit = self.base.map(|base| (base * exp(error)).max(self.rate_min));
     }
 }
 
 /// Approximates eˣ with the same result on every platform.
 fn exp(x: f64) -> f64 {
+    // (1 + x/64)⁶⁴, by squaring six times. The last bits of `f64::exp` depend on the platform, and
+    // would change the course of a seed.
     (0..6).fold(1.0 + x / 64.0, |power, _| power * power)
 }
 

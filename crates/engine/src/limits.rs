@@ -72,6 +72,9 @@ pub const BLOB_FILE_SHARE_MIN: u64 = 256;
 /// Blob files that a table may refer to before its next compaction gathers their values.
 pub const BLOB_REFERENCES_MAX: usize = 512;
 
+/// Blob files that such a table keeps: few enough that the next compactions need not gather again.
+pub const BLOB_REFERENCES_KEPT: usize = BLOB_REFERENCES_MAX / 4;
+
 /// Share of garbage in all files above which it is collected. Less costs more copying: under
 /// uniform overwrites, this share costs between one and two bytes per byte.
 pub const GARBAGE_SHARE_TARGET: f64 = 0.23;
@@ -81,6 +84,13 @@ pub const GARBAGE_SHARE_URGENT: f64 = 0.33;
 
 /// Share of garbage that may stay when space is reclaimed on request.
 pub const GARBAGE_SHARE_RECLAIM: f64 = 0.1;
+
+/// Share of garbage from which a file is collected even while the tree is within its target: it
+/// then frees at least as much as it copies.
+pub const GARBAGE_SHARE_CHEAP: f64 = 0.5;
+
+/// Most tables that may use such a file, each of which has to be rewritten.
+pub const CHEAP_FILE_TABLES_MAX: usize = 2;
 
 /// One pass of garbage collection takes up to 1/6 of all files.
 pub const GC_BATCH_SHARE: u64 = 6;
@@ -93,6 +103,9 @@ pub const RECLAIM_REWRITES_MAX: usize = 32;
 
 /// Size of a level relative to the one above. All upper levels add a seventh to the last one.
 pub const LEVEL_RATIO: u64 = 8;
+
+/// A level consists mostly of pointers when its separated values have this many times its size.
+pub const POINTER_LEVEL_FACTOR: u64 = 8;
 
 /// Tables of a level that are compared for the next compaction.
 pub const PICK_CANDIDATES: usize = 64;
@@ -128,6 +141,9 @@ pub const PRESSURE_URGENT: f64 = 0.2;
 /// Work of a compaction between two pauses: a few milliseconds.
 pub const PACING_STEP_BYTES: usize = 1024 * 1024;
 
+/// Bytes that each entry adds to that work: a small one costs more than its size.
+pub const PACING_ENTRY_BYTES: usize = 256;
+
 /// Threads that compactions without any urgency keep busy.
 pub const PACING_THREADS_MIN: f64 = 0.25;
 
@@ -139,6 +155,9 @@ pub const PACING_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Running compactions may write 1/3 of the free space. Flushes and the Raft log need the rest.
 pub const COMPACTION_SPACE_SHARE: u64 = 3;
+
+/// A rewrite that reclaims space may write 1/2 of the free space. The Raft log needs the rest.
+pub const RECLAIM_SPACE_SHARE: u64 = 2;
 
 /// Delay before a compaction is retried that did not fit on the disk.
 pub const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -120,8 +120,8 @@ impl Background {
     pub(super) fn write_pressure(&self) -> f64 {
         // One memtable is flushed while the next one fills.
         let memtables = self.unflushed_bytes() as f64 / self.memtable_bytes as f64;
-        let of_flushes = (memtables - 1.0) / (SEALED_MEMTABLES_MAX - 1) as f64;
-        f64::from_bits(self.pressure.load(Ordering::Relaxed)).max(of_flushes).min(1.0)
+        let flush_pressure = (memtables - 1.0) / (SEALED_MEMTABLES_MAX - 1) as f64;
+        f64::from_bits(self.pressure.load(Ordering::Relaxed)).max(flush_pressure).min(1.0)
     }
 
     /// Returns true if the next memtable has a quarter of its size already.
@@ -147,6 +147,7 @@ impl Background {
         // A flush that is a whole memtable behind needs the disk first.
         let yields = self.unflushed_bytes() / 2 >= self.memtable_bytes;
         let urgency = (pressure / PRESSURE_URGENT).max(if yields { 0.0 } else { *mean });
+        // Geometric, from the minimum without urgency to all threads at full urgency.
         let wanted = PACING_THREADS_MIN * (threads as f64 / PACING_THREADS_MIN).powf(urgency);
         let is_awaited = self.unpaced.load(Ordering::Relaxed) > 0;
         if is_awaited { 0.0 } else { (state.busy_threads as f64 / wanted - 1.0).max(0.0) }
@@ -188,6 +189,8 @@ impl Background {
     pub(super) fn end_compaction(&self, generation: u64, is_out_of_space: bool) {
         self.update(|state| {
             state.busy_threads -= 1;
+            // A compaction that was committed has begun a later generation, so the search goes on.
+            // Otherwise the threads sleep until the next version.
             state.idle_generation = state.idle_generation.max(generation);
             state.is_out_of_space = is_out_of_space;
         });
@@ -241,8 +244,8 @@ impl Background {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = lock(&self.state);
         change(&mut state);
-        let of_l0 = state.has_l0_runs(L0_RUNS_SLOWDOWN).then_some(StallCause::L0Runs);
-        let cause = of_l0.or(self.are_memtables_full().then_some(StallCause::Memtables));
+        let l0_stall = state.has_l0_runs(L0_RUNS_SLOWDOWN).then_some(StallCause::L0Runs);
+        let cause = l0_stall.or(self.are_memtables_full().then_some(StallCause::Memtables));
         if let Some((ended, since)) = state.stall.take_if(|(old, _)| Some(*old) != cause) {
             state.stats.stalls[ended as usize].1 += runtime::now() - since;
         }
@@ -282,7 +285,9 @@ mod tests {
             let backlog = CompactionBacklog { debt_bytes: 0, pressure, urgency };
             background.on_version(EngineStats::default(), backlog, 0);
             background.on_sealed(sealed_bytes);
-            (0..running).for_each(|_| _ = background.begin_compaction());
+            for _ in 0..running {
+                background.begin_compaction();
+            }
             assert!((background.pause_factor(4) - pause).abs() < 1e-6, "{running} {urgency}");
         }
     }

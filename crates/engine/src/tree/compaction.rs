@@ -16,7 +16,7 @@ use super::span::KeySpan;
 use super::version::run::SortedRun;
 use super::version::{Height, TreeVersion};
 use super::{Shared, lock};
-use crate::limits::{BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
+use crate::limits::{BLOB_REFERENCES_KEPT, BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
 
 /// Replacement of some tables by one run.
 pub(crate) struct Compaction {
@@ -65,7 +65,7 @@ impl Compaction {
             if table.blobs.len() > BLOB_REFERENCES_MAX {
                 let mut blobs = Vec::from_iter(table.blobs.iter().map(|it| (it.1, it.0.id())));
                 blobs.sort_unstable();
-                relocated.extend(blobs.iter().rev().skip(BLOB_REFERENCES_MAX / 4).map(|it| it.1));
+                relocated.extend(blobs.iter().rev().skip(BLOB_REFERENCES_KEPT).map(|it| it.1));
             }
         }
         let (version, span) = (version.clone(), span_of(&inputs));
@@ -106,6 +106,8 @@ impl Compaction {
 
     /// Returns true if both have keys and heights in common.
     pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+        // Two such compactions could take the same table, write overlapping tables into one run, or
+        // bring an entry below an older one of its key.
         self.output <= other.top() && other.output <= self.top() && self.span.overlaps(&other.span)
     }
 }
@@ -126,7 +128,9 @@ impl Shared {
         let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
         let mut versions = lock(&self.versions);
         let mut picker = CompactionPicker::new(&versions, &self.store.options, space);
-        let (picked, lacks_space) = (picker.pick(), picker.lacks_space);
+        let picked = picker.pick();
+        let lacks_space = picker.lacks_space;
+        // Registered under the lock of the pick, or another thread could pick the same tables.
         let job = picked.map(|job| versions.start(job));
         let is_alone = versions.running().len() == 0;
         drop(versions);
@@ -135,6 +139,7 @@ impl Shared {
             // The end of another compaction starts the next search.
             None if !lacks_space || !is_alone => return Ok(CompactionOutcome::Done),
             None => {
+                // Reclaiming takes this lock for writing.
                 drop(concurrent);
                 self.reclaim_once()
             }
@@ -142,8 +147,10 @@ impl Shared {
         match result {
             Ok(true) => Ok(CompactionOutcome::Done),
             Ok(false) => Ok(CompactionOutcome::OutOfSpace),
+            // Closing aborts a compaction with an error.
             Err(_) if self.background.is_closed() => Ok(CompactionOutcome::Done),
-            // Another writer was faster.
+            // Another writer has taken the space. That is no reason to poison the engine: the
+            // inputs are intact, and dropping the outputs has deleted them.
             Err(error) if is_out_of_space(&error) => {
                 tracing::warn!(%error, "not enough disk space to compact tables");
                 Ok(CompactionOutcome::OutOfSpace)
@@ -172,6 +179,7 @@ impl Shared {
     /// Waits for the running compactions, and keeps others from starting.
     pub(crate) fn stop_compactions(&self) -> (RwLockWriteGuard<'_, ()>, impl Drop) {
         self.finish_steps();
+        // Before the wait, or it would include the pauses of the running compactions.
         let unpaced = self.background.suspend_pacing();
         (self.compaction_lock.write().unwrap_or_else(PoisonError::into_inner), unpaced)
     }
@@ -180,12 +188,14 @@ impl Shared {
     pub(crate) fn run_compaction(&self, job: Arc<Compaction>) -> Result<()> {
         let outputs = merge::write_outputs(self, &job);
         let mut versions = lock(&self.versions);
+        // Also after an error, or its tables could never be picked again. The lock is held until
+        // the commit, so that no excision falls between the two.
         let excised = versions.end(&job);
         let next = versions.replace(&job, outputs?, &excised);
         self.commit(&mut versions, next, 0)?;
         self.compactions.fetch_add(1, Ordering::Relaxed);
+        // The next compaction may need the space. The job would keep the files of its inputs.
         drop((versions, job));
-        // The next compaction may need the space.
         self.purge.purge();
         Ok(())
     }

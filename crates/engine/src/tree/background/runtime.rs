@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::{self, Builder, JoinHandle};
 use std::time::Instant;
 
-use crate::limits::{PACING_PAUSE_MAX, PACING_STEP_BYTES};
+use crate::limits::{PACING_ENTRY_BYTES, PACING_PAUSE_MAX, PACING_STEP_BYTES};
 use crate::tree::Shared;
 use crate::tree::compaction::CompactionOutcome;
 
@@ -54,6 +54,7 @@ pub(crate) fn in_parallel<I: Sync, T: Send>(items: &[I], work: impl Fn(&I) -> T 
     thread::scope(|scope| {
         let work = &work;
         let spawn = |item| Builder::new().spawn_scoped(scope, move || work(item)).ok();
+        // Collected, so that all threads have started before this one begins its own work.
         let threads = Vec::from_iter([None].into_iter().chain(items.iter().skip(1).map(spawn)));
         let results = items.iter().zip(threads).map(|(item, thread)| match thread {
             Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
@@ -85,8 +86,7 @@ impl<'a> CompactionPacer<'a> {
 
     /// Counts an entry of this size.
     pub(crate) fn advance(&mut self, bytes: usize) {
-        // A small entry costs more than its bytes.
-        self.bytes += bytes + 256;
+        self.bytes += bytes + PACING_ENTRY_BYTES;
         if self.bytes >= PACING_STEP_BYTES {
             let Shared { background, store, .. } = self.shared;
             let factor = background.pause_factor(store.options.compaction_threads());

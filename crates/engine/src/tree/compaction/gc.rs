@@ -8,26 +8,37 @@ use std::collections::BTreeSet;
 
 use super::Compaction;
 use super::picker::CompactionPicker;
-use crate::limits::{GC_BATCH_FILES_MAX, GC_BATCH_SHARE, PICK_CANDIDATES};
+use crate::limits::{
+    CHEAP_FILE_TABLES_MAX, GARBAGE_SHARE_CHEAP, GC_BATCH_FILES_MAX, GC_BATCH_SHARE, PICK_CANDIDATES,
+};
 use crate::tree::version::file_usage::UsedFile;
 
 impl CompactionPicker<'_> {
     /// Picks a rewrite if the garbage of all files exceeds this share, or a file is cheap to free.
     pub(super) fn pick_garbage(&mut self, share_max: f64) -> Option<Compaction> {
-        let (usage, least) = (&self.versions.usage, self.options.small_table_bytes());
-        let is_due = usage.garbage_share() > share_max && usage.garbage_bytes >= least;
-        let share_min = if is_due { share_max } else { 0.5 };
+        let usage = &self.versions.usage;
+        // In a tiny tree a large share can be a few bytes, which are not worth a rewrite.
+        let garbage_min = self.options.small_table_bytes();
+        let is_due = usage.garbage_share() > share_max && usage.garbage_bytes >= garbage_min;
+        // Files below the allowed share are not the cause of an excess, and have more to copy.
+        let share_min = if is_due { share_max } else { GARBAGE_SHARE_CHEAP };
         let files = usage.most_garbage().take_while(|it| it.garbage_share() >= share_min);
-        // Copies take space until the pass is over.
-        let (mut batch, mut size, mut live) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let mut live_bytes = 0;
         for used in files.take(GC_BATCH_FILES_MAX) {
-            if !is_due && (used.tables > 2 || used.garbage_bytes() < least) {
+            let is_cheap =
+                used.tables <= CHEAP_FILE_TABLES_MAX && used.garbage_bytes() >= garbage_min;
+            if !is_due && !is_cheap {
                 continue;
             }
-            if live + used.live_bytes > self.space {
+            // A file is deleted only after its last table, so the copies of the whole pass must
+            // fit.
+            if live_bytes + used.live_bytes > self.space {
                 self.lacks_space = true;
-            } else if size <= usage.bytes / GC_BATCH_SHARE {
-                (size, live) = (size + used.file.meta.size, live + used.live_bytes);
+            } else if batch_bytes <= usage.bytes / GC_BATCH_SHARE {
+                batch_bytes += used.file.meta.size;
+                live_bytes += used.live_bytes;
                 batch.push(used);
             }
         }
@@ -37,13 +48,18 @@ impl CompactionPicker<'_> {
 
     /// Picks a table that uses a file, to be rewritten without any file of the batch.
     fn pick_user(&mut self, used: &UsedFile, batch: &BTreeSet<u64>) -> Option<Compaction> {
-        let (version, id, span) = (&self.versions.current, used.file.id(), &used.file.meta.span);
+        let version = &self.versions.current;
+        let id = used.file.id();
+        // A file does not know its tables, but they all overlap its keys.
+        let span = &used.file.meta.span;
         for (height, run) in version.families.iter().flat_map(|levels| &levels.0) {
             let tables = run.overlapping(span);
             let users = tables.filter(|it| it.file.id() == id || it.blob_file(id).is_some());
             for table in users.take(PICK_CANDIDATES) {
                 let mut job = Compaction::rewrite(version, *height, table);
                 if self.is_free(&job) {
+                    // Values of the whole batch move now, or the table would be rewritten once for
+                    // each file.
                     let blobs = table.blobs.iter().map(|(file, _)| file.id());
                     job.relocated.extend(blobs.filter(|id| batch.contains(id)));
                     if self.fits(&job) {

@@ -31,10 +31,12 @@ pub(super) fn write_outputs(shared: &Shared, job: &Compaction) -> Result<Vec<Arc
 fn subcompactions(shared: &Shared, job: &Compaction) -> Vec<KeySpan> {
     let options = &shared.store.options;
     let threads = (options.compaction_threads() as f64 * shared.background.urgency()) as usize;
-    let most = if job.top() >= L0 { (job.cost() / options.table_bytes) as usize } else { 1 };
+    // Each part ends with a table of its own, so it should fill one.
+    let parts_max = if job.top() >= L0 { (job.cost() / options.table_bytes) as usize } else { 1 };
+    // The run with the most tables has the finest bounds, and so gives the most even parts.
     let runs = job.inputs.iter().map(|(_, run)| run);
     let run = runs.max_by_key(|run| run.count).expect("a compaction has a table");
-    let cuts = run.tables().step_by(run.count.div_ceil(threads.min(most).max(1))).skip(1);
+    let cuts = run.tables().step_by(run.count.div_ceil(threads.min(parts_max).max(1))).skip(1);
     job.span.clone().cut_at(cuts.map(|table| table.span.start.clone()))
 }
 
@@ -42,6 +44,8 @@ fn subcompactions(shared: &Shared, job: &Compaction) -> Vec<KeySpan> {
 /// only hide those of the inputs.
 pub(super) fn open_inputs(job: &Compaction, span: &KeySpan) -> Result<(MergingIter, usize)> {
     let [above, _] = job.version.levels_of(&span.start).split(job.top() + 1);
+    // A rewrite stays at its height and meets no newer input. Only the runs above show it which of
+    // its entries are dead.
     let above = if job.kind == CompactionKind::Rewrite { above } else { &[] };
     let runs = above.iter().chain(&job.inputs).map(|(_, run)| run);
     Ok((MergingIter::uncached(span, runs)?, above.len()))
@@ -51,6 +55,7 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
     let is_gc = job.kind == CompactionKind::Rewrite;
     let counted = if is_gc { WriteJob::GarbageCollection } else { WriteJob::Compaction };
     let mut output = RunWriter::new(&shared.store, &job.version, counted);
+    // Told in advance, so that the first large values go to a blob file like the later ones.
     output.separable_bytes = job.totals().separable_bytes + job.relocated_bytes();
     output.region_ends = shared.region_ends.get().cloned();
     output.limit_overlap(&job.version, &span.start, job.output);
@@ -60,13 +65,15 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
     let (mut entries, hiding) = open_inputs(job, span)?;
     let mut pacer = CompactionPacer::new(shared);
     while let Some(mut entry) = entries.next()? {
+        // Closing waits for this thread, and nothing is lost if the work is left undone.
         if shared.background.is_closed() {
             return Err(io_error("compact", &shared.path, io::ErrorKind::Interrupted.into()));
         }
         if entry.source < hiding {
             continue;
         }
-        let (cursor, key) = (entry.cursor, entry.cursor.key());
+        let cursor = entry.cursor;
+        let key = cursor.key();
         let mut value = cursor.stored_value()?;
         if let Some((factory, filter)) = &mut filter
             && is_removed(*factory, &mut **filter, &mut entry, &value)?
@@ -74,6 +81,8 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
             // Dropping it would uncover older versions below.
             value = StoredValue::Tombstone;
         }
+        // A separated value is normally not read: its pointer is enough. One that leaves its file
+        // counts as inline, and the writer separates it anew.
         let copy;
         if let StoredValue::Blob(table, pointer, _) = &value
             && job.relocated.contains(&pointer.file)
@@ -81,6 +90,8 @@ fn merge(shared: &Shared, job: &Compaction, span: &KeySpan) -> Result<Vec<Arc<Ss
             copy = entry.reader.bytes(table.file_of(pointer)?, pointer.handle)?;
             value = StoredValue::Inline(&copy);
         }
+        // A tombstone must stay while a table below may have its key, or the deleted value would
+        // come back. The version of the pick is enough: older entries only move down.
         if value.size().is_some() || below.iter().any(|(_, run)| run.table_of(key).is_some()) {
             output.add(key, &value, cursor.seqno())?;
         }
@@ -98,6 +109,7 @@ fn is_removed(
 ) -> Result<bool> {
     let key = entry.cursor.key();
     let Some(cf) = family_of(key) else { return Ok(false) };
+    // Reading the value for each decision would undo the gain of separating it.
     let shown = match (value, factory.header_len(cf)) {
         (StoredValue::Blob(_, pointer, _), Some(len)) if len <= pointer.header.len() => {
             Some(Bytes::copy_from_slice(pointer.header))

@@ -16,13 +16,18 @@ use super::{Compaction, CompactionKind, run_of, span_of};
 use crate::limits::{
     DEBT_MEMTABLES_MIN, GARBAGE_SHARE_TARGET, GARBAGE_SHARE_URGENT, L0_OVERLAP_FACTOR,
     L0_RUNS_SLOWDOWN, L0_RUNS_TRIGGER, L0_RUNS_URGENT, LEVEL_RATIO, PICK_CANDIDATES,
-    PRESSURE_URGENT, TOMBSTONES_HIDDEN_BYTES_MIN, TOMBSTONES_MIN, TOMBSTONES_SHARE,
+    POINTER_LEVEL_FACTOR, PRESSURE_URGENT, TOMBSTONES_HIDDEN_BYTES_MIN, TOMBSTONES_MIN,
+    TOMBSTONES_SHARE,
 };
 use crate::tree::Options;
 use crate::tree::format::table::TableTotals;
 use crate::tree::version::run::SortedRun;
 use crate::tree::version::version_set::VersionSet;
 use crate::tree::version::{Height, L0, Levels};
+
+/// Steps per unit in which the overlap of a table is compared with its size. Within a step, the
+/// table after the last pick wins.
+const OVERLAP_RESOLUTION: u64 = 64;
 
 /// Measure of how far compactions are behind.
 #[derive(Clone, Copy, Default)]
@@ -37,17 +42,22 @@ pub(crate) struct CompactionBacklog {
 
 impl CompactionBacklog {
     pub(crate) fn of(versions: &VersionSet, options: &Options) -> Self {
-        let (mut debt_bytes, mut last_bytes) = (0, 0);
+        let mut debt_bytes = 0;
+        let mut last_bytes = 0;
         for levels in &versions.current.families {
             last_bytes += data_bytes(levels, 0);
             let excess = |at| data_bytes(levels, at).saturating_sub(target_bytes(levels, at));
             debt_bytes += (1..L0).map(excess).sum::<u64>();
         }
+        // Relative to the tree, but with a floor: in a small one, a single compaction of L0 would
+        // cause full pressure.
         let debt_max =
             (last_bytes / 2).max(options.memtable_bytes.saturating_mul(DEBT_MEMTABLES_MIN));
         let runs = versions.current.l0_runs().saturating_sub(L0_RUNS_TRIGGER);
-        let of_l0 = runs as f64 / (L0_RUNS_SLOWDOWN - L0_RUNS_TRIGGER) as f64;
-        let pressure = of_l0.max(debt_bytes as f64 / debt_max as f64).min(1.0);
+        // Runs up to the trigger are normal. The pressure is full where the slowdown begins, so
+        // flow control acts before that.
+        let l0_pressure = runs as f64 / (L0_RUNS_SLOWDOWN - L0_RUNS_TRIGGER) as f64;
+        let pressure = l0_pressure.max(debt_bytes as f64 / debt_max as f64).min(1.0);
         // Garbage slows no writer: the more there is, the cheaper it is to collect.
         let garbage = (versions.usage.garbage_share() - GARBAGE_SHARE_TARGET)
             / (GARBAGE_SHARE_URGENT - GARBAGE_SHARE_TARGET);
@@ -77,16 +87,21 @@ enum DueCompaction {
 impl<'a> CompactionPicker<'a> {
     /// Starts a search. `space` is for all compactions together.
     pub(crate) fn new(versions: &'a VersionSet, options: &'a Options, space: u64) -> Self {
+        // Running compactions have yet to write their outputs, and must not be promised the same
+        // space as this one.
         let space = space.saturating_sub(versions.running().map(Compaction::cost).sum());
         Self { versions, options, space, waiting: Vec::new(), lacks_space: false }
     }
 
     pub(crate) fn pick(&mut self) -> Option<Compaction> {
-        // One thread is kept for L0. The others join as the backlog grows.
+        // One thread is kept for L0, whose runs would otherwise pile up behind long compactions
+        // until writes stall. A second one serves the rest, and the others join as the backlog
+        // grows.
         let urgency = CompactionBacklog::of(self.versions, self.options).urgency;
-        let further = self.options.compaction_threads().saturating_sub(2) as f64 * urgency;
+        let extra_threads = self.options.compaction_threads().saturating_sub(2) as f64 * urgency;
         let running = self.versions.running().filter(|job| job.top() < L0).count();
-        let has_thread = running <= further.round() as usize;
+        let has_thread = running <= extra_threads.round() as usize;
+        // Work that is blocked gives way to the next, so that it leaves no thread idle.
         self.due().into_iter().find_map(|(_, due)| match due {
             DueCompaction::Level(family, L0) => self.pick_l0(family),
             _ if !has_thread => None,
@@ -98,9 +113,12 @@ impl<'a> CompactionPicker<'a> {
     /// Returns what is due with its score, the highest first.
     fn due(&self) -> Vec<(f64, DueCompaction)> {
         let garbage = self.versions.usage.garbage_share() / GARBAGE_SHARE_TARGET;
+        // Listed even below its target, since single files may be cheap to free.
         let mut due = vec![(garbage, DueCompaction::Garbage)];
         for (family, levels) in self.versions.current.families.iter().enumerate() {
-            let (runs, is_heavy) = (levels.l0().len(), is_tombstone_heavy(levels));
+            let runs = levels.l0().len();
+            // Tombstones end only in the last level. With many of them, all above it is due.
+            let is_heavy = is_tombstone_heavy(levels);
             if runs >= L0_RUNS_URGENT {
                 due.push((f64::INFINITY, DueCompaction::Level(family, L0)));
             } else if runs >= L0_RUNS_TRIGGER || is_heavy && runs > 0 {
@@ -123,30 +141,43 @@ impl<'a> CompactionPicker<'a> {
         let version = &self.versions.current;
         let [l0, below] = version.families[family].split(L0);
         let is_in_family = |job: &&Compaction| version.family_index(&job.span.start) == family;
+        // One at a time in a family: each begins with the oldest run, which the other one has.
         if self.versions.running().filter(is_in_family).any(|job| job.top() >= L0) {
             return None;
         }
         let first = below.first().map_or(0, |(height, _)| *height);
         let (is_urgent, has_free_level) = (l0.len() >= L0_RUNS_URGENT, first + 1 < L0);
-        // As many of the oldest runs as fit on the disk.
+        // As many of the oldest runs as fit on the disk. A newer run must not pass an older one,
+        // whose entries would then hide its own.
         for runs in (0..l0.len()).map(|newest| &l0[newest..]) {
             let bytes: u64 = runs.iter().map(|(_, run)| run.totals.bytes).sum();
-            let most = (L0_OVERLAP_FACTOR * bytes).max(self.options.small_table_bytes());
-            let most = if has_free_level { most } else { u64::MAX };
-            if let Some(job) = self.merge_into(runs, first, most).filter(|job| self.fits(job)) {
+            // Small runs of scattered keys overlap a whole level, and each merge would rewrite it.
+            // They become a level of their own instead, as long as there is a height for one.
+            let overlap_max = if has_free_level {
+                (L0_OVERLAP_FACTOR * bytes).max(self.options.small_table_bytes())
+            } else {
+                u64::MAX
+            };
+            if let Some(job) =
+                self.merge_into(runs, first, overlap_max).filter(|job| self.fits(job))
+            {
                 if self.is_free(&job) {
                     return Some(job);
                 } else if !(is_urgent && has_free_level) {
+                    // Reserves its range. Otherwise one small compaction after the other could keep
+                    // the level busy, and L0 would never get its turn.
                     self.waiting.push(job);
                     return None;
                 }
             }
+            // The first level is too large, busy while L0 cannot wait, or too much for the disk.
             let above = has_free_level.then(|| self.merge_into(runs, first + 1, 0)).flatten();
             if let Some(job) = above.filter(|job| self.fits(job) && self.is_free(job)) {
                 return Some(job);
             }
         }
-        // Nothing can leave L0, but there can be fewer runs.
+        // Nothing can leave L0, but there can be fewer runs, which keeps flushes going. Only
+        // neighbours can be merged without changing the order of entries.
         let pairs = l0.windows(2).map(|two| Compaction::merge(version, two.to_vec(), two[1].0));
         pairs.min_by_key(Compaction::cost).filter(|job| is_urgent && self.fits(job))
     }
@@ -155,13 +186,17 @@ impl<'a> CompactionPicker<'a> {
     /// cost of a pick does not depend on the size of the level.
     fn pick_level(&mut self, family: usize, height: Height) -> Option<Compaction> {
         let levels = &self.versions.current.families[family];
-        let (run, below) = (levels.run(height)?, levels.run(height - 1));
+        let run = levels.run(height)?;
+        let below = levels.run(height - 1);
         let cursor = self.versions.cursors.get(&(family, height)).map_or(&[][..], |key| key);
+        // The picks go round the level, so that every key range has its turn.
         let tables = run.tables_from(cursor).chain(run.tables());
         let mut candidates = Vec::from_iter(tables.take(PICK_CANDIDATES.min(run.count)));
+        // Overlapped bytes are rewritten without moving down, so they are the price.
         candidates.sort_by_cached_key(|table| {
             let overlapped = below.iter().flat_map(|run| run.overlapping(&table.span));
-            64 * overlapped.map(|it| it.totals.bytes).sum::<u64>() / table.totals.bytes.max(1)
+            let overlap: u64 = overlapped.map(|it| it.totals.bytes).sum();
+            OVERLAP_RESOLUTION * overlap / table.totals.bytes.max(1)
         });
         candidates.into_iter().find_map(|table| {
             let job = self.merge_into(&[run_of(height, table)], height - 1, u64::MAX)?;
@@ -176,9 +211,12 @@ impl<'a> CompactionPicker<'a> {
         output: Height,
         overlap_max: u64,
     ) -> Option<Compaction> {
-        let (version, span) = (&self.versions.current, span_of(runs));
+        let version = &self.versions.current;
+        let span = span_of(runs);
         let mut lower = SortedRun::default();
         if let Some(level) = version.levels_of(&span.start).run(output) {
+            // All within the span, also those between the input tables: an output table may reach
+            // across them.
             for table in level.overlapping(&span) {
                 lower.insert(table.clone());
                 if lower.totals.bytes > overlap_max {
@@ -187,16 +225,19 @@ impl<'a> CompactionPicker<'a> {
             }
             // Small neighbours are taken along, or tables of ascending keys would stay small.
             let is_small = |it: &TableTotals| it.data_bytes() < self.options.small_table_bytes();
+            // Unless that would turn the move of a large table into a merge.
             if lower.count > 0 || runs.len() > 1 || is_small(&runs[0].1.totals) {
                 let span = lower.span().map_or(span.clone(), |lower| lower.union(span));
                 let neighbours = [level.last_before(&span.start), level.first_from(&span.end)];
-                let small = neighbours.into_iter().flatten().filter(|it| is_small(&it.totals));
-                small.for_each(|table| lower.insert(table.clone()));
+                for table in neighbours.into_iter().flatten().filter(|it| is_small(&it.totals)) {
+                    lower.insert(table.clone());
+                }
             }
         }
         let mut job =
             Compaction::merge(version, [runs, &[(output, lower.into())]].concat(), output);
-        // Nothing would drop a tombstone that is moved to the last level.
+        // A single run has nothing to be merged with. But nothing would drop a tombstone that is
+        // moved to the last level.
         if job.inputs.len() == 1 && (output > 0 || job.totals().tombstones == 0) {
             job.kind = CompactionKind::Move;
         }
@@ -221,7 +262,9 @@ fn data_bytes(levels: &Levels, height: Height) -> u64 {
 /// Returns the ratio between the next level and this one. A last level of mostly pointers is cheap
 /// to rewrite, so that is done twice as often, which finds garbage sooner.
 fn ratio(levels: &Levels, height: Height) -> u64 {
-    let is_cheap = levels.run(0).is_some_and(|it| it.totals.blob_bytes > 8 * it.totals.bytes);
+    let is_cheap = levels
+        .run(0)
+        .is_some_and(|it| it.totals.blob_bytes > POINTER_LEVEL_FACTOR * it.totals.bytes);
     if height == 1 && is_cheap { 2 * LEVEL_RATIO } else { LEVEL_RATIO }
 }
 
@@ -231,6 +274,7 @@ fn target_bytes(levels: &Levels, height: Height) -> u64 {
 
 /// Returns true if many tombstones have not yet met the pairs that they hide.
 pub(super) fn is_tombstone_heavy(levels: &Levels) -> bool {
+    // Those in the last level have nothing below them to hide.
     let tombstones = levels.split(1)[0].iter().map(|(_, run)| run.totals.tombstones).sum();
     let all = levels.totals();
     justifies_compaction(tombstones, all.entries, all.data_bytes())

@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering;
 use super::Compaction;
 use super::merge::open_inputs;
 use super::picker::{CompactionPicker, is_tombstone_heavy};
-use crate::limits::{GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX};
+use crate::limits::{
+    GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX, RECLAIM_SPACE_SHARE,
+};
 use crate::tree::error::{Result, is_out_of_space};
 use crate::tree::read::merging_iter::MergingIter;
 use crate::tree::version::version_set::VersionSet;
@@ -26,6 +28,7 @@ impl Shared {
         }
         let flushed = lock(&self.versions).usage.bytes;
         match self.rewrite_sparse_tables(flushed).and_then(|()| self.collect_garbage(flushed)) {
+            // Expected on such a disk, and harmless unless it has hit the commit of the manifest.
             Err(error) if is_out_of_space(&error) => self.check_poison()?,
             result => result?,
         }
@@ -60,8 +63,9 @@ impl Shared {
                 continue;
             };
             drop(version);
-            // The other half is left to the Raft log.
-            if live_bytes_if_sparse(&job)?.is_some_and(|bytes| bytes <= self.free_bytes() / 2) {
+            // Measuring reads tables, so it does not keep other compactions out. One of them may
+            // replace the table meanwhile.
+            if live_bytes_if_sparse(&job)?.is_some_and(|bytes| bytes <= self.reclaim_budget()) {
                 rewrites += usize::from(self.run_alone(|versions| {
                     let table = versions.current.levels_of(&key).run(height)?.table_of(&key)?;
                     let is_unchanged = job.tables().all(|measured| Arc::ptr_eq(measured, table));
@@ -80,7 +84,7 @@ impl Shared {
     fn collect_garbage(&self, before: u64) -> Result<()> {
         let pick = |versions: &VersionSet| {
             let mut picker =
-                CompactionPicker::new(versions, &self.store.options, self.free_bytes() / 2);
+                CompactionPicker::new(versions, &self.store.options, self.reclaim_budget());
             picker.pick_garbage(GARBAGE_SHARE_RECLAIM)
         };
         let mut rewrites = 0;
@@ -90,7 +94,13 @@ impl Shared {
         Ok(())
     }
 
+    /// Returns the bytes that a rewrite may write.
+    fn reclaim_budget(&self) -> u64 {
+        self.free_bytes() / RECLAIM_SPACE_SHARE
+    }
+
     fn has_done_enough(&self, rewrites: usize, before: u64) -> bool {
+        // A file is freed only with its last table, so many rewrites may have freed nothing yet.
         rewrites >= RECLAIM_REWRITES_MAX && self.freed_since(before) > 0
     }
 

@@ -26,12 +26,18 @@ pub(crate) fn narrow(table: &Arc<Sstable>, span: &KeySpan) -> Option<Arc<Sstable
         return Some(table.clone());
     }
     let span = Some(span.intersect(&table.span)).filter(|span| !span.is_empty())?;
-    // Reading only improves the estimates, and a damaged replica must be removable.
+    // Exact bounds drop a part without entries, and let new tables beside it go to the last level.
+    // But reading only improves on the estimates, and a damaged replica must be removable.
     let span = tighten(table, &span).unwrap_or(Some(span))?;
     let share = measure(table, &span).unwrap_or_else(|_| share_of(&table.span, &span)).min(1.0);
+    // Rounded up, so that no count falls to zero while the part may have such an entry.
     let scaled = |number: u64, share: f64| (number as f64 * share).ceil() as u64;
+    // A blob file without keys in the part is released. Any other may still be referred to, however
+    // small its estimate.
     let blobs = table.blobs.iter().filter(|(file, _)| file.meta.span.overlaps(&span));
     let blobs = Vec::from_iter(blobs.map(|(file, bytes)| {
+        // The values of a file that has only some of the table's keys are not spread like the
+        // table.
         let before = file.meta.span.intersect(&table.span);
         let share = if before == table.span { share } else { share_of(&before, &span) };
         (file.clone(), scaled(*bytes, share))
@@ -53,6 +59,7 @@ fn tighten(table: &Arc<Sstable>, span: &KeySpan) -> Result<Option<KeySpan>> {
 /// Returns the share of the table that lies within a span.
 fn measure(table: &Arc<Sstable>, span: &KeySpan) -> Result<f64> {
     if table.file.legacy.is_none() {
+        // Offsets in the index measure bytes, however the keys are distributed.
         let mut reader = BlockReader::default();
         let mut offset = |key: &[u8]| {
             let block = table.find_block(key, None, &mut reader);

@@ -26,7 +26,9 @@ pub(crate) struct VersionSet {
 impl VersionSet {
     pub(crate) fn new(version: TreeVersion) -> Self {
         let mut usage = FileUsage::default();
-        version.tables().for_each(|(_, table)| usage.add(table));
+        for (_, table) in version.tables() {
+            usage.add(table);
+        }
         Self { current: Arc::new(version), usage, running: Vec::new(), cursors: BTreeMap::new() }
     }
 
@@ -41,6 +43,7 @@ impl VersionSet {
     /// Registers a compaction that conflicts with no other.
     pub(crate) fn start(&mut self, job: Compaction) -> Arc<Compaction> {
         assert!(!self.running().any(|other| other.conflicts_with(&job)), "compactions overlap");
+        // Only a compaction from one level to the next advances the round through that level.
         if (job.output + 1..L0).contains(&job.top()) {
             let family = self.current.family_index(&job.span.start);
             self.cursors.insert((family, job.top()), job.span.end.clone());
@@ -68,15 +71,21 @@ impl VersionSet {
         for (height, inputs) in &job.inputs {
             let Some(run) = self.current.levels_of(&job.span.start).run(*height) else { continue };
             for input in inputs.tables() {
-                let parts =
-                    run.overlapping(&input.span).filter(|it| it.file.id() == input.file.id());
-                parts.for_each(|part| next.remove(*height, part));
+                // Excisions may have narrowed or split the input, and a flush may have put another
+                // table between its parts. The file tells them apart.
+                for part in
+                    run.overlapping(&input.span).filter(|it| it.file.id() == input.file.id())
+                {
+                    next.remove(*height, part);
+                }
             }
         }
         for span in excised {
             outputs = outputs.iter().flat_map(|table| excise(table, span)).collect();
         }
-        outputs.into_iter().for_each(|table| next.insert(job.output, table));
+        for table in outputs {
+            next.insert(job.output, table);
+        }
         next
     }
 
@@ -85,11 +94,15 @@ impl VersionSet {
         for (height, run) in next.version.levels_of(&span.start).0.clone() {
             for table in run.overlapping(span) {
                 next.remove(height, table);
-                excise(table, span).for_each(|part| next.insert(height, part));
+                for part in excise(table, span) {
+                    next.insert(height, part);
+                }
             }
         }
-        let affected = self.running.iter_mut().filter(|(job, _)| job.span.overlaps(span));
-        affected.for_each(|(_, excised)| excised.push(span.clone()));
+        // Running compactions still read the old tables, and would bring the span back.
+        for (_, excised) in self.running.iter_mut().filter(|(job, _)| job.span.overlaps(span)) {
+            excised.push(span.clone());
+        }
     }
 
     /// Adds a run that is newer than all tables. A table of at least `bytes_min` that overlaps
@@ -101,10 +114,14 @@ impl VersionSet {
         bytes_min: u64,
     ) {
         let tops = next.version.families.iter().filter_map(|levels| Some(levels.0.first()?.0));
+        // A compaction within L0 may write to a height that excisions have emptied.
         let tops = tops.chain(self.running().map(Compaction::top));
         let above_all = tops.map(|top| top + 1).fold(L0, Ord::max);
         for table in run {
             let span = &table.span;
+            // Nothing would drop tombstones in the last level. And the output of a running
+            // compaction may cover keys that no table covers now, unless they will be excised from
+            // it.
             let is_final = table.totals.data_bytes() >= bytes_min
                 && table.totals.tombstones == 0
                 && !next.version.levels_of(&span.start).runs().any(|run| run.overlaps(span))
@@ -118,8 +135,12 @@ impl VersionSet {
     /// Switches to a version that is durable.
     pub(crate) fn install(&mut self, VersionBuilder { version, edit }: VersionBuilder) {
         // In this order, or a file that only moves would become obsolete.
-        edit.added.iter().for_each(|(_, table)| self.usage.add(table));
-        edit.removed.iter().for_each(|(_, table)| self.usage.remove(table));
+        for (_, table) in &edit.added {
+            self.usage.add(table);
+        }
+        for (_, table) in &edit.removed {
+            self.usage.remove(table);
+        }
         self.current = Arc::new(version);
     }
 }
