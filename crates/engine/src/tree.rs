@@ -168,6 +168,8 @@ impl TreeEngine {
 impl Shared {
     fn new(path: PathBuf, store: Arc<FileStore>, version: TreeVersion, manifest: u64) -> Self {
         let legacy = version.tables().filter_map(|(_, table)| table.file.legacy.as_ref());
+        // Only legacy tables store sequence numbers, and new entries must be above them. Zero
+        // stands for all tables in a read.
         let seqno = legacy.map(|table| table.highest_seqno()).max().unwrap_or(0) + 1;
         let versions = VersionSet::new(version);
         let active = Memtable::new(0, &store.options);
@@ -218,8 +220,11 @@ impl Shared {
         let families = Cf::ALL.map(|cf| KeySpan::of(cf, &KeyRange::ALL));
         for (height, table) in versions.current.tables() {
             next.edit.removed.push((height, table.clone()));
-            let parts = families.iter().filter_map(|family| excise::narrow(table, family));
-            parts.for_each(|part| next.insert(height, part));
+            // A legacy table may have several families. Each gets a table with its part of the
+            // file.
+            for part in families.iter().filter_map(|family| excise::narrow(table, family)) {
+                next.insert(height, part);
+            }
         }
         // First, so that an older binary says that the data is newer instead of damaged.
         integrity::write_marker(&self.path, TreeFormat::Current)?;
@@ -238,10 +243,15 @@ impl Shared {
         let _guard = runtime::PoisonOnPanic(self);
         let mut manifest = lock(&self.manifest);
         let prepared = manifest.prepare(&next, &|id| versions.usage.get(id).is_some())?;
-        let files = next.edit.added.iter().flat_map(|(_, table)| table.files());
-        files.for_each(|(file, _)| file.guard.set_obsolete(false));
+        // Before the commit: after its failure the manifest may list these files, and a restart
+        // would miss them if they were deleted.
+        for (file, _) in next.edit.added.iter().flat_map(|(_, table)| table.files()) {
+            file.guard.set_obsolete(false);
+        }
         manifest.commit(prepared).map_err(|error| self.fail(error))?;
         versions.install(next);
+        // Tables and memtable change places in one step, so that a reader has the flushed entries
+        // in either.
         self.purge.push(self.views.update(|view| {
             view.version = versions.current.clone();
             view.memtables.pop_if(|_| flushed_bytes > 0);

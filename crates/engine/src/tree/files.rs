@@ -249,6 +249,7 @@ impl FrameWriter {
             store.io("sync", &path, || self.file.sync_data())?;
             self.synced = self.written;
         } else {
+            // So that the next sync finds little left to write.
             os::start_writeback(&self.file, self.written - len, len);
         }
         Ok(())

@@ -41,6 +41,7 @@ impl CheckedTables {
         let content = edits::replay(&manifest.bytes)
             .ok_or_else(|| damaged(&manifest.path, "its list of tables cannot be read"))?;
         let mut budget = STARTUP_CHECK_BYTES;
+        // Ids ascend, so the budget goes to the newest files.
         for (id, file) in content.files.iter().rev() {
             let path = path_of(*id);
             let size = path.metadata().map_err(|error| read_error(&path, error))?.len();

@@ -142,6 +142,8 @@ impl VersionBuilder {
 
     pub(crate) fn remove(&mut self, height: Height, table: &Arc<Sstable>) {
         self.version.remove(height, table);
+        // A table that this edit has added is in no manifest. Removals are replayed first, and
+        // would not find it.
         match self.edit.added.iter().position(|(_, added)| Arc::ptr_eq(added, table)) {
             Some(position) => drop(self.edit.added.remove(position)),
             None => self.edit.removed.push((height, table.clone())),

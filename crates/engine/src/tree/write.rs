@@ -62,6 +62,8 @@ impl WritePipeline {
 
     /// Wakes the writers that wait for a batch which will never be published.
     pub(super) fn abort(&self) {
+        // A writer that has checked the poison holds this lock until it waits, and would otherwise
+        // miss the notification.
         drop(lock(&self.waiting));
         self.published.notify_all();
     }
@@ -81,6 +83,7 @@ impl Shared {
             // The keys in the ranges must not change.
             let active = active.write().unwrap_or_else(PoisonError::into_inner);
             let size = self.insert(&active, batch, Some(self.range_deletes(batch)?))?;
+            // The flush thread decides whether they hide enough to be worth a flush of their own.
             if active.has_range_tombstones() {
                 self.background.request_flush();
             }
@@ -91,6 +94,8 @@ impl Shared {
         self.background.set_active_bytes(size);
         if size >= self.store.options.memtable_bytes {
             self.wait_for_memtable()?;
+            // With a minimum, because several writers may have seen it full, and only the first
+            // should seal.
             self.seal(self.store.options.memtable_bytes, 0)?;
             self.background.request_flush();
         }
@@ -100,6 +105,8 @@ impl Shared {
     /// Seals the active memtable if it has at least `bytes_min`. Returns the number of the one that
     /// is active afterwards, and the first of `seqnos` sequence numbers between the two.
     pub(super) fn seal(&self, bytes_min: u64, seqnos: usize) -> Result<(u64, SeqNo)> {
+        // The exclusive lock waits for all batches in progress, so none is divided between two
+        // memtables, or between two flushes.
         let mut active = self.writers.active.write().unwrap_or_else(PoisonError::into_inner);
         self.check_poison()?;
         if active.size() >= bytes_min.max(1) {
@@ -108,6 +115,7 @@ impl Shared {
             self.purge.push(self.views.update(|next| next.memtables.insert(0, active.clone())));
         }
         let reserved = self.writers.reserve(seqnos);
+        // No batch will publish these numbers, and the next one would wait for them.
         self.views.visible.store(reserved.end, Ordering::Release);
         Ok((active.number(), reserved.start))
     }
@@ -119,6 +127,7 @@ impl Shared {
         batch: &WriteBatch,
         deletes: Option<RangeDeletes>,
     ) -> Result<u64> {
+        // A panic would leave its numbers unpublished, and all later writers waiting.
         let _guard = PoisonOnPanic(self);
         // Keys from before the batch are deleted ahead of its operations, under a number of their
         // own: nobody can tell in which of them they went.
@@ -135,7 +144,9 @@ impl Shared {
         // A single allocation for all keys and values: they are freed together with the memtable.
         let mut buffer = BytesMut::with_capacity(batch.size());
         let mut copy = |parts: &[&[u8]]| {
-            parts.iter().for_each(|part| buffer.put_slice(part));
+            for part in parts {
+                buffer.put_slice(part);
+            }
             buffer.split().freeze()
         };
         memtable.insert(batch.ops().zip(seqnos.clone().skip(ahead)).filter_map(|(op, seqno)| {
@@ -165,6 +176,8 @@ impl Shared {
     /// Makes operations visible, after all earlier ones.
     fn publish(&self, seqnos: Range<SeqNo>) -> Result<()> {
         let mut waiting = lock(&self.writers.waiting);
+        // Readers see everything below one number. Passing an earlier batch would show a part of
+        // it.
         while self.views.visible.load(Ordering::Acquire) < seqnos.start {
             self.check_poison()?;
             *waiting += 1;
@@ -200,6 +213,7 @@ impl Shared {
             }
         }
         for cf in Cf::ALL {
+            // Overlapping ranges are joined, so that an existing key is listed once.
             for range in RangeSet::from_iter(std::mem::take(&mut ranges[cf.index()])).ranges() {
                 self.add_existing_keys(cf, range, &mut deletes)?;
             }

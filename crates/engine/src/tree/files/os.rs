@@ -18,14 +18,17 @@ pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
 mod linux {
     use std::io::IoSliceMut;
 
-    use rustix::fs::{Advice, fadvise, fstatfs};
+    use rustix::fs::{Advice, FsWord, fadvise, fstatfs};
     use rustix::io::{ReadWriteFlags, preadv2};
 
     use super::File;
 
+    /// Type of tmpfs, as in `statfs(2)`.
+    const TMPFS_MAGIC: FsWord = 0x0102_1994;
+
     /// Returns true for a file on tmpfs.
     pub(crate) fn is_in_memory(file: &File) -> bool {
-        fstatfs(file).is_ok_and(|system| system.f_type == 0x0102_1994)
+        fstatfs(file).is_ok_and(|system| system.f_type == TMPFS_MAGIC)
     }
 
     /// Fills the buffer from the page cache. Returns false if that needs the disk.

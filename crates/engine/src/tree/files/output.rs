@@ -23,6 +23,12 @@ use crate::tree::span::{family_of, stored_key};
 use crate::tree::version::run::SortedRun;
 use crate::tree::version::{Height, TreeFormat, TreeVersion};
 
+/// A table ends at a region once it has 1/4 of its target size. Small regions share a table.
+const REGION_CUT_SHARE: u64 = 4;
+
+/// A table ends for its overlap once it has 1/64 of that size. Sparse keys would get tiny ones.
+const OVERLAP_CUT_SHARE: u64 = 64;
+
 /// Function that returns the end of the region with a key; `None` if there is none.
 pub type RegionEnds = Arc<dyn Fn(&[u8]) -> Option<Bytes> + Send + Sync>;
 
@@ -64,12 +70,13 @@ enum AnyTableWriter {
 impl RunWriter {
     pub(crate) fn new(store: &Arc<FileStore>, version: &TreeVersion, job: WriteJob) -> Self {
         let bytes: u64 = version.families.iter().map(|it| it.totals().data_bytes()).sum();
-        let (least, most) = (store.options.table_bytes_min(), store.options.table_bytes);
+        let options = &store.options;
         Self {
             store: store.clone(),
             job,
             format: version.format,
-            table_bytes: (bytes / LAST_LEVEL_TABLES).clamp(least, most),
+            table_bytes: (bytes / LAST_LEVEL_TABLES)
+                .clamp(options.table_bytes_min(), options.table_bytes),
             separable_bytes: 0,
             region_ends: None,
             split_keys: Vec::new(),
@@ -120,6 +127,8 @@ impl RunWriter {
     pub(crate) fn finish(mut self) -> Result<Vec<Arc<Sstable>>> {
         self.finish_table()?;
         if !self.tables.is_empty() {
+            // The files are synced, but a crash could still lose the names that the manifest is
+            // about to list.
             self.store.sync_directory(&self.store.directory.join(TABLES_DIR))?;
         }
         Ok(self.tables)
@@ -142,14 +151,16 @@ impl RunWriter {
             AnyTableWriter::Legacy(it) if it.memory >= LEGACY_TABLE_BYTES_MAX => return true,
             AnyTableWriter::Legacy(it) => it.memory,
         };
-        if size >= self.table_bytes / 4
+        // The region is looked up once for each table, and not for each key.
+        if size >= self.table_bytes / REGION_CUT_SHARE
             && !std::mem::replace(&mut table.has_region_end, true)
             && let Some((region_ends, cf)) = self.region_ends.as_ref().zip(family_of(key))
             && let Some(end) = region_ends(&key[1..]).filter(|end| **end > key[1..])
         {
             table.end = table.end.clone().min(stored_key(cf, &end).into());
         }
-        let overlap_end = table.overlap_end.as_deref().filter(|_| size >= self.table_bytes / 64);
+        let overlap_end =
+            table.overlap_end.as_deref().filter(|_| size >= self.table_bytes / OVERLAP_CUT_SHARE);
         size >= self.table_bytes || *key >= *table.end || overlap_end.is_some_and(|end| key >= end)
     }
 
@@ -166,6 +177,7 @@ impl RunWriter {
         let filter = store.options.compaction_filter.as_ref();
         let header_len = cf.and_then(|cf| filter.map_or(Some(0), |it| it.header_len(cf)));
         let split_keys = self.split_keys.iter().filter(|it| ***it > *key).cloned();
+        // The byte after that of the family is above all its keys.
         let end = split_keys.fold(Bytes::from(vec![key[0] + 1]), Ord::min);
         let mut below = self.next_level.iter().flat_map(|run| run.tables_from(key));
         let overlap_end = below.nth(OVERLAPPING_TABLES_MAX).map(|table| table.span.start.clone());

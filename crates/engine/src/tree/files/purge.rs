@@ -46,6 +46,7 @@ impl PurgeQueue {
         let mut state = lock(&self.state);
         let unused = state.obsolete.iter_mut().filter_map(Arc::get_mut);
         let memtables = Vec::from_iter(unused.flat_map(|it| take(&mut it.memtables)));
+        // Freeing takes milliseconds, for which no flush or writer should wait.
         drop(state);
         drop(memtables);
     }
@@ -54,6 +55,7 @@ impl PurgeQueue {
     pub(crate) fn purge(&self) {
         let _only_purge = lock(&self.purging);
         self.release_memtables();
+        // Nobody can get a replaced super version anew, so a count of one is final.
         let unused: Vec<_> =
             lock(&self.state).obsolete.extract_if(.., |it| Arc::strong_count(it) == 1).collect();
         let abandoned = take(&mut lock(&self.state).abandoned);

@@ -104,6 +104,7 @@ impl BlockReader {
     }
 
     fn read(&mut self, file: &TreeFile, handle: FrameHandle) -> Result<Bytes> {
+        // A handle comes from the disk, and must not lead a read beyond the file.
         if handle.end() > file.meta.size {
             return Err(malformed(file));
         }
@@ -124,12 +125,13 @@ impl BlockReader {
         if self.readahead_bytes > READAHEAD_MEMORY {
             (self.readahead, self.readahead_bytes) = Default::default();
         }
-        let most = READAHEAD_BYTES_MAX.min(READAHEAD_MEMORY / 2 / (self.readahead.len() + 1));
+        // A scan of separated values may read from hundreds of files, which share the memory.
+        let ahead_max = READAHEAD_BYTES_MAX.min(READAHEAD_MEMORY / 2 / (self.readahead.len() + 1));
         let (start, bytes) = self.readahead.entry(file.id()).or_default();
         let end = *start + bytes.len() as u64;
         if handle.offset < *start || handle.end() > end {
             let is_sequential = (*start..=end + READAHEAD_GAP_MAX).contains(&handle.offset);
-            let ahead = if is_sequential { most.min(2 * bytes.len()) } else { 0 };
+            let ahead = if is_sequential { ahead_max.min(2 * bytes.len()) } else { 0 };
             let len = (handle.len + ahead).min((file.meta.size - handle.offset) as usize);
             self.readahead_bytes = self.readahead_bytes + len - bytes.len();
             (*start, *bytes) = (handle.offset, read_at(file, handle.offset, len)?);
@@ -151,6 +153,8 @@ fn read_at(file: &TreeFile, offset: u64, len: usize) -> Result<Bytes> {
     let failed = |error| read_error(&file.guard.path(), error);
     let open = store.descriptors.get(file.id());
     let mut buffer = vec![0; len];
+    // This thread serves other requests too. It reads only from the page cache, and opens no file,
+    // which may need the disk as well.
     if !non_blocking::may_block() && !store.is_in_memory {
         if open.as_ref().is_some_and(|open| os::read_from_page_cache(open, &mut buffer, offset)) {
             return Ok(buffer.into());

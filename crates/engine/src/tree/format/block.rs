@@ -15,6 +15,11 @@ use super::encoding::{ByteReader, put_varints};
 use crate::limits::{BLOCK_SIZE, FRAME_SIZE_MAX};
 use crate::tree::span::common_prefix_len;
 
+/// Lowest bits of the size of a value, which have its [`ValueKind`].
+const KIND_BITS: u32 = 2;
+/// Size of an entry without any bytes: its three varints.
+const ENTRY_SIZE_MIN: usize = 3;
+
 /// Meaning of the value of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValueKind {
@@ -38,7 +43,7 @@ impl BlockBuilder {
     pub(crate) fn add(&mut self, key: &[u8], kind: ValueKind, value: &[u8]) {
         let shared = if self.count == 0 { 0 } else { common_prefix_len(key, &self.last_key) };
         let suffix = &key[shared..];
-        let sizes = [shared, suffix.len(), value.len() << 2 | kind as usize];
+        let sizes = [shared, suffix.len(), value.len() << KIND_BITS | kind as usize];
         put_varints(&mut self.bytes, sizes.map(|size| size as u64));
         self.bytes.extend_from_slice(suffix);
         self.bytes.extend_from_slice(value);
@@ -53,6 +58,7 @@ impl BlockBuilder {
     }
 
     pub(crate) fn is_full(&self) -> bool {
+        // Long keys with a common prefix are small in the file, but are expanded in the cache.
         self.bytes.len() >= BLOCK_SIZE || self.key_bytes >= 4 * BLOCK_SIZE
     }
 
@@ -94,7 +100,10 @@ impl Block {
         let (entries, trailer) = bytes.split_last_chunk::<8>()?;
         let (mut fields, mut trailer) = (ByteReader(entries), ByteReader(trailer));
         let (count, key_bytes) = (trailer.u32()? as usize, trailer.u32()? as usize);
-        if count > entries.len() / 3 || key_bytes > FRAME_SIZE_MAX.min(count * entries.len()) {
+        // Both numbers size an allocation, so they must be plausible first.
+        if count > entries.len() / ENTRY_SIZE_MIN
+            || key_bytes > FRAME_SIZE_MAX.min(count * entries.len())
+        {
             return None;
         }
         let (mut keys, mut slots) = (Vec::with_capacity(key_bytes), Vec::with_capacity(count));
@@ -102,14 +111,16 @@ impl Block {
         for _ in 0..count {
             let (shared, suffix, tag) = (fields.size()?, fields.size()?, fields.size()?);
             let (key, key_len) = (keys.len(), u16::try_from(shared + suffix).ok()?);
+            // The shared bytes must lie within the key before, which ends where this one begins.
             if previous + shared > key || key_len == 0 || key + shared + suffix > key_bytes {
                 return None;
             }
             keys.extend_from_within(previous..previous + shared);
             keys.extend_from_slice(fields.bytes(suffix)?);
             let value = (entries.len() - fields.0.len()) as u32;
-            let value_end = value + fields.bytes(tag >> 2)?.len() as u32;
-            let kind = *[ValueKind::Inline, ValueKind::Tombstone, ValueKind::Blob].get(tag & 3)?;
+            let value_end = value + fields.bytes(tag >> KIND_BITS)?.len() as u32;
+            let kind = *[ValueKind::Inline, ValueKind::Tombstone, ValueKind::Blob]
+                .get(tag % (1 << KIND_BITS))?;
             slots.push(BlockSlot { key: key as u32, value, value_end, key_len, kind });
             previous = key;
         }

@@ -32,12 +32,15 @@ impl KeyHash {
 
     /// Maps the hash to a number below `count`.
     pub(crate) fn bucket(self, count: usize) -> usize {
+        // Scales the upper half of the hash, which is cheaper than a division.
         (((self.0 >> 32) * count as u64) >> 32) as usize
     }
 
     /// Returns the positions and masks of its bits in a filter of this size.
     fn bits(self, size: usize) -> impl Iterator<Item = (usize, u8)> {
         let (line, mixed) = (self.bucket(size / LINE) * LINE, kiva_base::split_mix::mix(self.0));
+        // Nine bits choose one of the 512 in a line. The hash is mixed again, because its upper
+        // half has chosen the line.
         let bits = (0..PROBES).map(move |probe| (mixed >> (9 * probe)) as usize % (8 * LINE));
         bits.map(move |bit| (line + bit / 8, 1 << (bit % 8)))
     }
@@ -45,6 +48,7 @@ impl KeyHash {
 
 fn prefix(key: &[u8]) -> Option<&[u8]> {
     let (family, rest) = key.split_first()?;
+    // Only the families of transactions have encoded keys.
     if !matches!(Cf::from_byte(*family)?, Cf::Lock | Cf::Value | Cf::Write) {
         return None;
     }
@@ -55,12 +59,15 @@ fn prefix(key: &[u8]) -> Option<&[u8]> {
 pub(crate) fn build(hashes: &[KeyHash]) -> Vec<u8> {
     let size = (hashes.len() * FILTER_BITS_PER_KEY).div_ceil(8 * LINE) * LINE;
     let mut filter = vec![0; size];
-    hashes.iter().flat_map(|hash| hash.bits(size)).for_each(|(at, mask)| filter[at] |= mask);
+    for (at, mask) in hashes.iter().flat_map(|hash| hash.bits(size)) {
+        filter[at] |= mask;
+    }
     filter
 }
 
 /// Returns false if the filter certainly lacks the key.
 pub(crate) fn may_contain(filter: &[u8], hash: KeyHash) -> bool {
+    // A filter that is too short excludes nothing.
     hash.bits(filter.len()).all(|(at, mask)| filter.get(at).is_none_or(|byte| byte & mask != 0))
 }
 

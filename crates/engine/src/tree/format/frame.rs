@@ -16,6 +16,11 @@ use crate::limits::{COMPRESSION_BACKOFF_MAX, FRAME_SIZE_MAX};
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 
+/// Most bytes to which LZ4 expands one.
+const LZ4_RATIO_MAX: usize = 255;
+/// Bound of offsets: beyond any file, and so low that adding a length cannot overflow.
+const OFFSET_END: u64 = 1 << 48;
+
 /// Position of a frame in its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FrameHandle {
@@ -31,7 +36,7 @@ impl FrameHandle {
     #[inline]
     pub(crate) fn decode(fields: &mut ByteReader<'_>) -> Option<Self> {
         let (offset, len) = (fields.varint()?, fields.size()?);
-        (len <= FRAME_SIZE_MAX && offset < 1 << 48).then_some(Self { offset, len })
+        (len <= FRAME_SIZE_MAX && offset < OFFSET_END).then_some(Self { offset, len })
     }
 
     pub(crate) fn end(self) -> u64 {
@@ -69,8 +74,8 @@ impl FrameEncoder {
             self.backoff -= 1;
             return None;
         }
-        let most = lz4_flex::block::get_maximum_output_size(content.len());
-        self.compressed.resize(most.max(self.compressed.len()), 0);
+        let len_max = lz4_flex::block::get_maximum_output_size(content.len());
+        self.compressed.resize(len_max.max(self.compressed.len()), 0);
         let len = lz4_flex::block::compress_into(content, &mut self.compressed).ok()?;
         if len < content.len() / 8 * 7 {
             self.failures = 0;
@@ -98,8 +103,9 @@ pub(crate) fn decompress(mut body: Bytes) -> Option<Bytes> {
         PLAIN => Some(body),
         LZ4 => {
             let mut fields = ByteReader(&body);
-            // LZ4 expands a byte to 255 at most.
-            let size = fields.size().filter(|it| *it <= FRAME_SIZE_MAX.min(255 * body.len()))?;
+            // The size is allocated before anything is decompressed.
+            let size =
+                fields.size().filter(|it| *it <= FRAME_SIZE_MAX.min(LZ4_RATIO_MAX * body.len()))?;
             let content = lz4_flex::block::decompress(fields.0, size).ok()?;
             (content.len() == size).then(|| content.into())
         }

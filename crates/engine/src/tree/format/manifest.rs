@@ -31,6 +31,11 @@ pub(crate) const CURRENT: &str = "current";
 /// Name of `current` before it is complete. Older binaries know the prefix.
 const CURRENT_NEW: &str = ".tmp-current";
 
+/// Last byte of `current` for a manifest in the legacy format.
+const LEGACY_TAG: u8 = 0;
+/// The same for a log of edits.
+const LOG_TAG: u8 = 1;
+
 /// The verified manifest of a directory.
 pub(crate) struct StoredManifest {
     pub(crate) number: u64,
@@ -45,8 +50,8 @@ impl StoredManifest {
         let current = read(&directory.join(CURRENT))?;
         let mut fields = ByteReader(&current);
         let (number, proof, format) = match (fields.u64(), fields.u128(), fields.0) {
-            (Some(number), Some(proof), [0]) => (number, proof, TreeFormat::Legacy),
-            (Some(number), Some(proof), [1]) => (number, proof, TreeFormat::Current),
+            (Some(number), Some(proof), [LEGACY_TAG]) => (number, proof, TreeFormat::Legacy),
+            (Some(number), Some(proof), [LOG_TAG]) => (number, proof, TreeFormat::Current),
             _ => {
                 let reason = "it must have 25 bytes, and the last must be 0 or 1";
                 return Err(damaged(&directory.join(CURRENT), reason));
@@ -60,6 +65,7 @@ impl StoredManifest {
         let found = match format {
             TreeFormat::Legacy => xxh3_128(&bytes),
             TreeFormat::Current => {
+                // Bytes beyond the length are an edit that was never committed.
                 bytes.truncate(proof as u64 as usize);
                 length_and_checksum(bytes.len() as u64, xxh3_64(&bytes))
             }
@@ -105,6 +111,8 @@ impl ManifestWriter {
         VersionBuilder { version, edit }: &VersionBuilder,
         is_listed: &dyn Fn(u64) -> bool,
     ) -> Result<PreparedEdit> {
+        // The log comes back only with the commit. After an error its end is unknown, and the next
+        // edit starts a new manifest.
         if let Some(log) = self.log.take().filter(|log| log.len < log.len_max) {
             let added = edit.added.iter().map(|(height, table)| (*height, table));
             let bytes = edits::encode(&edit.removed, added, is_listed);
@@ -115,7 +123,11 @@ impl ManifestWriter {
         let prepared = if version.format == TreeFormat::Legacy {
             let bytes = legacy::manifest::encode(version);
             self.create(&path_of(directory, number), &bytes)?;
-            PreparedEdit { number, log: None, current: encode_current(number, xxh3_128(&bytes), 0) }
+            PreparedEdit {
+                number,
+                log: None,
+                current: encode_current(number, xxh3_128(&bytes), LEGACY_TAG),
+            }
         } else {
             let bytes = edits::encode(&[], version.tables(), &|_| false);
             let file = self.create(&path_of(directory, number), &bytes)?;
@@ -161,7 +173,7 @@ impl ManifestLog {
         self.checksum.update(bytes);
         self.len += bytes.len() as u64;
         let proof = length_and_checksum(self.len, self.checksum.digest());
-        PreparedEdit { number, log: Some(self), current: encode_current(number, proof, 1) }
+        PreparedEdit { number, log: Some(self), current: encode_current(number, proof, LOG_TAG) }
     }
 }
 

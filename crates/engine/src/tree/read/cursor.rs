@@ -92,6 +92,7 @@ impl RunCursor {
                 Order::Reverse => Some(&table.span.start).filter(|bound| *bound > start),
             };
             let cursor = Self::of_table(table, scan)?;
+            // A table may overlap the scan and have no entry in it. Then the next one is tried.
             if cursor.is_some() || beyond.is_none() {
                 let rest = beyond.map(|bound| (run.clone(), bound.clone()));
                 return Ok(cursor.map(|cursor| Self { rest, ..cursor }));

@@ -87,6 +87,7 @@ impl MergingIter {
             && others
                 .last()
                 .is_none_or(|(_, next)| compare(current, next, self.scan.order).is_lt());
+        // A cursor that is still strictly ahead of all others costs this one comparison.
         self.may_be_tied = !is_first;
         if !is_first && let Some(moved) = self.cursors.pop().filter(|_| has_moved) {
             self.insert(moved);
@@ -107,6 +108,7 @@ impl MergingIter {
     }
 
     fn insert(&mut self, (source, cursor): (usize, Box<RunCursor>)) {
+        // Descending, and at equal keys the newest source last, so that it is the one shown.
         let position = self.cursors.partition_point(|(other_source, other)| {
             compare(&cursor, other, self.scan.order).then(source.cmp(other_source)).is_lt()
         });

@@ -64,6 +64,8 @@ impl TreeSnapshot {
 
     /// Opens the sources for the first part of a scan, and returns the span that remains.
     fn open_cursors(&self, cf: Cf, entries: &mut MergingIter) -> Result<Option<KeySpan>> {
+        // Between two bounds the same range tombstones cover all keys, so one range of sequence
+        // numbers serves the whole part.
         let rest = self.cut_at_tombstone(&mut entries.scan);
         let visible = self.visible_at(&entries.scan.span.start);
         for memtable in &self.view.memtables {
@@ -72,6 +74,7 @@ impl TreeSnapshot {
                 entries.add(cursor.map(RunCursor::of_memtable));
             }
         }
+        // Tables are older than every memtable, so a range tombstone hides them entirely.
         if visible.start == 0 {
             let levels = self.view.version.levels_of(&[cf.byte()]);
             levels.runs().try_for_each(|run| entries.add_run(run))?;
@@ -101,6 +104,7 @@ impl EngineSnapshot for TreeSnapshot {
         let (hash, visible) = (KeyHash::of_key(&key), self.visible_at(&key));
         let mut memtables = self.view.memtables.iter().filter(|it| it.may_contain(cf, Some(hash)));
         let found = memtables.find_map(|memtable| memtable.get(&key, hash, &visible));
+        // The first entry is the newest, and a tombstone of either kind hides all tables.
         if found.is_some() || visible.start > 0 {
             return Ok(found.flatten());
         }

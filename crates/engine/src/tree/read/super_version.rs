@@ -46,6 +46,8 @@ impl CurrentView {
     }
 
     pub(crate) fn get(&self) -> (LocalVersion, SeqNo) {
+        // The number is read under the lock. After a seal it could otherwise include writes to a
+        // memtable that this super version lacks.
         let shard = lock(self.shards.local());
         (shard.clone(), self.visible.load(Ordering::Acquire))
     }
@@ -57,6 +59,8 @@ impl CurrentView {
     /// Changes the super version for all threads at once, and returns the former one.
     #[must_use]
     pub(crate) fn update(&self, change: impl FnOnce(&mut SuperVersion)) -> Arc<SuperVersion> {
+        // All are locked together, or one thread could write to a new memtable that the readers of
+        // another do not have yet.
         let mut shards = Vec::from_iter(self.shards.iter().map(lock));
         let former = Arc::clone(&**shards[0]);
         let mut next = SuperVersion {
@@ -68,7 +72,9 @@ impl CurrentView {
         change(&mut next);
         let next = Arc::new(next);
         former.is_replaced.store(true, Ordering::Relaxed);
-        shards.iter_mut().for_each(|shard| **shard = Arc::new(next.clone()));
+        for shard in &mut shards {
+            **shard = Arc::new(next.clone());
+        }
         former
     }
 }

@@ -17,6 +17,7 @@ pub(crate) fn approximate(levels: &Levels, span: &KeySpan) -> Size {
     for table in levels.runs().flat_map(|run| run.overlapping(span)) {
         let (totals, share) = (&table.totals, share_of(&table.span, span));
         bytes += totals.data_bytes() as f64 * share;
+        // A tombstone counts twice: it is no key itself, and hides one.
         keys += (totals.entries as f64 - 2.0 * totals.tombstones as f64) * share;
     }
     // The cast turns a negative number of bytes into zero.
@@ -25,6 +26,7 @@ pub(crate) fn approximate(levels: &Levels, span: &KeySpan) -> Size {
 
 /// Estimates the share of the keys of `whole` that lie within `part`.
 pub(crate) fn share_of(whole: &KeySpan, part: &KeySpan) -> f64 {
+    // The end of a table is the successor of its last key: that key and a zero.
     let last = whole.end.strip_suffix(&[0]).unwrap_or(&whole.end);
     let at = |key| position(key, &whole.start, last);
     (at(&part.end) - at(&part.start)).max(0.0)

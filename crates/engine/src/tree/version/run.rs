@@ -104,7 +104,9 @@ impl SortedRun {
 impl FromIterator<Arc<Sstable>> for SortedRun {
     fn from_iter<I: IntoIterator<Item = Arc<Sstable>>>(tables: I) -> Self {
         let mut run = Self::default();
-        tables.into_iter().for_each(|table| run.insert(table));
+        for table in tables {
+            run.insert(table);
+        }
         run
     }
 }

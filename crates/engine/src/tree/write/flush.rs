@@ -51,6 +51,7 @@ impl Shared {
             self.check_poison()?;
             let oldest = self.views.current().memtables.last().cloned();
             let Some(oldest) = oldest.filter(|it| it.number() < number) else { return Ok(()) };
+            // The purge thread may be deleting files for seconds, while flushed memtables pile up.
             self.purge.release_memtables();
             self.wait_for_l0(L0_RUNS_STOP)?;
             self.flush_memtable(&oldest).map_err(|error| self.fail(error))?;
@@ -60,6 +61,7 @@ impl Shared {
     fn flush_memtable(&self, memtable: &Arc<Memtable>) -> Result<()> {
         let (options, version) = (&self.store.options, self.views.current().version.clone());
         self.store.is_flush_late.store(self.background.is_flush_late(), Ordering::Relaxed);
+        // Each part ends with a table of its own, so it should fill half of one.
         let threads = (2 * memtable.size() / options.table_bytes) as usize;
         let spans = memtable.partition(threads.clamp(1, options.compaction_threads()));
         let (mut tables, mut excised) = (Vec::new(), deleted_spans(memtable));
@@ -71,7 +73,11 @@ impl Shared {
         drop(version);
         let mut versions = lock(&self.versions);
         let mut next = VersionBuilder::new(&versions.current);
-        excised.iter().for_each(|span| versions.excise(&mut next, span));
+        // First, or this would cut the new tables too. Their entries are newer than the range
+        // tombstones, and lie in the gaps.
+        for span in &excised {
+            versions.excise(&mut next, span);
+        }
         versions.add_run(&mut next, tables, options.small_table_bytes());
         // Still under the lock: running compactions would excise the spans.
         self.commit(&mut versions, next, memtable.size()).map_err(|error| self.fail(error))
@@ -104,8 +110,10 @@ impl Shared {
             let mut next = MemtableCursor::open(memtable, 0..SeqNo::MAX, &scan);
             while let Some(cursor) = &mut next {
                 let (entry, key) = (cursor.entry(), cursor.entry().key());
-                // Most locks are written and deleted within one memtable.
+                // A tombstone is needed only if a table may have its key. For locks that is worth a
+                // look at the filters: most are written and deleted within one memtable.
                 let mut older = levels.runs().filter_map(|run| run.table_of(key));
+                // Tables have no range tombstones, so an entry under one must end here.
                 if entry.seqno > memtable.deleted_at(key, SeqNo::MAX)
                     && (!entry.is_tombstone
                         || older.any(|it| cf != Cf::Lock || it.may_contain(key)))

@@ -31,6 +31,8 @@ pub(crate) fn find(
     loop {
         let (first, mut previous) = (cursor.entry().shared_key(), cursor.entry().seqno);
         let (mut bytes, mut count, mut ascending) = (0, 0, 0);
+        // Stretches of that size are examined one by one. Keys were written in order where their
+        // sequence numbers ascend with them.
         while bytes <= bytes_min {
             if !cursor.advance(scan) {
                 return gaps;
@@ -43,6 +45,7 @@ pub(crate) fn find(
         if 4 * ascending >= 3 * count && gaps.last().is_none_or(|gap| gap.end <= first) {
             // A damaged table must not stop flushes.
             let gap = gap_around(first, &scan.span, levels).ok();
+            // The gap counts only if the whole stretch lies in it.
             gaps.extend(gap.filter(|gap| *gap.end > *cursor.entry().key()));
         }
     }

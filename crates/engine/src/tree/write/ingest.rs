@@ -66,11 +66,15 @@ impl Ingestion for TreeIngestion {
         let mut replaced = Vec::from_iter(replaced.iter().filter(|(_, range)| !range.is_empty()));
         let mut runs = vec![output.finish()?];
         if shared.views.current().version.format == TreeFormat::Legacy {
+            // As the older run, so that they hide the replaced keys and not the new ones.
             runs.insert(0, write_tombstones(shared, std::mem::take(&mut replaced))?);
         }
-        // An ingestion can wait, so that it slows no writer down.
+        // An ingestion can wait, so that it slows no writer down. It does so before it takes the
+        // lock that flushes need.
         shared.wait_for_l0(L0_RUNS_URGENT)?;
         let flushing = lock(&shared.flush_lock);
+        // The runs get sequence numbers between the sealed memtable and the next one, which is
+        // their place in the order of writes.
         let (active, first_seqno) = shared.seal(0, runs.len())?;
         shared.flush_before(active, &flushing)?;
         shared.wait_for_l0(L0_RUNS_STOP)?;
@@ -81,10 +85,16 @@ impl Ingestion for TreeIngestion {
         for (cf, range) in replaced {
             versions.excise(&mut next, &KeySpan::of(*cf, range));
         }
-        filled.iter().for_each(|gap| versions.excise(&mut next, gap));
+        // This removes no entry. It splits the tables that reach across a gap, so that the new ones
+        // overlap nothing.
+        for gap in &filled {
+            versions.excise(&mut next, gap);
+        }
         for (run, seqno) in runs.into_iter().zip(first_seqno..) {
-            let legacy = run.iter().filter_map(|table| table.file.legacy.as_ref());
-            legacy.for_each(|table| table.base_seqno.store(seqno, Ordering::Relaxed));
+            // The files were written with zero, before their number was known.
+            for table in run.iter().filter_map(|table| table.file.legacy.as_ref()) {
+                table.base_seqno.store(seqno, Ordering::Relaxed);
+            }
             versions.add_run(&mut next, run, shared.store.options.small_table_bytes());
         }
         // Still under the lock: running compactions would excise the ranges.

@@ -20,6 +20,11 @@ use crate::tree::span::KeySpan;
 use crate::tree::{Options, SeqNo};
 use crate::{Cf, Order};
 
+/// Level of the skip list whose entries are a sample for a partition: about one in 64.
+const SAMPLE_LEVEL: usize = 3;
+/// Bits that a key sets in its word of the filter.
+const PROBES: u32 = 4;
+
 const _: () = assert!(Cf::ALL.len() <= u8::BITS as usize, "each family has a bit");
 
 /// Entries with their sequence numbers. All bits are set before the write becomes visible.
@@ -153,7 +158,7 @@ impl Memtable {
 
     /// Divides all keys into up to `count` spans with about equally many entries.
     pub(crate) fn partition(&self, count: usize) -> Vec<KeySpan> {
-        let sample = Vec::from_iter(self.entries.level(3));
+        let sample = Vec::from_iter(self.entries.level(SAMPLE_LEVEL));
         let cuts = sample.iter().step_by(sample.len().div_ceil(count).max(1)).skip(1);
         KeySpan::ALL.cut_at(cuts.map(|entry| entry.key().to_vec().into()))
     }
@@ -172,6 +177,8 @@ impl Memtable {
     /// Looks up the newest entry of a key among some sequence numbers.
     pub(crate) fn get(&self, key: &[u8], hash: KeyHash, seqnos: &Range<SeqNo>) -> Lookup {
         let newest = self.filter.get()?[hash.bucket(self.words)].newest.load(Ordering::Acquire);
+        // The index saves the search, unless a later key has taken the bucket, or the entry is not
+        // visible to this reader.
         if let Some(entry) = self.entries.entry(newest as NodeNumber)
             && seqnos.contains(&entry.seqno)
             && entry.key() == key
@@ -243,11 +250,15 @@ impl MemtableCursor {
                 if self.seqnos.contains(&entry.seqno) {
                     return Some(());
                 }
+                // An entry that is too new may be followed by a visible one of its key. One under a
+                // range tombstone is followed only by older ones.
                 let wanted = if entry.seqno > newest { newest } else { 0 };
                 self.at = self.skip_versions(self.at, entry.key(), wanted);
             }
         }
         loop {
+            // Links lead forward only, so each step back is a search. It ends at the newest version
+            // of the key, and next to the key before.
             let key = list.entry(self.before).filter(|it| *it.key() >= *scan.span.start)?.key();
             (self.before, self.at) = list.seek(key, SeqNo::MAX);
             if list.entry(self.at)?.seqno > newest {
@@ -263,6 +274,7 @@ impl MemtableCursor {
     /// Returns the first node after `at` that is no version of its key above `seqno`.
     fn skip_versions(&self, mut at: NodeNumber, key: &[u8], seqno: SeqNo) -> NodeNumber {
         let list = &self.memtable.entries;
+        // Most keys have few versions, but one that is written all the time has thousands.
         for _ in 0..STEPS_BEFORE_SEEK {
             at = list.next(at);
             if list.entry(at).is_none_or(|it| it.seqno <= seqno || it.key() != key) {
@@ -274,7 +286,9 @@ impl MemtableCursor {
 }
 
 fn bits(hash: KeyHash) -> u64 {
-    (0..4).fold(0, |bits, probe| bits | 1 << (hash.0 >> (6 * probe) & 63))
+    // Six bits of the hash choose one of 64. They come from its lower half, and the word from the
+    // upper one.
+    (0..PROBES).fold(0, |bits, probe| bits | 1 << (hash.0 >> (6 * probe) & 63))
 }
 
 #[cfg(test)]

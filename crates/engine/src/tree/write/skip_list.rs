@@ -149,10 +149,14 @@ impl SkipList {
         loop {
             searches.extend(nodes.by_ref().take(SEARCHES_MAX).map(|it| self.begin_insert(it)));
             while prefetch(&searches) {
-                searches.iter_mut().for_each(|search| self.step(search));
+                for search in &mut searches {
+                    self.step(search);
+                }
             }
             // Backwards, so that a key of an ascending batch need not pass the others.
-            searches.iter().rev().for_each(|search| self.link(search));
+            for search in searches.iter().rev() {
+                self.link(search);
+            }
             if searches.len() < SEARCHES_MAX {
                 return;
             }
@@ -213,6 +217,8 @@ impl SkipList {
     /// Links a new node. Others may have come between its neighbours since the search.
     fn link(&self, search: &InsertSearch<'_>) {
         let (number, node) = (search.number, self.node(search.number));
+        // Two more zero bits for each level give it a quarter of the nodes. A hash of the number
+        // needs no shared generator, and makes a run reproducible.
         let height = 1 + kiva_base::split_mix::mix(number.into()).trailing_zeros() as usize / 2;
         // From the bottom, so that a search which meets the node can go down from it.
         for (level, (mut before, mut after)) in (0..height).zip(search.levels) {
@@ -221,6 +227,7 @@ impl SkipList {
                 let link = &self.node(before).next[level];
                 match link.compare_exchange(after, number, Ordering::AcqRel, Ordering::Acquire) {
                     Ok(_) => break,
+                    // Nodes are never removed, so the position is still between the old neighbours.
                     Err(_) => (before, after) = self.walk(level, (before, after), &search.key),
                 }
             }
@@ -307,6 +314,8 @@ impl SkipList {
 /// Loads what the next comparisons need, all nodes first. Returns false if there are none.
 #[inline]
 fn prefetch(searches: &[InsertSearch<'_>]) -> bool {
+    // Safe Rust has no prefetch instruction. These loads do not depend on each other, so their
+    // misses overlap, and `black_box` keeps the compiler from dropping them.
     let open = || searches.iter().filter_map(|it| Some((&it.key, it.candidate?.1)));
     let last_word = |node: &SkipNode| node.key_start[3].load(Ordering::Relaxed);
     let words = open().map(|(_, node)| last_word(node) ^ u64::from(node.entry.get().is_some()));
@@ -322,6 +331,8 @@ fn prefetch(searches: &[InsertSearch<'_>]) -> bool {
 /// Returns the chunk of a node, the length of that chunk, and the node's position in it.
 #[inline]
 fn locate(number: NodeNumber) -> (usize, usize, usize) {
+    // With this offset, the highest bit of a number tells the size of its chunk, and the bits after
+    // it which of the chunks of that size it is.
     let shifted = u64::from(number) + (CHUNKS_PER_SIZE << FIRST_CHUNK_BITS);
     let bits = (shifted / CHUNKS_PER_SIZE).ilog2();
     let smaller = u64::from(bits - FIRST_CHUNK_BITS) * CHUNKS_PER_SIZE;

@@ -15,6 +15,9 @@ use crate::tree::format::block::{BlockBuilder, ValueKind};
 use crate::tree::format::bloom::{self, KeyHash};
 use crate::tree::span::KeySpan;
 
+/// A table is not compressed once its separated values have this many times its size.
+const UNCOMPRESSED_BLOB_FACTOR: u64 = 32;
+
 /// Writer of entries in ascending order. Dropping it deletes its files.
 pub(crate) struct TableWriter {
     store: Arc<FileStore>,
@@ -115,6 +118,7 @@ impl TableWriter {
         let file = self.file.finish(FileFormat::Table(top), span.clone())?;
         let totals = TableTotals { bytes: file.meta.size, ..self.totals };
         let mut blobs = Vec::from_iter(self.blobs.into_values());
+        // Readers find a file by binary search.
         blobs.sort_by_key(|(file, _)| file.id());
         Ok(Sstable { file, span, totals, blobs })
     }
@@ -131,6 +135,7 @@ impl TableWriter {
 
     fn add(&mut self, key: &[u8], kind: ValueKind, value: &[u8]) -> Result<()> {
         let hash = KeyHash::of_key(key);
+        // The versions of a key share its hash, and would only enlarge the filter.
         if self.hashes.last() != Some(&hash) {
             self.hashes.push(hash);
         }
@@ -149,7 +154,8 @@ impl TableWriter {
         if self.data.count() > 0 {
             let mut handle = Vec::new();
             // Pointers are rewritten often, and are a small part of the data.
-            if self.totals.blob_bytes > 32 * (self.size() + BLOCK_SIZE as u64) {
+            if self.totals.blob_bytes > UNCOMPRESSED_BLOB_FACTOR * (self.size() + BLOCK_SIZE as u64)
+            {
                 self.file.skip_compression();
             }
             self.data.finish(|block| self.file.append(block))?.encode(&mut handle);
