@@ -72,11 +72,14 @@ impl MvccView {
                 if change.revision > newest {
                     return Ok(false);
                 }
+                // One for a new key, minus one for a deleted one, and zero for an update.
                 let added = i64::from(!change.is_delete) - i64::from(change.previous_size > 0);
                 if added != 0
                     && let Some(block) = containing(blocks, &change.key)
                 {
                     let known = block.newest_mut();
+                    // Works in both directions: a block that is newer than the request has its
+                    // later changes taken out.
                     let is_wanted = i64::from(change.revision <= revision);
                     let is_counted = i64::from(change.revision <= known.revision);
                     known.count += added * (is_wanted - is_counted);

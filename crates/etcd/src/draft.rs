@@ -106,6 +106,8 @@ impl Draft {
         has_lease: &dyn Fn(i64) -> bool,
     ) -> EtcdResult<OperationResult> {
         let mut run = TxnRun { path: VecDeque::new(), has_lease, response_size: 0 };
+        // All compares come first, as in etcd: a nested one must not see the writes of its own
+        // transaction.
         self.choose_path(operation, &mut run.path)?;
         self.atomically(|draft| draft.run(operation, &mut run))
     }
@@ -167,6 +169,8 @@ impl Draft {
     /// Returns the keys that are attached to a lease.
     pub(crate) fn lease_keys(&self, lease: i64) -> EtcdResult<BTreeSet<Bytes>> {
         let mut keys = self.view.lease_keys(lease)?;
+        // The batch may have deleted a key or moved it to another lease, so for the keys that it
+        // has written only its own version counts.
         keys.retain(|key| !self.overlay.contains_key(key));
         let written = self.overlay.values().filter_map(|at| self.changes[*at].version.as_ref());
         keys.extend(written.filter(|it| it.lease == lease).map(|it| it.key.clone()));
@@ -177,9 +181,13 @@ impl Draft {
         let before = self.changes.len();
         let result = write(self);
         if result.is_err() && self.changes.len() > before {
+            // The batch goes on without this operation. The overlay is rebuilt, because the undone
+            // changes may have hidden earlier ones of their keys.
             self.changes.truncate(before);
             self.overlay = self.changes.iter().map(|change| change.key.clone()).zip(0..).collect();
         }
+        // Only now, so that all changes of the operation have had the same revision, and one
+        // without changes takes none.
         self.state.revision = self.revision();
         self.state.size +=
             self.changes[before..].iter().flat_map(|it| &it.version).map(size_of).sum::<i64>();
@@ -248,6 +256,8 @@ impl Draft {
     fn range(&self, range: &RangeRequest) -> EtcdResult<RangeResponse> {
         let keys = span(&range.key, &range.range_end);
         let is_unchanged = self.overlay.range::<[u8], _>(bounds(&keys)).next().is_none();
+        // The view is faster, since it counts keys by its index. It is right unless the batch has
+        // written within the range.
         if range.revision > 0 || is_unchanged {
             return Ok(RangeResponse {
                 header: header(self.revision()),
@@ -307,6 +317,7 @@ impl Draft {
             Ok(true)
         })?;
         let deleted = changes.len() as i64;
+        // Only after the scan, which may still refuse the whole range.
         for change in changes {
             self.push(change);
         }
@@ -315,8 +326,10 @@ impl Draft {
 
     /// Returns the change that deletes a version, for a batch that has `size` bytes so far.
     fn deletion(&self, previous: KeyValue, size: usize) -> KeyChange {
+        // A version of this batch is in no snapshot, and cannot be read again.
         let is_stored = previous.mod_revision <= self.view.state.revision;
         KeyChange {
+            // A slice would keep the block with the value in memory.
             key: Bytes::copy_from_slice(&previous.key),
             revision: self.state.revision + 1,
             version: None,
@@ -352,6 +365,8 @@ impl Draft {
         let written = self.overlay.range::<[u8], _>(bounds(&keys));
         let mut written =
             written.filter_map(|(_, at)| self.changes[*at].version.clone()).peekable();
+        // Merges two ascending sequences. A stored version is left out if the batch has replaced or
+        // deleted its key.
         let mut goes_on = true;
         self.view.scan(&keys, self.view.state.revision, &mut |stored| {
             while goes_on && let Some(version) = written.next_if(|it| it.key < stored.key) {

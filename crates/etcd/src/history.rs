@@ -63,6 +63,8 @@ impl MvccView {
             hasher.update(&version.encode_length_delimited_to_vec());
             Ok(true)
         };
+        // The state at the compacted revision and the changes since, because members differ in how
+        // much of the rest they have swept.
         self.scan(&KeyRange::ALL, self.state.compacted, &mut add)?;
         self.changes(self.state.compacted + 1, |change| {
             Ok(change.revision <= revision && add(self.written_by(&change)?)?)
@@ -96,11 +98,13 @@ impl Draft {
             };
             for change in &mut log.changes {
                 if change.revision <= compacted && change.previous_size > 0 {
+                    // Zeroed, so that a log which stays is not subtracted again by the next sweep.
                     self.state.size -= std::mem::take(&mut change.previous_size);
                     self.records.delete(HISTORY, &history_key(&change.key, change.revision));
                 }
             }
             let last = log.changes.last().map_or(0, |it| it.revision);
+            // A log with an event at the compacted revision or later is still needed by watches.
             if last < compacted + i64::from(self.flaws.has(EtcdFlaw::DeleteAtCompactionSwept)) {
                 self.records.delete(META, &key);
                 self.state.swept = last;

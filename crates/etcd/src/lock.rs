@@ -40,6 +40,8 @@ impl EtcdMember {
         let put =
             PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
         let get = Operation::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
+        // A repeated call writes nothing. One with another value replaces it, which keeps the
+        // create revision and so the place. The compare fails for a missing key.
         let txn = TxnRequest {
             compare: vec![equals(key, TargetUnion::Value(value))],
             success: branch([get.clone()]),
@@ -61,6 +63,7 @@ impl EtcdMember {
         own: &KeyValue,
     ) -> EtcdResult<Option<ResponseHeader>> {
         let request = RangeRequest {
+            // The own key, and the one before it.
             limit: 2,
             sort_order: SortOrder::Descend.into(),
             max_create_revision: own.create_revision,
@@ -74,6 +77,8 @@ impl EtcdMember {
                 [last, before] if is_own(last) => {
                     let watch =
                         WatchCreateRequest { key: before.key.clone(), ..Default::default() };
+                    // Watching only the predecessor wakes one candidate for each release. It may
+                    // have left without ever holding the lock, so the keys are read again.
                     self.next_events(caller, watch, found.header).await?;
                 }
                 _ => return Err(EtcdError::other("mutex: session is expired")),
@@ -143,6 +148,8 @@ impl EtcdMember {
         read: Option<ResponseHeader>,
     ) -> EtcdResult<Vec<Event>> {
         let mut stream = WatchStream::new(self.clone());
+        // From the revision of the read on, or a change between the read and the watch would be
+        // missed, and the wait would never end.
         let start_revision = read.unwrap_or_default().revision + 1;
         stream.create(Ok(caller.clone()), WatchCreateRequest { start_revision, ..watch })?;
         let created = stream.next_response().await?;

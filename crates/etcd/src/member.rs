@@ -268,6 +268,8 @@ impl EtcdMember {
                 if let Ok(replica) = self.replica(true)
                     && let Ok(view) = replica.read_view().await
                 {
+                    // Every read passes here, and writing each time would make the cores fight for
+                    // the cache line.
                     if !self.has_caught_up.load(Ordering::Relaxed) {
                         self.has_caught_up.store(true, Ordering::Release);
                     }
@@ -387,6 +389,8 @@ impl EtcdMember {
                 } else {
                     remote.push(command.clone()).await
                 };
+                // A command is sent again only if it was certainly not executed, or if a second
+                // execution does no harm. A repeated put would take a second revision.
                 match result {
                     Err(error)
                         if error == EtcdError::NOT_LEADER
@@ -467,6 +471,7 @@ impl EtcdMember {
             let is_so = |range: &RangeRequest| range.serializable == serializable;
             any(operation, &mut |it| matches!(it, Operation::RequestRange(it) if is_so(it)))
         };
+        // As in etcd, a transaction is serializable only if all its ranges are.
         let view = if has_range(true) && !has_range(false) {
             self.serializable_view().await?
         } else {

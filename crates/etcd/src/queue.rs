@@ -96,6 +96,7 @@ impl CommandQueue {
             state.size += size;
             add(&mut state.commands, QueuedCommand { command, reply, size });
         });
+        // A command that is dropped without a reply may have been executed.
         async { answer.await.unwrap_or(Err(EtcdError::LEADER_FAILED)) }
     }
 

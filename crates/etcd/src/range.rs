@@ -133,10 +133,12 @@ pub(crate) fn collect(
     scan(&mut |mut version| {
         let is_match = passes_filters(request, &version);
         matching += usize::from(is_match);
+        // In key order the scan can end at the limit. In any other, the last key may sort first.
         if is_match && is_sorted && kvs.len() == limit {
             first_left_out = Some(version.key);
             return Ok(false);
         }
+        // As in etcd, the count has all keys of the range, whatever the filters and the limit.
         seen += 1;
         if !is_match {
             return Ok(true);
@@ -147,6 +149,8 @@ pub(crate) fn collect(
         }
         size += size_of(&version);
         kvs.push(version);
+        // Sorting whenever twice the limit has gathered bounds the memory by the limit, and not by
+        // the range.
         if kvs.len() / 2 > limit {
             keep_first(&mut kvs);
             size = kvs.iter().map(size_of).sum();
@@ -157,6 +161,7 @@ pub(crate) fn collect(
         seen += count_from(&first)?;
     }
     keep_first(&mut kvs);
+    // The values were still needed if they were the sort key.
     if request.keys_only {
         for version in &mut kvs {
             version.value = Bytes::new();

@@ -36,6 +36,9 @@ use crate::records::META;
 use crate::validate::refuse_if;
 use crate::view::{MvccView, has_alarm};
 
+/// Bits of a lease id below the milliseconds at which its leader took over.
+const LEASE_COUNTER_BITS: u32 = 20;
+
 /// Memory of the leader during one term.
 struct Sequencer<'a> {
     member: &'a EtcdMember,
@@ -60,6 +63,7 @@ pub(crate) async fn run(member: &EtcdMember) {
             }
             Err(error) => error,
         };
+        // These commands were not decided, so their callers may safely send them again.
         let error = if error == EtcdError::CORRUPT { error } else { EtcdError::NOT_LEADER };
         fail_all(commands.into_iter().map(|it| it.reply), &error);
     }
@@ -69,7 +73,7 @@ impl<'a> Sequencer<'a> {
     async fn take_over(member: &'a EtcdMember) -> EtcdResult<Self> {
         let term = member.replica(false)?.term();
         // Ids rise with the time, so that a late renewal meets no later lease.
-        let last_lease = (member.clock.wall_ms() << 20) as i64 & i64::MAX;
+        let last_lease = (member.clock.wall_ms() << LEASE_COUNTER_BITS) as i64 & i64::MAX;
         let mut sequencer = Self {
             member,
             term,
@@ -83,6 +87,8 @@ impl<'a> Sequencer<'a> {
         barrier.delete(META, b"barrier");
         sequencer.propose(barrier).await?;
         let mut view = sequencer.view().await?;
+        // The former leader failed within a large batch. Its changes would become visible with the
+        // next revision, as a part of another request.
         while view.state.is_partial && !member.options.flaws.has(EtcdFlaw::PartialRevisionKept) {
             sequencer.propose(roll_back_entry(&view)?).await?;
             view = sequencer.view().await?;
@@ -140,6 +146,8 @@ impl<'a> Sequencer<'a> {
         if !draft.has_writes() {
             return Ok(None);
         }
+        // The replies name the batch that their member must have applied before it serves a
+        // serializable read, and that is this one.
         for reply in replies.iter_mut().flat_map(|(_, reply)| reply) {
             reply.sequence += 1;
         }
@@ -171,6 +179,7 @@ impl<'a> Sequencer<'a> {
         let is_frozen =
             check_serving(&draft.state).is_err() || has_alarm(&draft.state, AlarmType::Corrupt);
         let at = if is_frozen { Moment::default() } else { at };
+        // Many leases may expire at once, and must not hold up the commands for long.
         let size_max = draft.size() + BATCH_SIZE / 8;
         let take_expired = || {
             // Under one lock, because a renewal may arrive at any time.
@@ -187,6 +196,7 @@ impl<'a> Sequencer<'a> {
         if draft.state.swept < compacted && compacted == draft.view.state.compacted {
             draft.sweep()?;
         }
+        // The rest goes into the next batch, which thus starts even without a command.
         if draft.state.swept < draft.state.compacted || member.leases().first_expired(at).is_some()
         {
             self.member.local.tick();
@@ -195,6 +205,8 @@ impl<'a> Sequencer<'a> {
     }
 
     async fn view(&mut self) -> EtcdResult<MvccView> {
+        // The writes in flight are listed before the snapshot is taken. A batch that is applied in
+        // between is then in both, and otherwise could be in neither.
         let (replica, in_flight) = (self.member.replica(false)?, self.pipeline.writes());
         let view = self.pipeline.answer_during(replica.read_view()).await?;
         let snapshot = view.map_err(|_| EtcdError::NOT_LEADER)?.snapshot;

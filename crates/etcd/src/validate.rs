@@ -69,6 +69,8 @@ fn writes_twice(branch: &[RequestOp]) -> bool {
     }
     let operations = || operations(branch).enumerate();
     let mut puts: BTreeMap<Bytes, usize> = BTreeMap::new();
+    // Positions are those in this branch. Both branches of a nested transaction may put a key,
+    // since only one of them runs.
     let puts_twice = operations().any(|(position, operation)| {
         any(operation, &mut |it| {
             let Operation::RequestPut(put) = it else { return false };

@@ -91,6 +91,8 @@ impl MvccView {
         if latest.is_some() || self.is_latest(revision) {
             return Ok(latest);
         }
+        // The history has a version under the revision that replaced it. So the first one after
+        // `revision` is the one that was current then, unless the key was created later.
         let later = KeyRange::new(history_key(key, revision + 1), history_key(key, i64::MAX));
         let mut replaced =
             self.snapshot.iter(HISTORY, &later.unwrap_or(KeyRange::EMPTY), Order::Forward);

@@ -186,6 +186,8 @@ impl WatchStream {
     /// Polls for the next response.
     pub fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<EtcdResult<WatchResponse>> {
         let mut is_idle = false;
+        // Events are taken only when the client has all earlier responses, so a slow one costs a
+        // position and no queue.
         if self.outbox.is_empty() {
             if !self.unsynced.is_empty() && self.disk_read.is_none() {
                 self.catch_up()?;
@@ -269,6 +271,8 @@ impl WatchStream {
         let step_size = self.member.options.watch_step_size;
         match self.member.hub.poll(self.id, step_size, self.seen, context.waker()) {
             HubUpdate::Idle(revision) => {
+                // The engine may be ahead of the hub. A progress response below a revision that the
+                // client has seen would take it back in time, so it waits.
                 return revision < self.seen || self.report_progress(revision, context);
             }
             HubUpdate::Events(events, revision) => {
@@ -280,6 +284,8 @@ impl WatchStream {
             }
             HubUpdate::Behind(from) => {
                 for (id, watch) in &mut self.watches {
+                    // A synced watch does not advance its revision. It has had all before `from`,
+                    // and would get that again from the history.
                     if self.unsynced.insert(*id) {
                         watch.next = watch.next.max(from);
                     }
@@ -298,6 +304,8 @@ impl WatchStream {
         };
         let with_previous = self.unsynced.iter().any(|id| self.watches[id].request.prev_kv);
         let read = HistoryRead { view, from, with_previous };
+        // First from the caches, on this thread. Only a step that needs the disk is moved, for
+        // which the watches have to be copied.
         let cached = || read.run(&mut self.index, &self.unsynced, &self.member.options);
         if let Some(past) = without_disk_reads(cached) {
             return past.map(|past| self.deliver_past(past));
@@ -320,12 +328,15 @@ impl WatchStream {
         self.unsynced.retain(|id| {
             self.watches.get_mut(id).is_some_and(|watch| {
                 watch.next = watch.next.max(next);
+                // A watch that starts in the future has nothing to read, and is synced at once.
                 !is_done && watch.next <= revision
             })
         });
     }
 
     fn cancel_compacted(&mut self, compact_revision: i64) {
+        // Only unsynced watches can lose events. One may start at the compacted revision itself,
+        // whose events stay.
         let is_compacted = |id: &i64| {
             self.watches[id].next < compact_revision
                 && !self.member.options.flaws.has(EtcdFlaw::CompactedWatchContinues)
@@ -354,6 +365,8 @@ impl WatchStream {
             };
             for id in self.index.containing(key).flat_map(|ids| ids.iter()) {
                 let Some(watch) = self.watches.get_mut(id) else { continue };
+                // The ring and the history overlap. Each watch takes from one of them at a time,
+                // and nothing below its revision, or it would get an event twice.
                 if revision >= watch.next
                     && self.unsynced.contains(id) != to_synced
                     && !watch.request.filters.contains(&filter.into())
@@ -383,6 +396,8 @@ impl WatchStream {
     fn report_progress(&mut self, revision: i64, context: &mut Context<'_>) -> bool {
         let has_started = |watch: &Watch| watch.request.start_revision <= revision;
         let mut receivers = Vec::new();
+        // This response speaks for all watches of the stream. A client resumes after its revision,
+        // and would lose the events that an unsynced watch has yet to send.
         let is_synced = self.unsynced.is_empty()
             || self.member.options.flaws.has(EtcdFlaw::ProgressOvertakesEvents);
         if is_synced
@@ -435,6 +450,7 @@ impl WatchStream {
             let event = Event { r#type: shared.r#type, kv: shared.kv.clone(), prev_kv };
             if pending.may_fragment {
                 size += event.encoded_len();
+                // A fragment has at least one event, however large, or it would never end.
                 if size > self.member.options.request_size_max && !response.events.is_empty() {
                     return Some(WatchResponse { fragment: true, ..response });
                 }

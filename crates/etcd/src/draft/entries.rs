@@ -29,6 +29,8 @@ impl Draft {
                 Ok(batch) => batch,
                 Err(error) => return Some(Err(error)),
             };
+            // Other records become visible at once, so they go with the last entry. If it is too
+            // full for them, they get one of their own.
             let has_room =
                 batch.is_empty() || batch.size() + other_size <= 2 * entry_size || other_size == 0;
             let state = match last.take_if(|_| changes.len() == 0 && has_room) {
@@ -97,6 +99,7 @@ pub(crate) fn roll_back_entry(view: &MvccView) -> EtcdResult<WriteBatch> {
     );
     let Some((log_key, log)) = last else { return Ok(batch) };
     batch.delete(META, &log_key);
+    // Backwards, so that a key with several changes ends at the version before the first.
     for LoggedChange { revision, key, .. } in ChangeLog::decode(log)?.changes.into_iter().rev() {
         let lease = view.get(&key, revision)?.map_or(0, |written| written.lease);
         records::set_latest(&mut batch, &key, lease, view.replaced_at(&key, revision)?.as_ref());

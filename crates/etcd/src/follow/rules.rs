@@ -83,6 +83,7 @@ pub(crate) fn advance(
     step: &FollowStep,
 ) -> EtcdResult<FollowState> {
     let is_open = matches!(state.stage(), FollowStage::Following | FollowStage::TakingOver);
+    // A step of an earlier stage or attempt may arrive late, and must not change a later one.
     let is_stale = step.from() != FollowStage::NotFollowing
         && (step.from, step.attempt) != (state.stage, state.attempt);
     refuse_if(!is_open || is_stale, EtcdError::FOLLOW_STAGE)?;
@@ -105,6 +106,7 @@ pub(crate) fn advance(
             next.attempt = state.attempt.wrapping_add(1);
         }
         FollowStage::TakenOver => {
+            // The data must be at exactly the revision at which it was compared with the source.
             refuse_if(!is_forced && step.revision != revision, EtcdError::FOLLOW_STAGE)?;
             next.set_stage(FollowStage::TakenOver);
             (next.revision, next.is_forced) = (revision, is_forced);

@@ -40,6 +40,7 @@ impl Sequencer<'_> {
         self.authorize(draft, &command.caller.unwrap_or_default(), &op)?;
         let is_membership = matches!(op, Op::Alarm(_) | Op::Publish(_) | Op::SetLearner(_));
         let reads_leases = matches!(op, Op::LeaseTimeToLive(_) | Op::LeaseLeases(_));
+        // Alarms must stay within reach, or nobody could disarm the one that refuses all else.
         if !is_membership && !reads_leases {
             let is_corrupt = has_alarm(&draft.state, AlarmType::Corrupt);
             refuse_if(is_corrupt && !matches!(op, Op::Auth(_)), EtcdError::CORRUPT)?;
@@ -82,6 +83,7 @@ impl Sequencer<'_> {
 
     pub(super) fn set_auth(&mut self, draft: &mut Draft, auth: AuthState) {
         draft.records.put(META, AUTH_KEY, &auth.encode_to_vec());
+        // The number of this batch, by which each member sees that its cached users are outdated.
         draft.state.auth_sequence = draft.state.sequence + 1;
         self.auth = auth;
     }
@@ -95,6 +97,8 @@ impl Sequencer<'_> {
         match op {
             Op::Kv(RequestOp { request: Some(operation) }) => {
                 rights.check_operation(operation)?;
+                // A key may join a lease only if the caller may write all others on it, as in etcd.
+                // Each lease is checked once, since that reads its keys.
                 let mut seen = BTreeSet::new();
                 let mut is_foreign = |it: &Operation| {
                     let Operation::RequestPut(put) = it else { return false };
@@ -122,6 +126,7 @@ impl Sequencer<'_> {
     fn execute(&self, draft: &mut Draft, operation: RequestOp) -> EtcdResult<Outcome> {
         let operation = operation.request.ok_or(EtcdError::KEY_NOT_FOUND)?;
         validate(&operation, self.member.options.txn_ops_max)?;
+        // Deletes stay possible without space: they are the way to free some.
         if any(&operation, &mut |it| matches!(it, Operation::RequestPut(_))) {
             self.check_space(draft, operation.encoded_len())?;
         }

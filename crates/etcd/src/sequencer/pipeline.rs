@@ -204,10 +204,12 @@ impl<'a> BatchPipeline<'a> {
             && let MaybeDone::Done(result) = batch.applied
         {
             let latency = self.member.clock.now().since(batch.proposed_at);
+            // Falls at once and rises slowly, so that one slow batch does not count as a slow disk.
             self.latency = latency.min(self.latency + latency / LATENCY_WINDOW);
             self.has_failed |= result.is_err();
             self.is_unannounced = true;
             answer(self.member, batch.replies, &result.map_err(to_etcd_error));
+            // They may have read the writes of any earlier batch, so they fail if one has.
             answer(self.member, batch.reads, &self.check());
         }
         self.batches.len() < count

@@ -144,6 +144,7 @@ impl WatchHub {
             return HubUpdate::Behind(from);
         }
         let (mut events, mut taken, mut last) = (Vec::new(), 0, from - 1);
+        // Whole batches, so that no revision is split.
         for batch in state.ring.range(state.ring.partition_point(|it| it.last_revision < from)..) {
             if taken >= size {
                 position.unread = Some(last + 1);
@@ -163,9 +164,13 @@ impl WatchHub {
             }
         }
         let state = self.state();
+        // Nothing new: an entry within a large batch has the former state, and `skip_to` may have
+        // passed this one.
         if stored.sequence <= state.sequence {
             return Ok(());
         }
+        // After a gap, or with the last entry of a large batch, these are not all events since the
+        // ring's last. The streams then have to read the history.
         let is_whole = stored.sequence == state.sequence + 1 && stored.is_whole_batch;
         let events = match is_whole {
             true if state.interests.is_empty() => Some(Vec::new()),
@@ -188,6 +193,7 @@ impl WatchHub {
         let (first, mut woken) = (state.revision + 1, std::mem::take(&mut state.waiting));
         (state.sequence, state.revision) = (stored.sequence, stored.revision);
         let mut notify = |position: &mut StreamPosition| {
+            // A stream that is behind already keeps its earlier position.
             position.unread.get_or_insert(first);
             woken.extend(position.waker.take());
         };
@@ -197,6 +203,8 @@ impl WatchHub {
                     let mut is_watched = false;
                     for interest in state.interests.containing(super::key_and_revision(event).0) {
                         is_watched = true;
+                        // Once per batch, or a thousand events in one range would each visit all
+                        // its streams.
                         if std::mem::replace(&mut interest.notified, stored.sequence)
                             != stored.sequence
                         {
@@ -233,6 +241,7 @@ impl HubState {
         if events.is_empty() {
             return;
         }
+        // The events are slices of the batch, and keep all of it in memory.
         let size = buffer_size + events.len() * ITEM_OVERHEAD;
         let events = events.into_iter().map(Arc::new).collect();
         self.ring.push_back(AppliedEvents { last_revision: self.revision, size, events });
@@ -258,6 +267,8 @@ fn decode_events(batch: &Bytes) -> EtcdResult<Vec<Event>> {
     let version = |key, value| decode_version(batch.slice_ref(key), batch.slice_ref(value));
     for op in ops_of(batch) {
         let (kind, key, kv) = match op? {
+            // The replaced version directly precedes its change. Its key also tells the revision of
+            // a delete, which has no version of its own.
             Op::Put { cf: HISTORY, key, value } => {
                 replaced = Some((key, value));
                 continue;
