@@ -18,6 +18,9 @@ use crate::record::CommitWindow;
 use crate::storage::BackupLocation;
 use crate::time::{backup_name, name_ms};
 
+/// Digits of each timestamp in the name of a segment: those of the largest.
+const TIMESTAMP_DIGITS: usize = 20;
+
 /// Contents of a location. Other files and folders in it are ignored.
 #[derive(Debug, Default)]
 pub struct BackupCatalog {
@@ -74,6 +77,8 @@ impl BackupLocation {
             match summary {
                 Ok(summary) => catalog.backups.push(summary),
                 Err(BackupError::Missing { .. }) => catalog.incomplete.push(name),
+                // A storage that fails says nothing about the backup, which must not be reported as
+                // damaged, or passed over.
                 Err(error @ BackupError::Storage { .. }) => return Err(error),
                 Err(error) => drop(catalog.damaged.insert(name, error)),
             }
@@ -126,7 +131,9 @@ fn describe_series(latest: &BackupSummary) -> String {
 /// Parses the last part of the name of a segment.
 fn parse_window(name: &str) -> Option<CommitWindow> {
     let (after, until) = name.split_once('-')?;
-    let parse = |digits: &str| digits.parse().ok().filter(|_| digits.len() == 20).map(Timestamp);
+    let parse = |digits: &str| {
+        digits.parse().ok().filter(|_| digits.len() == TIMESTAMP_DIGITS).map(Timestamp)
+    };
     Some(CommitWindow { after: parse(after)?, until: parse(until)? })
 }
 
@@ -165,6 +172,8 @@ impl BackupCatalog {
             let described = Vec::from_iter(latest.into_values().map(describe_series));
             return Err(BackupError::SeveralSeries(described.join("; ")));
         }
+        // Of a damaged backup only the name is known. If that is later, it may be the one that is
+        // meant, and going on would silently restore older data.
         let found_ms = found.map_or(0, |backup| Timestamp(backup.timestamp).physical_ms());
         let is_later =
             |name| name_ms(name).is_some_and(|ms| found_ms < ms && ms <= at.physical_ms());
@@ -234,6 +243,8 @@ impl BackupCatalog {
             if reached == target {
                 break;
             }
+            // Segments may overlap each other and the backup, so each gives only the commits after
+            // those of the step before.
             let window = CommitWindow { after: reached, until: segment.until.min(target) };
             steps.push((segment_name(&last.series, segment), window));
             reached = window.until;

@@ -80,12 +80,16 @@ impl CopiedFiles {
         }
         self.manifest.borrow_mut().data[set].files.extend(files);
         let count: usize = self.manifest.borrow().data.iter().map(|it| it.files.len()).sum();
+        // A checkpoint lists all files so far. At a fixed interval their total size would grow with
+        // the square of the backup.
         let interval = CHECKPOINT_INTERVAL + CHECKPOINT_INTERVAL_PER_FILE * count as u32;
         if self.saved.get().is_none_or(|saved| job.clock().now() < saved + interval) {
             return Ok(());
         }
+        // Before the first wait, so that other workers do not write the same checkpoint.
         self.saved.set(Some(job.clock().now()));
         let manifest = self.manifest();
+        // First, or garbage collection could take the versions that the checkpoint promises.
         job.hold_for_resume(&manifest.summary).await?;
         let path = checkpoint_path(&manifest.summary.name());
         job.location.put(&path, manifest.encode(job.location.key())).await

@@ -52,6 +52,8 @@ impl BackupJob<'_> {
         let copy = async {
             let (backups, series) = (self.location.catalog().await?.backups, self.series(scope));
             let backup = backups.iter().rfind(|it| it.series == series).map(|it| it.timestamp);
+            // A restore from a new backup reads no earlier segment, so this copy must not build on
+            // one.
             let last = if last.backup == backup { last } else { &RawCopy::default() };
             let mut next =
                 RawCopy { timestamp: snapshot.timestamp(), backup, ..Default::default() };
@@ -88,6 +90,8 @@ async fn copy_chunks(
         let range = KeyRange::new(std::mem::replace(&mut start, end.clone()), end);
         let range =
             range.ok_or_else(|| BackupError::Refused("a store returned unsorted keys".into()))?;
+        // The bounds are a part of the digest: equal pairs in a wider range mean that others were
+        // deleted.
         let mut contents = to_json(&DataSet { range: range.clone(), ..set.clone() });
         for record in &records {
             record.encode(&mut contents);
@@ -104,6 +108,7 @@ async fn copy_chunks(
     while let Some(page) = reader.next().await? {
         for record in page {
             size += record.size();
+            // A cut by count would move all later cuts with each new key, and change every chunk.
             let is_last = size >= PAGE_BYTES || xxh3_64(&record.key).is_multiple_of(RAW_CHUNK_KEYS);
             let end = is_last.then(|| successor(&record.key));
             chunk.push(record);

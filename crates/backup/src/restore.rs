@@ -97,7 +97,11 @@ impl BackupJob<'_> {
                 self.retry(|| scheduler.advance_timestamp(plan.timestamp)).await?;
             }
             let fresh = RestoreState::new(request, &plan, self.location);
+            // The count of finished files is valid only for the same files in the same order.
+            // Otherwise all are written again.
             let mut state = earlier.filter(|earlier| earlier.plan == fresh.plan).unwrap_or(fresh);
+            // Before the first write, or a crash would leave keys that nothing marks as incomplete,
+            // and that keep a second attempt out.
             self.save_state(Some(&state)).await?;
             match self.execute(&plan, &changes, &mut state).await {
                 Ok(keys) => Ok(plan.report(is_resumed, keys, changes)),
@@ -127,6 +131,7 @@ impl BackupJob<'_> {
             return Err(BackupError::OtherApiVersion { backup, cluster: self.api_version });
         }
         let plan = RestorePlan::new(request, point, manifests)?;
+        // A restore that continues finds its own keys.
         if earlier.is_none() {
             self.check_empty(&plan).await?;
         }
@@ -187,6 +192,7 @@ impl BackupJob<'_> {
         let (found, keys) = self.with_versions(now, self.sum_targets(plan, now)).await?;
         let differs = |&target: &usize| state.sums.get(target) != found.get(target);
         if let Some(target) = (0..found.len()).find(differs) {
+            // The next attempt writes all files again, instead of repeating only the comparison.
             state.restart();
             self.save_state(Some(state)).await?;
             return Err(BackupError::Mismatch(plan.targets[target].target.to_string()));
@@ -231,6 +237,8 @@ impl BackupJob<'_> {
         }
         moving.sort();
         let deadline = self.clock().now() + SCATTER_WAIT_MAX;
+        // Moving a region is cheap only while it is empty. But that is for speed alone, so the wait
+        // has a limit.
         while self.clock().now() < deadline {
             let operators = self.retry(|| scheduler.operators(false)).await?;
             if operators.iter().all(|operator| moving.binary_search(&operator.region).is_err()) {
@@ -254,12 +262,15 @@ impl BackupJob<'_> {
         let rest = plan.files.get(state.files_done..).unwrap_or_default();
         self.progress.begin("restoring", rest.iter().map(|file| file.entry.plain_size).sum());
         let mut saved = self.clock().now();
+        // A layer begins when the one before is complete, or an older value could overwrite a newer
+        // one.
         for layer in rest.chunk_by(|one, other| one.layer == other.layer) {
             let writes = stream::iter(layer).map(async |file| {
                 let (target, client) = (&plan.targets[file.target], &clients[file.target]);
                 let sum = self.write_file(file, target, client).await?;
                 Ok::<_, BackupError>((file.target, sum))
             });
+            // Results come in order, because the state has only a count of the finished files.
             let mut writes = writes.buffered(self.concurrency);
             while let Some((target, sum)) = writes.try_next().await? {
                 state.add_file(target, sum);

@@ -108,10 +108,12 @@ impl BackupCatalog {
             };
             let (usable, unusable): (Vec<&BackupSummary>, Vec<_>) =
                 backups.iter().partition(|backup| self.chain(backup).is_ok_and(is_whole));
+            // Without a usable backup that is old enough, all stay.
             let since =
                 first_kept(&usable, retention, now_s).map_or(backups[0], |at| usable[at]).timestamp;
             let unusable = unusable.iter().filter(|it| it.timestamp >= since);
             expired.unusable.extend(unusable.map(|backup| backup.name()));
+            // With the bases of each, which may be older than the retention.
             let kept = backups
                 .iter()
                 .filter(|backup| backup.timestamp >= since)
@@ -132,6 +134,7 @@ fn first_kept(backups: &[&BackupSummary], retention: Retention, now_s: u64) -> O
     match retention {
         Retention::Period(period) => {
             let start = Timestamp::new(now_s.saturating_sub(period.as_secs()) * 1_000, 0);
+            // The first moment of the period is restored from the last backup before it.
             backups.iter().rposition(|backup| backup.timestamp <= start.0)
         }
         Retention::FullBackups(count) => {

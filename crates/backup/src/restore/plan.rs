@@ -148,6 +148,8 @@ impl RestorePlan {
             });
             files.push(PlannedFile { target, keys, ..file });
         }
+        // Settings, rules and users belong to a whole cluster, and rules and permissions name the
+        // original keys.
         let wants_metadata =
             scope.has_metadata() && request.rewrite.is_none() && !request.skips_metadata;
         let with_metadata = if wants_metadata { &manifests[..] } else { &[] };
@@ -181,6 +183,7 @@ impl RestorePlan {
 
     /// Returns for each target the keys at which its regions should begin.
     pub(super) fn split_keys(&self, stores: u64) -> Vec<Vec<Key>> {
+        // Later layers have changes to mostly the same keys, and say little about sizes.
         let mut files: Vec<_> = self.files.iter().filter(|file| file.layer == 0).collect();
         files.sort_by_key(|file| file.keys.ranges()[0].start());
         let total: u64 = files.iter().map(|file| file.entry.plain_size).sum();
@@ -231,6 +234,7 @@ fn select_files<'a>(
     manifests: &'a [BackupManifest],
 ) -> Vec<(&'a DataSet, PlannedFile)> {
     let (mut selected, mut replaced_later) = (Vec::new(), Vec::new());
+    // From the last step back, so that each knows the ranges that a later copy replaces.
     for (step, ((folder, window), manifest)) in point.steps.iter().zip(manifests).enumerate().rev()
     {
         for DataSetFiles { set, files, changed } in manifest.data.iter().rev() {
@@ -268,6 +272,8 @@ fn select_files<'a>(
 fn interleave(mut files: Vec<PlannedFile>) -> Vec<PlannedFile> {
     files.sort_by_key(|file| file.layer);
     let layers = files.chunk_by(|one, other| one.layer == other.layer);
+    // A layer is in key order, so files that are written at once would all go to one leader. It is
+    // cut into lanes, which take turns.
     let turns = layers.flat_map(|layer| {
         let lane_length = layer.len().div_ceil(RESTORE_LANES);
         (0..layer.len()).map(move |position| position % lane_length)
@@ -283,6 +289,7 @@ impl RestoreTarget {
     fn new(source: &DataSet, rewrite: &PrefixRewrite, keyspace: Option<&String>) -> Self {
         let PrefixRewrite { from, to } = rewrite;
         let (start, end) = (source.range.start(), source.range.end());
+        // An end beyond the prefix is the end of that prefix, and becomes that of the new one.
         let end = if !end.is_empty() && end.starts_with(from) {
             replace_prefix(end.clone(), from, to)
         } else {

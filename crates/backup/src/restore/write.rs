@@ -80,8 +80,10 @@ async fn commit(client: &Client, batch: &[BackupRecord]) -> Result<(), BackupErr
 /// Writes the raw pairs that have not expired, with the rest of their TTLs.
 async fn put_raw(raw: &Raw, batch: &[BackupRecord]) -> Result<(), BackupError> {
     let now_s = runtime::wall_s();
+    // A request has one TTL for all its pairs.
     let mut by_ttl: BTreeMap<u64, Vec<KvPair>> = BTreeMap::new();
     for BackupRecord { key, value, expires_at_s, .. } in batch.iter().cloned() {
+        // An expired pair is left out: a TTL of zero would make it live for ever.
         if let Some(value) = value.filter(|_| expires_at_s.is_none_or(|at| at > now_s)) {
             let ttl_s = expires_at_s.map_or(0, |at| at - now_s);
             by_ttl.entry(ttl_s).or_default().push(KvPair { key: Key(key), value });
