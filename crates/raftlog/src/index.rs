@@ -14,6 +14,9 @@ const SLOT_WEIGHT: u64 = 16;
 /// segment full of hard states would count as empty.
 const ITEM_WEIGHT: i64 = 32;
 
+/// Lowest bits of [`IndexSlot::size_and_kind`], which have the kind.
+const KIND_BITS: u32 = 2;
+
 /// Location of one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct IndexSlot {
@@ -40,7 +43,7 @@ impl IndexSlot {
     };
 
     fn new(slot: &RunSlot, segment: u32, offset: u32) -> Self {
-        let size_and_kind = slot.size << 2 | slot.kind as u32;
+        let size_and_kind = slot.size << KIND_BITS | slot.kind as u32;
         Self { term: slot.term, segment, offset, size_and_kind, checksum: slot.checksum }
     }
 
@@ -49,7 +52,7 @@ impl IndexSlot {
     }
 
     pub(crate) fn size(&self) -> u32 {
-        self.size_and_kind >> 2
+        self.size_and_kind >> KIND_BITS
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -189,6 +192,8 @@ impl RegionIndex {
     /// Returns whether GC has to rewrite the region's state before it drops `segment`.
     pub(crate) fn must_rewrite_state(&self, segment: u32) -> bool {
         let hard_state = self.has_hard_state() && self.hard_state_segment <= segment;
+        // A compaction is not logged by itself. If its entries went without the new start, recovery
+        // would take them for lost.
         let start =
             self.start_logged < self.start.index || (1..=segment).contains(&self.start_segment);
         self.is_known() && (hard_state || start || self.damage.is_some())
@@ -206,6 +211,7 @@ impl RegionIndex {
     /// If there is a gap before `first`.
     pub(crate) fn next_sequence(&self, item: &RegionItem, first: Option<Index>) -> u32 {
         if item.is_removed || item.rewritten_start.is_some() {
+            // A rewritten item says nothing new, and so takes no number.
             return if item.is_removed { 0 } else { self.sequence };
         }
         if let Some(first) = first {
@@ -243,6 +249,7 @@ impl RegionIndex {
                 Some(_) => newer(before, hard_state),
                 None => hard_state,
             };
+            // Only a segment that has the current state can stand in for the one before.
             if self.hard_state == hard_state {
                 delta.move_item(&mut self.hard_state_segment, cursor.segment);
             }
@@ -299,6 +306,7 @@ impl RegionIndex {
             self.slots.push_back(IndexSlot::LOST);
         }
         let old = &mut self.slots[position];
+        // Index and term identify an entry. With another term the copy is of a replaced one.
         if old.term == slot.term || *old == IndexSlot::LOST {
             if old.segment > 0 {
                 delta.add(old.segment, -(old.weight() as i64));
@@ -314,6 +322,7 @@ impl RegionIndex {
         while self.slots.len() > kept {
             self.pop(Self::pop_back, delta);
         }
+        // Lost entries that are replaced are no longer missed. A lost vote still is.
         if self.damage.is_some_and(|damage| damage.index >= index && !damage.is_state_lost) {
             self.damage = None;
         }
@@ -340,6 +349,8 @@ impl RegionIndex {
     /// Applies the `start` of a rewritten item.
     fn apply_rewritten_start(&mut self, start: EntryId, segment: u32, delta: &mut LiveBytesDelta) {
         if self.is_start_implied && start.index <= self.start.index {
+            // The real start is before the implied one. The entries between count as lost until
+            // their rewritten copies are replayed.
             for _ in start.index.0..self.start.index.0 {
                 self.slots.push_front(IndexSlot::LOST);
             }
@@ -410,6 +421,7 @@ impl RegionIndex {
     pub(crate) fn mark_lost(&mut self, index: Index, slot: &IndexSlot, delta: &mut LiveBytesDelta) {
         let Some(position) = index.0.checked_sub(self.start.index.0 + 1) else { return };
         let Some(found) = self.slots.get_mut(position as usize) else { return };
+        // GC may have moved the entry since it was read, and that copy may be good.
         if found == slot {
             *found = found.lost();
             delta.add(slot.segment, -i64::from(slot.size()));
@@ -450,6 +462,7 @@ impl RegionIndex {
             let index = self.last().index.next();
             self.add_damage(Damage { index, is_state_lost: true });
         }
+        // No segment has told where the log begins, so its first part is missing.
         if self.is_start_implied && self.start.index > Index::ZERO {
             self.add_damage(Damage { index: Index(1), is_state_lost: true });
         }

@@ -30,7 +30,7 @@ impl Shared {
             let region = &mut *lock(&regions[&region_item.region]);
             region_item.sequence =
                 region.next_sequence(&region_item, entries.first().map(|(first, _)| *first));
-            directory[item.sequence_at..item.sequence_at + 4]
+            directory[item.sequence_at..item.sequence_at + size_of::<u32>()]
                 .copy_from_slice(&region_item.sequence.to_le_bytes());
             region.apply(&region_item, entries.iter().copied(), &mut cursor, &mut delta);
         }
@@ -55,6 +55,7 @@ impl Shared {
             let regions = self.regions.read().unwrap_or_else(PoisonError::into_inner);
             let mut ids = batch.items.iter().map(|item| item.region_item.region);
             let Some(new) = ids.find(|id| !regions.contains_key(id)) else { return regions };
+            // Creating one takes the lock for writing.
             drop(regions);
             self.region(new);
         }

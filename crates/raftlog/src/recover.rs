@@ -70,6 +70,7 @@ struct RecoveredLog {
 
 /// Opens the log on `disk`.
 pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, LogOpenError> {
+    // Offsets within a segment have 32 bits.
     let segment_size = options.segment_size.clamp(SEGMENT_SIZE_MIN, u64::from(u32::MAX) / 2);
     let options = Options { segment_size };
     let mut files = read_files(&*disk)?;
@@ -88,6 +89,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: Options) -> Result<OpenedLog, L
         SpareSegments { ready: VecDeque::new(), next: last.map_or(1, |last| last + 1) };
     let mut obsolete: Vec<u32> = gone.into_iter().chain(incomplete).collect();
     for prepared in unused {
+        // Prepared files are taken in order, so only those that continue the numbers are of use.
         let is_next = prepared.number == spares.next && last.is_some();
         let is_wanted = spares.ready.len() < SEGMENTS_PREPARED_MAX;
         if !is_next || !is_wanted || prepared.size != options.segment_size {
@@ -203,6 +205,7 @@ impl LogFiles {
             let Some(used) = self.used.get_mut(&number) else { continue };
             let size = used.prepared.size;
             let is_next = next == number + 1 && (base..base + size).contains(&end);
+            // Without its successor the end is unknown, and all of the file may have had records.
             used.scan.set_end(if is_next { end - base } else { size } as usize);
         }
         match self.used.values_mut().next_back() {
@@ -223,6 +226,8 @@ fn find_end(mut files: LogFiles) -> RecoveredLog {
         let bytes = last.bytes.clone().unwrap_or_default();
         let durable = known_durable.saturating_sub(last.base()) as usize;
         let scan = &mut last.scan;
+        // Unsynced writes reach the disk in any order, so valid records may follow a hole. The log
+        // ends at the first hole above the durable position: nothing after it was acknowledged.
         let torn = scan.unreadable.iter().map(|range| range.0).find(|start| *start >= durable);
         let mut end = torn.unwrap_or(scan.end);
         for record in &scan.records {
@@ -230,6 +235,8 @@ fn find_end(mut files: LogFiles) -> RecoveredLog {
                 break;
             }
             let bad = corrupt_entries(&bytes, record);
+            // A bad payload above that position is a torn write too. Below it, the entry may have
+            // been acknowledged, and has to be reported as lost.
             if !bad.is_empty() && record.offset >= durable {
                 end = record.offset;
                 break;
@@ -241,6 +248,8 @@ fn find_end(mut files: LogFiles) -> RecoveredLog {
             scan.unreadable.retain(|range| range.0 < end);
             scan.is_sealed = false;
         }
+        // Records that were durable have vanished. Taking the log for a shorter one would let this
+        // store forget entries and votes on which others rely.
         if end < durable {
             scan.unreadable.push((end, durable));
             end = durable;
@@ -251,6 +260,7 @@ fn find_end(mut files: LogFiles) -> RecoveredLog {
     let headers = headers.map(|header| header.dropped).max().unwrap_or(0);
     let records = files.used.values().flat_map(|used| &used.scan.records);
     let items = records.flat_map(|record| DirectoryItems::new(&record.directory));
+    // A crash may have kept a dropped file, which must not be replayed.
     let dropped = items.filter_map(|item| match item {
         Ok(DirectoryItem::Dropped(segment)) => Some(segment),
         _ => None,
@@ -273,6 +283,7 @@ fn build_shared(
         let end = if number == last_number { found.end } else { used.scan.end };
         segments.insert(*number, Arc::new(used.segment(end)));
     }
+    // Writing goes on in the last segment, whose footer must list its earlier records too.
     let mut footer = Vec::new();
     for record in last.scan.records.iter().filter(|record| !record.directory.is_empty()) {
         format::encode_footer_entry(
@@ -283,6 +294,8 @@ fn build_shared(
         );
         footer.extend_from_slice(&record.directory);
     }
+    // New records overwrite a truncated tail only in part. With a higher number than all of its
+    // records, the next scan knows that those after them are stale.
     let incarnation = found.used.values().map(|used| used.scan.incarnation).max().unwrap_or(0);
     let end = last.base() + found.end as u64;
     let writer = SegmentWriter {
@@ -346,6 +359,7 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
         let region = shared.region(bad.region);
         shared.update_region(&region, |region, delta| {
             let slot = region.slot(bad.index).copied();
+            // Unless a later record has replaced or moved the entry.
             if let Some(slot) = slot
                 && (slot.segment, slot.offset) == (last, bad.offset)
             {
@@ -372,6 +386,8 @@ fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWr
         if !region.is_known() {
             continue;
         }
+        // The evidence goes away with its segment, or when it is overwritten. A second restart must
+        // still know.
         if let Some(damage) = region.damage() {
             let (damage, truncations) = (Some(damage), region.truncations);
             let state =
@@ -387,6 +403,8 @@ fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWr
             let header = SegmentHeader { number, base, dropped: found.dropped };
             file.write_at(0, &header.encode())?;
         }
+        // After a failed sync the page cache may count these bytes as clean, and another sync alone
+        // would not write them.
         let rewrite_from = found.known_durable.saturating_sub(last.base()) as usize;
         if let Some(bytes) =
             last.bytes.as_ref().and_then(|bytes| bytes.get(rewrite_from..found.end))

@@ -92,6 +92,8 @@ impl SegmentScan {
         let mut newest = 0;
         let mut offset = SEGMENT_HEADER;
         while offset + RECORD_HEADER <= bytes.len() {
+            // The scan goes on after bad bytes: only a later record can tell if they were durable
+            // once.
             let Some(header) = RecordHeader::decode(&bytes[offset..], segment, offset) else {
                 offset += ALIGN;
                 continue;
@@ -102,6 +104,8 @@ impl SegmentScan {
             let directory = offset + RECORD_HEADER;
             let directory = bytes.slice(directory..directory + header.directory_size as usize);
             let is_batch = header.kind == RecordKind::Batch;
+            // An older incarnation after a newer one is the rest of a truncated tail, and must not
+            // come back.
             if header.incarnation < newest
                 || (is_batch && !indexing::is_valid(&directory, header.payload_size))
             {

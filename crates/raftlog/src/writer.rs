@@ -19,6 +19,9 @@ use crate::segment::{self, PreparedSegment, Segment, SyncHandles};
 use crate::shared::{LogCounters, Shared, lock};
 use crate::{LogWriteError, Position, UnsyncedWrite};
 
+/// Unit in which an oversized segment is allocated.
+const PAGE_SIZE: u64 = 4096;
+
 /// Writer state at the end of the log.
 pub(crate) struct SegmentWriter {
     pub(crate) segment: Arc<Segment>,
@@ -120,6 +123,8 @@ impl Shared {
         }
         let writer = &mut *self.writer();
         self.check()?;
+        // Checked under the lock of the writer. Otherwise entries that a region has just replaced
+        // could come back after their replacement.
         if !self.is_current(batch) {
             return Ok(AppendOutcome::Stale);
         }
@@ -130,6 +135,7 @@ impl Shared {
         self.ensure_space(writer, size, directory.len())?;
         let payload_at = writer.offset as usize + RECORD_HEADER + directory.len();
         let cursor = PayloadCursor { segment: writer.segment.number, offset: payload_at as u32 };
+        // Before the write, because the directory needs the sequence numbers of the regions.
         self.index_batch(batch, cursor, &mut directory);
         let end = self.write_record(writer, &directory, Some(batch))?;
         Ok(AppendOutcome::Written(UnsyncedWrite { end: Position(end) }))
@@ -158,6 +164,7 @@ impl Shared {
         let header = writer.encode(RecordKind::Batch, synced, directory, batch);
         let offset = writer.offset;
         self.write_at(&writer.segment, offset, &writer.buffer)?;
+        // One large batch must not keep its memory for ever.
         if writer.buffer.capacity() > WRITE_BUFFER_BYTES_MAX {
             writer.buffer = Vec::new();
         }
@@ -189,15 +196,18 @@ impl Shared {
     fn sync_once(&self, end: Position) -> Result<(), LogWriteError> {
         self.check()?;
         let (position, _syncer) = self.free_sync_slot();
+        // The sync that was waited for may have covered this position too.
         if self.durable() >= end {
             return Ok(());
         }
-        // Earlier segments were synced before this one began.
+        // Earlier segments were synced before this one began. The target is read before the sync,
+        // which proves nothing about writes that arrive during it.
         let (file, target) = {
             let writer = self.writer();
             (Arc::clone(&writer.handles[position]), writer.end())
         };
         self.sync_file(&*file)?;
+        // Syncs may end in any order.
         self.durable.fetch_max(target, Ordering::AcqRel);
         Ok(())
     }
@@ -222,6 +232,7 @@ impl Shared {
             }
             writer.data_end
         };
+        // Two syncs: the mark can state only a position that is durable already.
         self.sync(Position(data_end))?;
         let end = self.write_mark()?;
         self.sync(end)?;
@@ -247,6 +258,7 @@ impl Shared {
             return Ok(());
         }
         self.seal(writer)?;
+        // A record is never split, so one that exceeds a segment gets a larger file.
         let needed =
             SEGMENT_HEADER + size + footer_size(FOOTER_ENTRY + directory) + format::TRAILER;
         let prepared = self.next_segment(writer.segment.number + 1, needed as u64)?;
@@ -295,7 +307,7 @@ impl Shared {
     /// one.
     fn next_segment(&self, number: u32, needed: u64) -> Result<PreparedSegment, LogWriteError> {
         let mut spares = lock(&self.spares);
-        let size = needed.next_multiple_of(4096).max(self.options.segment_size);
+        let size = needed.next_multiple_of(PAGE_SIZE).max(self.options.segment_size);
         let made = match spares.ready.pop_front() {
             Some(prepared) if prepared.size >= needed => Ok(prepared),
             Some(prepared) => grow(prepared, size),
