@@ -138,6 +138,8 @@ struct RunningOperator {
 impl Coordinator {
     /// Handles an event and returns instructions for leaders.
     pub fn handle(&mut self, event: Event, mut context: SchedulingContext<'_>) -> Vec<Instruction> {
+        // Heartbeats show a move only when it is done. Without the running ones, every decision
+        // would choose the same emptiest store.
         for (store, count) in &self.arriving {
             if let Some(condition) = context.cluster.stores.get_mut(store) {
                 condition.arriving = *count;
@@ -151,6 +153,8 @@ impl Coordinator {
         match event {
             Event::RegionHeartbeat(region) => {
                 self.advance(region, &context);
+                // After `advance`, so that a region whose operator has just ended gets its next one
+                // with this reply.
                 self.check_region(region, &mut context);
                 self.instruct(region, &context, &mut out);
             }
@@ -310,6 +314,7 @@ impl Coordinator {
         {
             self.finished.pop_front();
         }
+        // Operators also time out without a heartbeat, and an instruction may have been lost.
         let running: Vec<_> = self.running.keys().copied().collect();
         for region in running {
             self.advance(region, context);
@@ -321,6 +326,7 @@ impl Coordinator {
         if !self.has_started {
             return;
         }
+        // A page at a time, so that the work of one patrol does not grow with the cluster.
         let first = self.patrol_from.or(RegionId::new(1)).expect("not zero");
         let page: Vec<_> = context
             .regions
@@ -473,6 +479,7 @@ impl Coordinator {
                 is_merge_due && self.running_operators(task) < cluster.config.merges_max
             }
             Task::Leaders => {
+                // Balancing the number of leaders would undo a move for load.
                 !self.load_moves.contains(report.region.id)
                     || check::must_evict_leader(report, cluster)
             }
@@ -518,6 +525,7 @@ impl Coordinator {
             OperatorPlan::Merge(target) if self.has_operator(*target) => Some(*target),
             _ => None,
         };
+        // Each arriving peer is a snapshot, and too many at once would slow the store down.
         let full_store = plan.receiving_store().filter(|store| {
             context.cluster.stores.get(store).is_some_and(|store| store.is_at_arriving_limit())
         });

@@ -55,6 +55,7 @@ impl TimestampOracle {
     pub fn new(window_end_ms: u64, now: Moment, wall_ms: u64) -> Self {
         Self {
             clock: SmoothedClock::new(window_end_ms.max(wall_ms.min(WALL_MAX_MS)), now),
+            // The former process may have used its whole window.
             last: Timestamp::new(window_end_ms, 0).prev(),
             window_end_ms,
             is_used: true,
@@ -70,6 +71,8 @@ impl TimestampOracle {
         let mut physical_ms = self.physical_ms();
         let used = if physical_ms == self.last.physical_ms() { self.last.logical() + 1 } else { 0 };
         let mut last_logical = used + count - 1;
+        // The millisecond is used up. The request moves to the next one as a whole, ahead of the
+        // clock if need be.
         if last_logical >= Timestamp::PER_MS {
             physical_ms += 1;
             last_logical = count - 1;
@@ -164,6 +167,8 @@ impl SmoothedClock {
         }
         let wall = Duration::from_millis(wall_ms.min(WALL_MAX_MS));
         let expected = self.physical + elapsed;
+        // Behind the expected time: at least half speed. Slightly ahead: follow at once. Far ahead:
+        // double speed, so that a wrong clock does little before it is corrected.
         self.physical = if wall <= expected {
             wall.max(self.physical + elapsed / 2)
         } else if wall - expected <= CLOCK_CORRECTION_MAX {

@@ -87,6 +87,8 @@ impl RecentLoadMoves {
         };
         match self.regions.get(&report.region.id).filter(|moved| moved.kind == kind) {
             Some(moved) => {
+                // Reports may be from before or after the move, and a new leader has measured
+                // little yet.
                 stores.retain(|store| *store != moved.from && *store != moved.to);
                 stores.push(moved.to);
                 (moved.load.max(kind.of(report)), stores)
@@ -170,6 +172,8 @@ fn plan_move(
         return None;
     }
     let difference = |to: StoreId| loads.get(&from)?.checked_sub(*loads.get(&to)?);
+    // With half of the difference at most, the target does not become the busier one, which would
+    // move the region back.
     let helps = |to: &StoreId| difference(*to).is_some_and(|difference| difference / 2 >= load);
     let least = |stores: &mut dyn Iterator<Item = StoreId>| {
         stores.filter(helps).min_by_key(|store| (loads.get(store).copied(), *store))

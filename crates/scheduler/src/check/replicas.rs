@@ -38,6 +38,8 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
     // A replaced store is not monitored any more, and may still lead.
     let is_leader_up =
         condition.health == StoreHealth::Up || condition.state == StoreState::Replaced;
+    // A plan needs current facts and a leader that executes it, and no change can begin during a
+    // joint one.
     if !report.is_reported() || report.is_joint || !is_leader_up {
         return None;
     }
@@ -51,6 +53,7 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
         health => health,
     };
 
+    // A learner has no vote, so its removal costs nothing, and one that is needed is added anew.
     if let Some(lost) = learners.iter().find(|peer| health(peer) != PeerHealth::Healthy) {
         return Some(OperatorPlan::RemovePeer(*lost));
     }
@@ -92,6 +95,8 @@ pub fn replicas(report: &RegionHeartbeat, cluster: &ClusterView) -> Option<Opera
         }
         let can_return =
             cluster.stores.get(&old.store).is_some_and(|store| store.can_accept_peer());
+        // It must not vote again, and a store has only one peer of a region. So it has to go before
+        // a new one can come.
         let blocks_new_peer = health(old) == PeerHealth::LostLog && can_return;
         if blocks_new_peer && keeps_majority(report, cluster, old, None) {
             return Some(OperatorPlan::RemovePeer(*old));

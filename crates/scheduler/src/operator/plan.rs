@@ -340,6 +340,8 @@ impl OperatorPlan {
         match *self {
             Self::AddPeer(store) => {
                 let new = new(store)?;
+                // A learner first: as a voter it would count for the majority before it has any
+                // data.
                 Some(vec![OperatorStep::AddLearner(new), OperatorStep::Promote(voter(new))])
             }
             Self::AddLearner(store) => Some(vec![OperatorStep::AddLearner(new(store)?)]),
@@ -456,6 +458,7 @@ fn swap_steps(
 ) -> Vec<OperatorStep> {
     match evict_leader(report, cluster, old) {
         Some(evict) => {
+            // One joint change, so that the region never has a voter more or less than before.
             let swap = OperatorStep::Swap { promoted: voter(new), demoted: learner(old) };
             evict.into_iter().chain([swap, OperatorStep::Remove(learner(old))]).collect()
         }
@@ -477,9 +480,11 @@ fn evict_leader(
     let leads = |peer: &Peer| report.leader.is_some_and(|leader| leader.id == peer.id);
     let can_lead =
         matches!(cluster.peer_health(report, &old), PeerHealth::Healthy | PeerHealth::Offline);
+    // A follower that could lead gets the step too: it may be elected before its removal.
     if !leads(&old) && (old.role == PeerRole::Learner || !can_lead) {
         return Some(None);
     }
+    // A current leader is preferred, for which the step is done without a transfer.
     let successor = voters(report)
         .filter(|peer| peer.id != old.id && cluster.is_reliable(report, peer))
         .max_by_key(|peer| (cluster.rules_allow_leader(&report.region, peer.store), leads(peer)))?;
