@@ -100,6 +100,7 @@ impl KeyHashes {
         }
         let mut hashes: Vec<u64> = keys.iter().map(|key| hasher.hash_one(key.as_bytes())).collect();
         hashes.sort_unstable();
+        // A ticket that is twice in one queue would wait for itself.
         hashes.dedup();
         Self::Many(hashes.into())
     }
@@ -186,6 +187,7 @@ pub struct LatchGuard {
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
+        // Woken after the lock is released, which a woken task needs at once.
         let mut woken = Vec::new();
         self.shared.lock().release(self.ticket, &self.request, &mut woken);
         for waker in woken {
@@ -202,6 +204,7 @@ impl Shared {
 
 impl LatchQueues {
     fn enqueue(&mut self, ticket: u64, request: LatchRequest) {
+        // Even a request for free keys waits, or a stream of them would starve the request for all.
         if self.exclusive.is_some() {
             self.waiting.insert(ticket, LatchWaiter { queues_ahead: 1, waker: None });
             self.deferred.push_back((ticket, request));
@@ -239,6 +242,7 @@ impl LatchQueues {
 
     fn release(&mut self, ticket: u64, request: &LatchRequest, woken: &mut Vec<Waker>) {
         let waited = self.waiting.remove(&ticket).is_some();
+        // A deferred ticket that is given up is in no queue.
         if waited
             && let Some(position) =
                 self.deferred.iter().position(|(deferred, _)| *deferred == ticket)
@@ -267,6 +271,7 @@ impl LatchQueues {
 
     fn leave_queue(&mut self, ticket: u64, hash: u64, woken: &mut Vec<Waker>) {
         let queue = self.queues.get_mut(&hash).expect("a ticket is in all its queues");
+        // Its caller has left while it waited, which lets nobody else advance.
         if queue.first != ticket {
             let position = queue.others.iter().position(|&other| other == ticket);
             queue.others.remove(position.expect("a ticket is in all its queues"));

@@ -145,6 +145,8 @@ impl LockWaitQueues {
             queue.holder_changed_at = Some(now);
         }
         let handle = if let Some(handle) = handle {
+            // It has lost the lock to a newcomer, and keeps its place instead of starting again at
+            // the end.
             queue.waiter(handle.ticket).is_woken = false;
             handle
         } else {
@@ -191,6 +193,7 @@ impl LockWaitQueues {
             if first.is_woken {
                 return first.is_forced.then(|| (queue.key.clone(), vec![first.txn]));
             }
+            // A holder is exempt: the exclusive waiter waits for it, so it would wait for itself.
             let joins = is_shared && !first.is_shared && !queue.holders.contains(&txn);
             joins.then(|| (queue.key.clone(), queue.holders.clone()))
         })
@@ -241,6 +244,7 @@ impl LockWaitQueues {
         let Some(own) = cycle.last().cloned() else { return };
         let mut state = self.state();
         let queue = state.queues.get_mut(own.key.encode().as_bytes());
+        // The cycle was found from reports, and may be gone. Then nobody has to fail.
         let Some(queue) = queue.filter(|queue| queue.holders.contains(&own.holder)) else { return };
         let Some(waiter) = queue.waiters.iter_mut().find(|it| it.txn == own.txn) else { return };
         waiter.deadlock = Some(Deadlock::of(cycle));

@@ -114,6 +114,8 @@ impl MemoryLocks {
             |key: &&[u8]| self.locks.get(*key).is_some_and(|it| it.state == State::InMemory);
         let is_full = self.bytes + batch.size() > MEMORY_LOCK_BYTES_MAX;
         let adds = batch.ops().any(|op| matches!(op, Op::Put { .. }));
+        // A lock in the log can be changed only through the log. Deletes pass a pause and a full
+        // table: they add nothing that could be lost.
         if !locked.iter().all(is_in_memory) || (adds && (self.paused_timestamps > 0 || is_full)) {
             return false;
         }
@@ -191,6 +193,7 @@ impl MemoryLocks {
         self.paused_timestamps = MEMORY_LOCKS_PAUSED_TIMESTAMPS;
         let mut batch = WriteBatch::new();
         for (key, lock) in &mut self.locks {
+            // Not a replaced one, which would follow its replacement in the log and undo it.
             if matches!(lock.state, State::InMemory | State::Replacing) {
                 lock.state = State::Logged;
                 batch.put(Cf::Lock, key, &lock.record);
