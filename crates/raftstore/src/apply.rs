@@ -250,6 +250,7 @@ impl ApplyLoop {
                 compare: &mut compare,
             };
             let outcome = delegate.apply(entry, self.store, &mut out)?;
+            // Also for a refused entry, which would otherwise be applied again after a restart.
             delegate.state.applied = entry.id();
             let may_be_removed = matches!(entry.payload, Payload::Membership(_));
             if may_be_removed && delegate.record.region.peer_on(self.store).is_none() {
@@ -261,6 +262,8 @@ impl ApplyLoop {
             if let Some(waiting) = waiting {
                 self.completions.push((waiting, outcome));
             }
+            // Replicas compare their data as of exactly this entry, so the snapshot must have it
+            // and no later one.
             if self.batch.size() >= APPLY_BATCH_MAX
                 || (compare.is_some() && !self.flaws.has(StoreFlaw::DigestOfLaterState))
             {
@@ -288,6 +291,7 @@ impl ApplyLoop {
     /// Writes the batch, then answers the waiters, whose writes are visible now.
     fn write_batch(&mut self) -> Result<(), EngineError> {
         self.write_states_by_flaw()?;
+        // In the batch of the data. Apart from it, a crash could skip entries or apply them twice.
         self.state_ring.save(&self.dirty, &mut self.regions, &mut self.batch);
         self.dirty.clear();
         if self.batch.is_empty() {
@@ -295,6 +299,8 @@ impl ApplyLoop {
         }
         self.engine.write(&self.batch)?;
         self.batch.clear();
+        // The observer before the waiters: they release the latches, and the next command must find
+        // the locks in memory up to date.
         for (region, batch) in self.lock_changes.drain(..) {
             if let Some(observer) = &self.observer {
                 observer.on_event(&RegionEvent::Applied { region, batch: &batch });
@@ -367,6 +373,7 @@ impl ApplyDelegate {
             .map_err(|_| EngineError::Malformed("a log entry with an invalid command"))?;
         match command {
             LogCommand::Write { version, batches } => {
+                // A split or merge may have come between the check of the proposal and its entry.
                 if version != self.version && !out.flaws.has(StoreFlaw::EpochUnchecked) {
                     return Ok(Err(self.epoch_not_match().into()));
                 }

@@ -19,6 +19,8 @@ pub(crate) fn apply_membership_change(
         MembershipChange::Simple { context, .. } | MembershipChange::Joint { context, .. } => {
             let request = ChangePeers::decode(context)
                 .map_err(|error| RegionError::Other(format!("membership change: {error}")))?;
+            // Checked again when it is applied: another change may have come between the proposal
+            // and its entry. All replicas refuse it alike.
             if request.conf_ver != region.epoch.conf_ver {
                 return Err(RegionError::EpochNotMatch { current: vec![Region::clone(region)] });
             }
@@ -35,6 +37,7 @@ pub(crate) fn apply_membership_change(
         .changed(change)
         .map_err(|error| RegionError::Other(format!("membership change: {error}")))?;
     let peers = peers(region, &added, &membership);
+    // At least one, or leaving the joint configuration would not show in the epoch.
     let left = || roles_changed(region, &peers).max(1);
     let mut epoch = region.epoch;
     epoch.conf_ver += steps.unwrap_or_else(left);
@@ -60,6 +63,7 @@ fn check(region: &Region, step: &PeerChange) -> Result<(), RegionError> {
                 (Some(known), _) if known.role == peer.role => {
                     refuse(format!("peer {} of region {} already exists", peer.id, region.id))
                 }
+                // Two peers on a store would fail together, and share one range of its engine.
                 (None, Some(known)) => refuse(format!(
                     "store {} already has peer {} of region {}",
                     peer.store, known.id, region.id

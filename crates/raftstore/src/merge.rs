@@ -114,6 +114,8 @@ pub(crate) fn apply_merge_step(
             next.region.range = range;
             next.merge =
                 Some(MergeState::From { source: source.clone(), source_lost_quorum: false });
+            // Above both, or the scheduler and clients would keep the source as the newer owner of
+            // its keys.
             version = version.max(source.epoch.version);
         }
         MergeStep::Rollback { .. } if matches!(record.merge, Some(MergeState::Into(_))) => {

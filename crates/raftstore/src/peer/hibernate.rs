@@ -99,6 +99,8 @@ impl PeerFsm {
     /// Hibernates if no work is pending. Returns the stores whose silence has to wake the peer, or
     /// `None` if it stays awake.
     pub(crate) fn hibernate(&mut self) -> Option<Vec<StoreId>> {
+        // Everything that is driven by ticks has to be finished, since it would wait for the next
+        // request.
         let can_hibernate = matches!(self.hot.phase, PeerPhase::Normal)
             && self.record.as_ref().is_some_and(|record| record.merge.is_none())
             && !self.is_removed()

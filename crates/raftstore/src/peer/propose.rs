@@ -35,12 +35,16 @@ impl PeerFsm {
         if self.is_follower() {
             return Err(self.not_leader());
         }
+        // The write was decided on a snapshot of its term. Another leader may have written since,
+        // unseen by our latches.
         if write.term.0 != self.node.term().0 && !self.flaws.has(StoreFlaw::TermUnchecked) {
             return Err(RegionError::StaleCommand);
         }
         if self.is_merge_source() {
             return Err(RegionError::Merging { region: self.region });
         }
+        // After a split or merge its keys may belong to another region. Changes of members do not
+        // matter for that.
         if write.version != self.members.epoch().version {
             let record = self.record.as_ref().expect("a leader has data");
             return Err(RegionError::EpochNotMatch {
@@ -180,6 +184,7 @@ impl PeerFsm {
         }
         let record = self.record.clone().expect("a leader has data");
         let region = &record.region;
+        // The command was planned for another range or other members, and may do harm to these.
         if epoch != region.epoch {
             let current = vec![Region::clone(region)];
             completion.complete(Err(RegionError::EpochNotMatch { current }.into()));
@@ -246,6 +251,8 @@ impl PeerFsm {
         let refuse = |reason: String| Err(RegionError::Other(reason).into());
         let progress = self.node.status().progress;
         let target = progress.iter().find(|progress| progress.id == node_id(to.id));
+        // A transfer holds up all writes until the target has caught up, which a snapshot would
+        // make too long.
         if let Some(target) = target
             && target.matched < self.hot.state.truncated.index
         {
@@ -320,6 +327,8 @@ impl PeerFsm {
         if self.reads.next_batch.is_empty() || self.confirms_reads_by_flaw() {
             return;
         }
+        // Reads never join a request in flight: its index may be older than a write that was
+        // acknowledged before they began.
         let waiters = std::mem::take(&mut self.reads.next_batch);
         self.reads.last_id += 1;
         let number = self.reads.last_id;

@@ -94,6 +94,8 @@ pub fn plan(
         let epoch = best.map(|best| best.record.region.epoch);
         let all = interval.orphans.iter().map(|it| &it.record.region).chain(interval.known);
         let planned = PlannedRange {
+            // Above every version that these keys have had, or the scheduler would take the new
+            // region for a stale one.
             version: all.map(|region| region.epoch.version).max().unwrap_or(0) + 1,
             is_outdated: epoch.zip(interval.known).is_some_and(|(own, known)| {
                 own.version < known.epoch.version || own.conf_ver < known.epoch.conf_ver
@@ -171,6 +173,8 @@ impl<'a> Interval<'a> {
         let newest_version = newest.map_or(0, version);
         let known_version = self.known.map_or(0, |known| known.epoch.version);
         match (self.working, self.lagging) {
+            // In both cases a group that can still apply its log will change who has these keys. A
+            // new region for them could overlap its result.
             (Some(working), _) if working.epoch.version < newest_version.max(known_version) => {
                 return Err(Unsettled(working.id));
             }
@@ -181,6 +185,7 @@ impl<'a> Interval<'a> {
         }
         let region = newest.map(|replica| replica.record.region.id);
         let peers = self.orphans.iter().copied().filter(|it| Some(it.record.region.id) == region);
+        // Raft's rule for elections: no other survivor has a committed entry that this one lacks.
         Ok(peers.max_by_key(|it| (it.last.term, it.last.index, version(it))))
     }
 }
@@ -199,6 +204,7 @@ fn working_regions(replicas: &[ReplicaState]) -> BTreeMap<RegionId, &Region> {
         let has_majority =
             |voters: &[NodeId]| 2 * voters.iter().filter(is_present).count() > voters.len();
         let membership = &record.membership;
+        // A joint configuration needs a majority of both its halves.
         let can_elect = has_majority(membership.voters())
             && (!membership.is_joint() || has_majority(membership.outgoing()));
         let works = can_elect || group.iter().any(|replica| replica.is_leading);

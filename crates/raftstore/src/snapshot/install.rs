@@ -115,6 +115,7 @@ fn write(
     let staged = snapshot.and_then(ReceivedSnapshot::take_staged);
     let file = snapshot.filter(|_| staged.is_none());
     let new_bytes = snapshot.map_or(0, |snapshot| snapshot.totals().bytes as usize);
+    // Pairs that were staged are in tables already.
     if staged.is_none()
         && let Some(budget) = SNAPSHOT_BATCH_MAX.checked_sub(new_bytes)
         && let Some(mut batch) = delete_existing(&*engine.snapshot(), &replaced, budget)?
