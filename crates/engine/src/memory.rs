@@ -258,7 +258,9 @@ impl Ingestion for MemoryIngestion {
 
     fn commit(self: Box<Self>, replaced: &[(Cf, KeyRange)]) -> Result<(), EngineError> {
         let mut batch = WriteBatch::new();
-        replaced.iter().for_each(|(cf, range)| batch.delete_range(*cf, range));
+        for (cf, range) in replaced {
+            batch.delete_range(*cf, range);
+        }
         batch.append(&self.pairs);
         let mut state = self.shared.write();
         state.commit(&batch)?;

@@ -8,7 +8,9 @@ use crate::tree::span::KeySpan;
 /// Appends numbers as varints.
 #[inline]
 pub(crate) fn put_varints<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
-    numbers.into_iter().for_each(|number| encode_varint(number, out));
+    for number in numbers {
+        encode_varint(number, out);
+    }
 }
 
 /// Appends a key with its length.

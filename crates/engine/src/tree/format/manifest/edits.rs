@@ -47,7 +47,9 @@ pub(crate) fn encode<'a>(
         let TableTotals { bytes, separable_bytes, entries, tombstones, .. } = table.totals;
         put_varints(&mut out, [table.file.id(), bytes, separable_bytes, entries, tombstones]);
         put_varints(&mut out, [table.blobs.len() as u64]);
-        table.blobs.iter().for_each(|(file, bytes)| put_varints(&mut out, [file.id(), *bytes]));
+        for (file, bytes) in &table.blobs {
+            put_varints(&mut out, [file.id(), *bytes]);
+        }
     }
     out
 }
