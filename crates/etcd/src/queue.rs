@@ -96,6 +96,7 @@ impl CommandQueue {
             state.size += size;
             add(&mut state.commands, QueuedCommand { command, reply, size });
         });
+        // A command that is dropped without a reply may have been executed.
         async { answer.await.unwrap_or(Err(EtcdError::LEADER_FAILED)) }
     }
 
@@ -169,7 +170,9 @@ impl CommandQueue {
         let is_due = state.consumer.as_ref().is_some_and(|(count, _)| state.is_due(*count));
         let consumer = state.consumer.take_if(|_| is_due);
         drop(state);
-        consumer.into_iter().for_each(|(_, waker)| waker.wake());
+        if let Some((_, waker)) = consumer {
+            waker.wake();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
@@ -179,7 +182,9 @@ impl CommandQueue {
 
 /// Answers commands with an error.
 pub(crate) fn fail_all(senders: impl IntoIterator<Item = ReplySender>, error: &EtcdError) {
-    senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone()))));
+    for sender in senders {
+        let _ = sender.send(Err(error.clone()));
+    }
 }
 
 #[cfg(test)]

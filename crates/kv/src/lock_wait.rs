@@ -145,6 +145,8 @@ impl LockWaitQueues {
             queue.holder_changed_at = Some(now);
         }
         let handle = if let Some(handle) = handle {
+            // It has lost the lock to a newcomer, and keeps its place instead of starting again at
+            // the end.
             queue.waiter(handle.ticket).is_woken = false;
             handle
         } else {
@@ -164,7 +166,9 @@ impl LockWaitQueues {
         // Waiters of this queue now wait for the new holder, which may have closed a cycle.
         let woken = if has_new_holder { state.wake_deadlocked(&stored) } else { Vec::new() };
         drop(state);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
         Ok(handle)
     }
 
@@ -189,6 +193,7 @@ impl LockWaitQueues {
             if first.is_woken {
                 return first.is_forced.then(|| (queue.key.clone(), vec![first.txn]));
             }
+            // A holder is exempt: the exclusive waiter waits for it, so it would wait for itself.
             let joins = is_shared && !first.is_shared && !queue.holders.contains(&txn);
             joins.then(|| (queue.key.clone(), queue.holders.clone()))
         })
@@ -213,14 +218,18 @@ impl LockWaitQueues {
             }
         }
         drop(state);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     /// Wakes all waiters of a region that is no longer led here. They retry and get the routing
     /// error.
     pub(crate) fn on_leadership_lost(&self, region: RegionId) {
         let woken = self.state().wake_region(region);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     /// Returns all current waits, oldest transactions first.
@@ -235,12 +244,15 @@ impl LockWaitQueues {
         let Some(own) = cycle.last().cloned() else { return };
         let mut state = self.state();
         let queue = state.queues.get_mut(own.key.encode().as_bytes());
+        // The cycle was found from reports, and may be gone. Then nobody has to fail.
         let Some(queue) = queue.filter(|queue| queue.holders.contains(&own.holder)) else { return };
         let Some(waiter) = queue.waiters.iter_mut().find(|it| it.txn == own.txn) else { return };
         waiter.deadlock = Some(Deadlock::of(cycle));
         let waker = waiter.wake();
         drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

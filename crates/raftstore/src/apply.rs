@@ -228,9 +228,9 @@ impl ApplyLoop {
             else {
                 // The entry is committed, so the other replicas apply it: the proposal must not be
                 // reported as refused.
-                waiting.into_iter().flatten().for_each(|completion| {
+                for completion in waiting.into_iter().flatten() {
                     completion.complete(Err(ProposalError::Unknown));
-                });
+                }
                 continue;
             };
             assert_eq!(
@@ -250,6 +250,7 @@ impl ApplyLoop {
                 compare: &mut compare,
             };
             let outcome = delegate.apply(entry, self.store, &mut out)?;
+            // Also for a refused entry, which would otherwise be applied again after a restart.
             delegate.state.applied = entry.id();
             let may_be_removed = matches!(entry.payload, Payload::Membership(_));
             if may_be_removed && delegate.record.region.peer_on(self.store).is_none() {
@@ -261,6 +262,8 @@ impl ApplyLoop {
             if let Some(waiting) = waiting {
                 self.completions.push((waiting, outcome));
             }
+            // Replicas compare their data as of exactly this entry, so the snapshot must have it
+            // and no later one.
             if self.batch.size() >= APPLY_BATCH_MAX
                 || (compare.is_some() && !self.flaws.has(StoreFlaw::DigestOfLaterState))
             {
@@ -288,6 +291,7 @@ impl ApplyLoop {
     /// Writes the batch, then answers the waiters, whose writes are visible now.
     fn write_batch(&mut self) -> Result<(), EngineError> {
         self.write_states_by_flaw()?;
+        // In the batch of the data. Apart from it, a crash could skip entries or apply them twice.
         self.state_ring.save(&self.dirty, &mut self.regions, &mut self.batch);
         self.dirty.clear();
         if self.batch.is_empty() {
@@ -295,6 +299,8 @@ impl ApplyLoop {
         }
         self.engine.write(&self.batch)?;
         self.batch.clear();
+        // The observer before the waiters: they release the latches, and the next command must find
+        // the locks in memory up to date.
         for (region, batch) in self.lock_changes.drain(..) {
             if let Some(observer) = &self.observer {
                 observer.on_event(&RegionEvent::Applied { region, batch: &batch });
@@ -306,7 +312,9 @@ impl ApplyLoop {
             }
         }
         for (completions, outcome) in self.completions.drain(..) {
-            completions.into_iter().for_each(|completion| completion.complete(outcome.clone()));
+            for completion in completions {
+                completion.complete(outcome.clone());
+            }
         }
         Ok(())
     }
@@ -365,6 +373,7 @@ impl ApplyDelegate {
             .map_err(|_| EngineError::Malformed("a log entry with an invalid command"))?;
         match command {
             LogCommand::Write { version, batches } => {
+                // A split or merge may have come between the check of the proposal and its entry.
                 if version != self.version && !out.flaws.has(StoreFlaw::EpochUnchecked) {
                     return Ok(Err(self.epoch_not_match().into()));
                 }
@@ -456,7 +465,9 @@ impl ApplyDelegate {
         let pieces: Vec<_> = apply_split(&self.record, split)?.into_iter().map(Arc::new).collect();
         let (first, others) = pieces.split_first().expect("the old region is the first");
         meta::save_region(first, out.batch);
-        others.iter().for_each(|piece| meta::save_initial_region(piece.region.clone(), out.batch));
+        for piece in others {
+            meta::save_initial_region(piece.region.clone(), out.batch);
+        }
         self.set_record(first.clone());
         out.range_changes
             .push(RegionEvent::Shrunk { region: first.region.id, version: self.version });

@@ -114,6 +114,8 @@ pub(crate) fn apply_merge_step(
             next.region.range = range;
             next.merge =
                 Some(MergeState::From { source: source.clone(), source_lost_quorum: false });
+            // Above both, or the scheduler and clients would keep the source as the newer owner of
+            // its keys.
             version = version.max(source.epoch.version);
         }
         MergeStep::Rollback { .. } if matches!(record.merge, Some(MergeState::Into(_))) => {
@@ -197,7 +199,9 @@ pub(crate) fn encode_step(step: &MergeStep, bytes: &mut Vec<u8>) {
     bytes.push(kind);
     bytes.extend_from_slice(&epoch.conf_ver.to_be_bytes());
     bytes.extend_from_slice(&epoch.version.to_be_bytes());
-    region.into_iter().for_each(|region| encode_named(region, bytes));
+    if let Some(region) = region {
+        encode_named(region, bytes);
+    }
 }
 
 /// Reads a step.

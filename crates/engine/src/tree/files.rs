@@ -1,22 +1,27 @@
 //! Immutable files of the tree, with their caches. A file is deleted when it is obsolete and its
 //! last reader is gone.
 
+pub(crate) mod cache;
+pub(crate) mod os;
+pub(crate) mod output;
+pub(crate) mod purge;
+pub(crate) mod reader;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use lsm_tree::DescriptorTable;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::cache::{self, BlockCache};
+use self::cache::BlockCache;
+use super::Options;
 use super::error::{Result, io_error};
-use super::frame::{FrameEncoder, FrameHandle};
-use super::legacy::{LegacyCache, LegacyTable};
+use super::format::frame::{FrameEncoder, FrameHandle};
+use super::format::legacy::{DescriptorCache, LegacyCache, LegacyTable};
 use super::sharded::Sharded;
 use super::span::KeySpan;
-use super::{Options, os};
 use crate::limits::WRITE_BUFFER_BYTES;
 use crate::stats::WriteJob;
 
@@ -31,13 +36,13 @@ pub(crate) struct FileStore {
     pub(crate) legacy_cache: LegacyCache,
     /// Part of the cache size that is set aside for the legacy cache.
     pub(crate) reserved_cache: AtomicU64,
-    pub(crate) descriptors: Arc<DescriptorTable>,
+    pub(crate) descriptors: DescriptorCache,
     pub(crate) reads: Sharded<ReadCounters>,
     /// Bytes written, by [`WriteJob`].
     pub(crate) written: [AtomicU64; WriteJob::ALL.len()],
     /// True if no read waits for a disk.
     pub(crate) is_in_memory: bool,
-    /// True if the engine has [no threads](super::stepped).
+    /// True if the engine has [no threads](super::background::stepped).
     pub(crate) is_stepped: bool,
     /// True if the running flush has started late. It then syncs each file only once.
     pub(crate) is_flush_late: AtomicBool,
@@ -65,7 +70,7 @@ impl FileStore {
             cache: cache::with_capacity(options.cache_bytes),
             legacy_cache: LegacyCache::new(options.cache_bytes),
             reserved_cache: AtomicU64::new(0),
-            descriptors: Arc::new(DescriptorTable::new(options.open_files)),
+            descriptors: DescriptorCache::new(options.open_files),
             reads: Sharded::new(ReadCounters::default),
             written: Default::default(),
             // The page cache is not reproducible.
@@ -136,7 +141,7 @@ impl FileGuard {
 impl Drop for FileGuard {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut() {
-            self.store.descriptors.remove_for_table(&(0, self.id).into());
+            self.store.descriptors.remove(self.id);
             let path = self.path();
             if let Err(error) = self.store.io("remove", &path, || fs::remove_file(&path)) {
                 tracing::warn!(%error, "an obsolete file stays until the next start");
@@ -244,6 +249,7 @@ impl FrameWriter {
             store.io("sync", &path, || self.file.sync_data())?;
             self.synced = self.written;
         } else {
+            // So that the next sync finds little left to write.
             os::start_writeback(&self.file, self.written - len, len);
         }
         Ok(())

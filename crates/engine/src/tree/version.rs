@@ -11,11 +11,17 @@
 //!
 //! Invariant: of two entries of a key, the one in the higher run is newer.
 
+pub(crate) mod approximate_size;
+pub(crate) mod excise;
+pub(crate) mod file_usage;
+pub(crate) mod run;
+pub(crate) mod version_set;
+
 use std::sync::Arc;
 
-use super::run::SortedRun;
+use self::run::SortedRun;
+use super::format::table::{Sstable, TableTotals};
 use super::span::family_of;
-use super::table::{Sstable, TableTotals};
 use crate::Cf;
 
 /// Position of a run, from the bottom.
@@ -27,7 +33,7 @@ pub(crate) const L0: Height = 6;
 /// Format that an engine writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TreeFormat {
-    /// [Format 2](super::legacy): whole tables, and one set of levels for all families.
+    /// [Format 2](super::format::legacy): whole tables, and one set of levels for all families.
     Legacy,
     Current,
 }
@@ -136,6 +142,8 @@ impl VersionBuilder {
 
     pub(crate) fn remove(&mut self, height: Height, table: &Arc<Sstable>) {
         self.version.remove(height, table);
+        // A table that this edit has added is in no manifest. Removals are replayed first, and
+        // would not find it.
         match self.edit.added.iter().position(|(_, added)| Arc::ptr_eq(added, table)) {
             Some(position) => drop(self.edit.added.remove(position)),
             None => self.edit.removed.push((height, table.clone())),

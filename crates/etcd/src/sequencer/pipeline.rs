@@ -196,16 +196,20 @@ impl<'a> BatchPipeline<'a> {
     /// Drives the proposals, and answers finished batches in order. Returns true if there were any.
     fn answer_applied(&mut self, context: &mut Context<'_>) -> bool {
         let count = self.batches.len();
-        self.batches.iter_mut().for_each(|batch| _ = batch.applied.poll_unpin(context));
+        for batch in &mut self.batches {
+            _ = batch.applied.poll_unpin(context);
+        }
         let is_done = |batch: &mut BatchInFlight| matches!(batch.applied, MaybeDone::Done(_));
         while let Some(batch) = self.batches.pop_front_if(is_done)
             && let MaybeDone::Done(result) = batch.applied
         {
             let latency = self.member.clock.now().since(batch.proposed_at);
+            // Falls at once and rises slowly, so that one slow batch does not count as a slow disk.
             self.latency = latency.min(self.latency + latency / LATENCY_WINDOW);
             self.has_failed |= result.is_err();
             self.is_unannounced = true;
             answer(self.member, batch.replies, &result.map_err(to_etcd_error));
+            // They may have read the writes of any earlier batch, so they fail if one has.
             answer(self.member, batch.reads, &self.check());
         }
         self.batches.len() < count

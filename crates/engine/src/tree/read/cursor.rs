@@ -1,0 +1,173 @@
+//! Cursors over a memtable or a run, which show the newest entry of each key.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::Order;
+use crate::tree::SeqNo;
+use crate::tree::error::Result;
+use crate::tree::files::reader::BlockReader;
+use crate::tree::format::blob::BlobPointer;
+use crate::tree::format::block::ValueKind;
+use crate::tree::format::legacy::LegacyCursor;
+use crate::tree::format::table::{ScanState, Sstable, TableCursor};
+use crate::tree::span::KeySpan;
+use crate::tree::version::run::SortedRun;
+use crate::tree::write::memtable::MemtableCursor;
+use crate::tree::write::skip_list::MemtableEntry;
+
+/// Value of an entry as it is stored.
+pub(crate) enum StoredValue<'a> {
+    Inline(&'a [u8]),
+    Tombstone,
+    /// Separated value: the table that refers to it, its pointer, and the bytes of that.
+    Blob(&'a Sstable, BlobPointer<'a>, &'a [u8]),
+}
+
+impl StoredValue<'_> {
+    /// Returns the size of the value; `None` for a tombstone.
+    pub(crate) fn size(&self) -> Option<usize> {
+        match self {
+            Self::Inline(value) => Some(value.len()),
+            Self::Tombstone => None,
+            Self::Blob(_, pointer, _) => Some(pointer.value_len),
+        }
+    }
+}
+
+impl<'a> From<&'a MemtableEntry> for StoredValue<'a> {
+    fn from(entry: &'a MemtableEntry) -> Self {
+        if entry.is_tombstone { Self::Tombstone } else { Self::Inline(entry.value()) }
+    }
+}
+
+/// Cursor at an entry.
+pub(crate) struct RunCursor {
+    at: CursorPosition,
+    /// The run and the far bound of the current table, if the scan goes beyond it.
+    rest: Option<(Arc<SortedRun>, Bytes)>,
+}
+
+enum CursorPosition {
+    Table(TableCursor),
+    Memtable(MemtableCursor),
+    Legacy(LegacyCursor),
+}
+
+impl RunCursor {
+    pub(crate) fn of_memtable(cursor: MemtableCursor) -> Self {
+        Self { at: CursorPosition::Memtable(cursor), rest: None }
+    }
+
+    /// Opens a cursor at the first entry; `None` if the scan has none.
+    pub(crate) fn of_table(table: &Arc<Sstable>, scan: &mut ScanState) -> Result<Option<Self>> {
+        let first = match &table.file.legacy {
+            None => TableCursor::open(table, scan)?.map(CursorPosition::Table),
+            Some(legacy) => {
+                let span = scan.span.intersect(&table.span);
+                LegacyCursor::open(legacy, &span, scan)?.map(CursorPosition::Legacy)
+            }
+        };
+        Ok(first.map(|at| Self { at, rest: None }))
+    }
+
+    /// Opens a cursor at the first entry, or in the tables beyond a bound.
+    pub(crate) fn of_run<'a>(
+        run: &'a Arc<SortedRun>,
+        mut beyond: Option<&'a Bytes>,
+        scan: &mut ScanState,
+    ) -> Result<Option<Self>> {
+        loop {
+            let KeySpan { start, end } = &scan.span;
+            let next = match scan.order {
+                Order::Forward => run.first_from(beyond.unwrap_or(start)),
+                Order::Reverse => run.last_before(beyond.unwrap_or(end)),
+            };
+            let Some(table) = next.filter(|it| it.span.overlaps(&scan.span)) else {
+                return Ok(None);
+            };
+            beyond = match scan.order {
+                Order::Forward => Some(&table.span.end).filter(|bound| *bound < end),
+                Order::Reverse => Some(&table.span.start).filter(|bound| *bound > start),
+            };
+            let cursor = Self::of_table(table, scan)?;
+            // A table may overlap the scan and have no entry in it. Then the next one is tried.
+            if cursor.is_some() || beyond.is_none() {
+                let rest = beyond.map(|bound| (run.clone(), bound.clone()));
+                return Ok(cursor.map(|cursor| Self { rest, ..cursor }));
+            }
+        }
+    }
+
+    /// Moves to the next key. Returns false at the end.
+    #[inline]
+    pub(crate) fn advance(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let has_moved = match &mut self.at {
+            CursorPosition::Table(cursor) => cursor.advance(scan)?,
+            CursorPosition::Memtable(cursor) => cursor.advance(scan),
+            CursorPosition::Legacy(cursor) => cursor.advance(scan.order)?,
+        };
+        Ok(has_moved || self.open_next_table(scan)?)
+    }
+
+    #[inline(never)]
+    fn open_next_table(&mut self, scan: &mut ScanState) -> Result<bool> {
+        let Some((run, bound)) = self.rest.take() else { return Ok(false) };
+        Ok(Self::of_run(&run, Some(&bound), scan)?.map(|next| *self = next).is_some())
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.key(),
+            CursorPosition::Memtable(cursor) => cursor.key(),
+            CursorPosition::Legacy(cursor) => cursor.key(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn shared_key(&self) -> Bytes {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.shared_key(),
+            CursorPosition::Memtable(cursor) => cursor.entry().shared_key(),
+            CursorPosition::Legacy(cursor) => cursor.shared_key(),
+        }
+    }
+
+    /// Returns the sequence number, which only the legacy format stores.
+    pub(crate) fn seqno(&self) -> SeqNo {
+        match &self.at {
+            CursorPosition::Table(_) => 0,
+            CursorPosition::Memtable(cursor) => cursor.entry().seqno,
+            CursorPosition::Legacy(cursor) => cursor.seqno(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn stored_value(&self) -> Result<StoredValue<'_>> {
+        Ok(match &self.at {
+            CursorPosition::Table(cursor) => match cursor.value() {
+                (ValueKind::Inline, value) => StoredValue::Inline(value),
+                (ValueKind::Tombstone, _) => StoredValue::Tombstone,
+                (ValueKind::Blob, value) => {
+                    StoredValue::Blob(&cursor.table, cursor.table.pointer(value)?, value)
+                }
+            },
+            CursorPosition::Memtable(cursor) => cursor.entry().into(),
+            CursorPosition::Legacy(cursor) => {
+                cursor.value().map_or(StoredValue::Tombstone, StoredValue::Inline)
+            }
+        })
+    }
+
+    /// Returns the value, from its blob file if need be; `None` for a tombstone.
+    #[inline]
+    pub(crate) fn read_value(&self, reader: &mut BlockReader) -> Result<Option<Bytes>> {
+        match &self.at {
+            CursorPosition::Table(cursor) => cursor.read_value(reader),
+            CursorPosition::Memtable(cursor) => Ok(cursor.entry().shared_value()),
+            CursorPosition::Legacy(cursor) => Ok(cursor.shared_value()),
+        }
+    }
+}
