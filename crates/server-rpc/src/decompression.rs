@@ -21,11 +21,11 @@ use flate2::write::GzDecoder;
 use futures_util::stream::try_unfold;
 use tonic::Status;
 
-use crate::call_memory::CallMemory;
 use crate::grpc::ENCODING;
 use crate::grpc_message::{BodyReader, header};
 use crate::limits::REQUEST_SIZE_MAX;
-use crate::request_memory::MessageMeter;
+use crate::memory::call::CallMemory;
+use crate::memory::request::MessageMeter;
 
 /// Decompresses the messages of a request.
 pub(crate) fn inflated(mut request: Request<Body>) -> Request<Body> {

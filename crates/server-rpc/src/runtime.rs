@@ -13,7 +13,7 @@
 //! bind the same port without an error.
 //!
 //! A connection speaks HTTP/1.1 or HTTP/2, detected by its first bytes, within TLS if the listener
-//! has it. Each request is [checked](crate::access) and [counted](crate::call_memory), and then
+//! has it. Each request is [checked](crate::access) and [counted](crate::memory::call), and then
 //! routed by [`PortService`] to gRPC or HTTP handlers by its content type.
 //!
 //! Invariants:
@@ -68,7 +68,7 @@ use crate::config::ConnectionConfig;
 use crate::decompression;
 use crate::grpc::{BATCH_COMMANDS, is_grpc, is_gzip};
 use crate::limits::{ACCEPT_PAUSE, ACCEPT_QUEUE_MAX, REFUSAL_LOG_INTERVAL, SHUTDOWN_TIME_MAX};
-use crate::port_memory::{BackpressureCounts, PortMemory, StoreAdmission};
+use crate::memory::port::{BackpressureCounts, PortMemory, StoreAdmission};
 use crate::resources::MemoryLimit;
 use crate::throttle::is_due;
 use connection::handle_connection;

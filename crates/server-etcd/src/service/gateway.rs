@@ -10,11 +10,11 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use kiva_server_rpc::call_memory::CallMemory;
 use kiva_server_rpc::grpc::gateway::{error_json, error_line, grpc_path};
 use kiva_server_rpc::grpc::{FIELD_MEMORY, FIELDS_MAX};
 use kiva_server_rpc::grpc_message::framed;
-use kiva_server_rpc::request_memory::too_many_fields;
+use kiva_server_rpc::memory::call::CallMemory;
+use kiva_server_rpc::memory::request::too_many_fields;
 use prost::Message;
 use prost_reflect::{
     DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,

@@ -7,8 +7,8 @@ use axum::http::Response;
 use futures_util::{FutureExt, stream};
 use kiva_etcd::pb::{Caller, RangeRequest};
 use kiva_etcd::{EncodedList, EtcdMember};
-use kiva_server_rpc::call_memory::BufferedRead;
 use kiva_server_rpc::grpc_message;
+use kiva_server_rpc::memory::call::BufferedRead;
 use tonic::Status;
 
 use super::status;

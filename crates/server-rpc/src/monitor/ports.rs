@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kiva_net::TlsCredentials;
 
 use super::MetricsText;
-use crate::port_memory::BackpressureCounts;
+use crate::memory::port::BackpressureCounts;
 use crate::runtime::{PortSecurity, RunningServer};
 
 /// Ports of one server.

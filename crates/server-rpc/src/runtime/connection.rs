@@ -31,16 +31,16 @@ use super::security::{self, RequestGuard, SecuredConnection};
 use super::{AcceptedConnection, PortLimits, PortService, Shutdown, cors, websocket};
 use crate::access::AccessDenied;
 use crate::call_deadline::GrpcDeadline;
-use crate::call_memory::CallMemory;
-use crate::connection_memory::ConnectionMemory;
 use crate::limits::{
     ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW, CONNECTION_WINDOW, HANDSHAKE_TIMEOUT,
     HEADER_READ_TIMEOUT, HEADERS_SIZE_MAX, HTTP_FRAME_SIZE, INITIAL_WINDOW, PROGRESS_SIZE_MIN,
     REFUSAL_LOG_INTERVAL, STREAM_WINDOW, WINDOW_GROWTH_MAX,
 };
-use crate::port_memory::ConnectionKind;
-use crate::request_memory::{ArrivingBody, CountedRequest};
-use crate::response_memory::{CountedResponse, backpressure};
+use crate::memory::call::CallMemory;
+use crate::memory::connection::ConnectionMemory;
+use crate::memory::port::ConnectionKind;
+use crate::memory::request::{ArrivingBody, CountedRequest};
+use crate::memory::response::{CountedResponse, backpressure};
 use crate::throttle::is_due;
 
 /// Start of a TLS handshake of any version.

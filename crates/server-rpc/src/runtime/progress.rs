@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::connection_memory::ConnectionMemory;
 use crate::limits::{
     CONTENDED_TRANSFER_TIMEOUT, PROGRESS_SIZE_MIN, SHUTDOWN_GRACE, TRANSFER_CHECK_INTERVAL,
 };
+use crate::memory::connection::ConnectionMemory;
 
 /// Checks for which an overdue connection stays open. Stalled streams silence the socket too, and
 /// their reset may be enough.

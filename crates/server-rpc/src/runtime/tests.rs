@@ -17,14 +17,14 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::*;
-use crate::call_memory::BufferedRead;
-use crate::connection_memory::{ConnectionMemory, RequestPart};
 use crate::grpc::{FIELDS_MAX, STORE_AGENT};
 use crate::grpc_message::{header, response};
 use crate::limits::{
     CONTENDED_TRANSFER_TIMEOUT, HANDSHAKE_TIMEOUT, TRANSFER_CHECK_INTERVAL, TRANSFER_TIMEOUT,
 };
-use crate::port_memory::ConnectionKind;
+use crate::memory::call::BufferedRead;
+use crate::memory::connection::{ConnectionMemory, RequestPart};
+use crate::memory::port::ConnectionKind;
 
 mod progress;
 mod waits;

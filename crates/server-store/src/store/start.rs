@@ -37,8 +37,8 @@ use kiva_scheduler::cluster_clock::ConfirmedClock;
 use kiva_server_rpc::access::UserTable;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
+use kiva_server_rpc::memory::port::StoreAdmission;
 use kiva_server_rpc::monitor::Monitor;
-use kiva_server_rpc::port_memory::StoreAdmission;
 use kiva_server_rpc::reachability::{AdvertisedAddress, warn_if_unreachable};
 use kiva_server_rpc::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, random_seed, serve, spawn,

@@ -9,8 +9,8 @@ use kiva_proto::kvrpcpb::RawPutResponse;
 use prost::Message;
 
 use super::*;
-use crate::connection_memory::QueuedBytes;
 use crate::limits::{QUEUED_MEMORY_MIN, STORE_WAIT_MAX};
+use crate::memory::connection::QueuedBytes;
 
 fn with_timeout<B>(mut request: Request<B>, timeout: &'static str) -> Request<B> {
     request.headers_mut().insert("grpc-timeout", HeaderValue::from_static(timeout));

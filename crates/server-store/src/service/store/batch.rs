@@ -40,12 +40,13 @@ use kiva_proto::tikvpb::batch_commands_response::Response;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::{BatchCommandsEmptyResponse, BatchCommandsResponse};
 use kiva_server_rpc::access::Caller;
-use kiva_server_rpc::call_memory::CallMemory;
-use kiva_server_rpc::connection_memory::{ConnectionMemory, HeldMemory};
 use kiva_server_rpc::grpc::is_gzip;
+use kiva_server_rpc::grpc_message;
 use kiva_server_rpc::limits::{LARGE_MESSAGE_SIZE_MIN, RESPONSE_SIZE_MAX};
+use kiva_server_rpc::memory::call::CallMemory;
+use kiva_server_rpc::memory::connection::{ConnectionMemory, HeldMemory};
+use kiva_server_rpc::memory::response;
 use kiva_server_rpc::runtime::{TaskGuard, spawn_guarded};
-use kiva_server_rpc::{grpc_message, response_memory};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -375,7 +376,7 @@ impl CommandStream {
         frame.health_feedback = self.health_feedback(&frame.responses);
         let overhead = frame.responses.len() * ANSWER_OVERHEAD;
         let framed = grpc_message::framed(&frame, size + overhead);
-        if reservations.is_empty() { framed } else { response_memory::hold(framed, reservations) }
+        if reservations.is_empty() { framed } else { response::hold(framed, reservations) }
     }
 
     /// Health feedback for a frame with these responses, the only place where clients look for it.
@@ -472,7 +473,7 @@ macro_rules! commands {
                     let response = if is_read {
                         to_response(Err(error.into()))
                     } else {
-                        Err(response_memory::dropped_response(&error))
+                        Err(response::dropped_response(&error))
                     };
                     Some(Reply::$command(response.unwrap_or_else(response_from_status)))
                 })?)*

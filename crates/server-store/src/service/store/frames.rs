@@ -41,14 +41,14 @@ use kiva_proto::shape::{FIELD_MEMORY, MessageShape};
 use kiva_proto::tikvpb::BatchCommandsRequest;
 use kiva_proto::tikvpb::batch_commands_request::Request as Command;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd;
-use kiva_server_rpc::call_memory::exhausted;
-use kiva_server_rpc::connection_memory::{ConnectionMemory, QueuedBytes, RequestPart};
 use kiva_server_rpc::decompression::MessageContent;
 use kiva_server_rpc::grpc_message::BodyReader;
 use kiva_server_rpc::limits::{
     COUNTED_BUFFER_SIZE_MIN, INSPECTED_MESSAGE_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, REQUEST_SIZE_MAX,
     STREAM_WINDOW,
 };
+use kiva_server_rpc::memory::call::exhausted;
+use kiva_server_rpc::memory::connection::{ConnectionMemory, QueuedBytes, RequestPart};
 use prost::{Message, decode_length_delimiter, encode_length_delimiter};
 use tonic::Status;
 use tonic::body::Body;

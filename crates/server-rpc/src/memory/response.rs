@@ -31,11 +31,11 @@ use kiva_base::RegionError;
 use tonic::Status;
 
 use crate::call_deadline::GrpcDeadline;
-use crate::call_memory::CallMemory;
 use crate::grpc::gateway::error_line;
 use crate::grpc::{MethodInfo, busy_response};
 use crate::grpc_message;
 use crate::limits::COUNTED_CHUNK_SIZE_MIN;
+use crate::memory::call::CallMemory;
 
 /// Class of the chunks of streams and of HTTP responses.
 const STREAMED: AdmissionClass = AdmissionClass::LongRead;

@@ -29,7 +29,6 @@ use hyper::body::{Frame, SizeHint};
 use kiva_http2::IncomingBody;
 use tonic::Status;
 
-use crate::call_memory::CallMemory;
 use crate::grpc::{FIELD_MEMORY, FIELDS_MAX, FieldCounter};
 use crate::grpc_message::HEADER_SIZE;
 use crate::limits::{
@@ -38,6 +37,7 @@ use crate::limits::{
     NODE_REQUEST_SIZE_MAX, PROGRESS_SIZE_MIN, STREAM_WINDOW, TRANSFER_CHECK_INTERVAL,
     TRANSFER_TIMEOUT,
 };
+use crate::memory::call::CallMemory;
 use runtime::try_spawn;
 
 /// Body of a request as it arrives.

@@ -5,8 +5,8 @@
 //!  a large one ─────────────────▶ share of the connection, limit of the port ◀┘
 //! ```
 //!
-//! A [port](crate::port_memory) has limits for [requests](crate::request_memory), for
-//! [responses](crate::response_memory), and for the buffers of handlers.
+//! A [port](crate::memory::port) has limits for [requests](crate::memory::request), for
+//! [responses](crate::memory::response), and for the buffers of handlers.
 //!
 //! Invariants:
 //!
@@ -26,8 +26,8 @@ use kiva_base::{Clock, RegionError};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use crate::limits::CONNECTION_ALLOWANCE;
-use crate::memory_queue::{ConnectionQueue, QueuePermit, WaiterCount};
-use crate::port_memory::{BackpressureCounts, ClientLimits, ConnectionKind, PortMemory};
+use crate::memory::port::{BackpressureCounts, ClientLimits, ConnectionKind, PortMemory};
+use crate::memory::queue::{ConnectionQueue, QueuePermit, WaiterCount};
 
 pub use requests::{QueuedBytes, RequestPart};
 use uploads::Uploads;

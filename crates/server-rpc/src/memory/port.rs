@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::limits::{
     ANONYMOUS_MEMORY_MAX, BUFFER_MEMORY_MIN, QUEUED_FACTOR, QUEUED_MEMORY_MIN, UNREAD_FACTOR_MAX,
 };
-use crate::memory_queue::{PortQueue, WaiterCount};
+use crate::memory::queue::{PortQueue, WaiterCount};
 
 /// Memory limits of one port.
 pub(crate) struct PortMemory {

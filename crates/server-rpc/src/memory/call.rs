@@ -21,12 +21,12 @@ use tonic::{Code, Status};
 
 use crate::access;
 use crate::call_deadline::client_timeout;
-use crate::connection_memory::{ConnectionMemory, HeldMemory, QueuedBytes, RequestPart};
 use crate::grpc::gateway::{error_json, gateway_target};
 use crate::grpc::{BATCH_COMMANDS, MethodInfo, busy_response, is_grpc, is_gzip};
 use crate::limits::{
     ANONYMOUS_REQUEST_SIZE_MAX, COUNTED_BUFFER_SIZE_MIN, LARGE_MESSAGE_SIZE_MIN, STORE_WAIT_MAX,
 };
+use crate::memory::connection::{ConnectionMemory, HeldMemory, QueuedBytes, RequestPart};
 use RequestPart::{Fields, Message, NodeFields, NodeMessage};
 
 /// Names of the clients' methods that are [urgent](CallMemory::is_urgent).
