@@ -136,6 +136,14 @@ struct FrameReader {
     partial: Option<PartialFrame>,
 }
 
+/// Result of the first read of a frame.
+enum FrameStart {
+    /// The frame has been read completely.
+    Whole(CommandFrame),
+    /// The frame is too large, is compressed or has no memory: it is read command by command.
+    Streamed(PartialFrame),
+}
+
 /// Frame that is being read command by command.
 #[derive(Default)]
 struct PartialFrame {
@@ -182,8 +190,8 @@ impl FrameReader {
             Some(partial) => partial,
             None if !self.body.has_more().await? => return Ok(None),
             None => match self.begin(budget).await? {
-                Ok(frame) => return Ok(Some(ReadCommands::Frame(frame))),
-                Err(partial) => partial,
+                FrameStart::Whole(frame) => return Ok(Some(ReadCommands::Frame(frame))),
+                FrameStart::Streamed(partial) => partial,
             },
         };
         while partial.content.has_more(&mut self.body).await? {
@@ -200,10 +208,7 @@ impl FrameReader {
     }
 
     /// Starts the next frame: reads it completely, or returns it to be read command by command.
-    async fn begin(
-        &mut self,
-        budget: &impl Budget,
-    ) -> Result<Result<CommandFrame, PartialFrame>, Status> {
+    async fn begin(&mut self, budget: &impl Budget) -> Result<FrameStart, Status> {
         let (is_compressed, size) = self.body.header().await?;
         if is_compressed && !self.is_gzip {
             return Err(Status::unimplemented("only gzip compression is supported"));
@@ -213,7 +218,7 @@ impl FrameReader {
             ..Default::default()
         };
         if is_compressed || size > REQUEST_SIZE_MAX {
-            return Ok(Err(partial));
+            return Ok(FrameStart::Streamed(partial));
         }
         let mut reserved = Vec::new();
         if size >= LARGE_MESSAGE_SIZE_MIN {
@@ -221,14 +226,14 @@ impl FrameReader {
                 Ok(bytes) => reserved.push(bytes),
                 Err(busy) => {
                     partial.busy = Some(busy);
-                    return Ok(Err(partial));
+                    return Ok(FrameStart::Streamed(partial));
                 }
             }
         }
         let message = self.read(&mut partial, size).await?;
         let memory = reserve_decoded(budget, reserved, check(&message)?.inspected).await;
         let commands = BatchCommandsRequest::decode(message).map_err(malformed)?;
-        Ok(Ok(CommandFrame { commands, ..Default::default() }.with_memory(memory)))
+        Ok(FrameStart::Whole(CommandFrame { commands, ..Default::default() }.with_memory(memory)))
     }
 
     /// Reads the next field. Returns a command that may start early.
