@@ -92,78 +92,56 @@ pub(crate) async fn run(
     out: &mut Output,
 ) -> Result<ExitStatus, CliError> {
     let client = connection.connect(connection.options()).await?;
-    if let StoreCommand::Show { store } = args.command {
-        return match client.scheduler().describe_store(store).await? {
-            Some(found) => describe(&found, out),
-            None => Err(unknown(store)),
-        };
-    }
-    if let StoreCommand::Remove { store, cancel } = args.command {
-        return describe(&client.scheduler().remove_store(store, cancel).await?, out);
-    }
-    if let StoreCommand::Drain(args) = &args.command {
-        return drain::run(args, &client.scheduler(), connection.timeout, out).await;
-    }
-    if let Some((store, change)) = settings_change(&args.command)? {
-        let scheduler = client.scheduler();
-        let none = || unknown(store);
-        let mut settings = scheduler.describe_store(store).await?.ok_or_else(none)?.ways;
-        change(&mut settings);
-        return describe(&scheduler.set_store_settings(store, settings).await?, out);
-    }
-    if let StoreCommand::Regions { store, limit } = args.command {
-        let found = client.scheduler().list_regions(RegionOrder::Key, Some(store), limit).await?;
-        note_limit(found.len(), limit);
-        return regions(&found, store, out);
-    }
-    let stores = all(&client.scheduler()).await?;
-    if out.is_json() {
-        stores.iter().try_for_each(|found| out.object(&object(found)))?;
-    } else {
-        show(&stores, out)?;
-    }
-    Ok(ExitStatus::Done)
-}
-
-fn unknown(store: StoreId) -> CliError {
-    CliError::refused(format!("no store has the id {store}")).with_hint("see `kiva ctl store list`")
-}
-
-type SettingsChange = Box<dyn FnOnce(&mut StoreSettings) + Send>;
-
-/// Returns the change of the store's settings for commands that make one.
-fn settings_change(verb: &StoreCommand) -> Result<Option<(StoreId, SettingsChange)>, CliError> {
-    let (store, change): (_, SettingsChange) = match verb {
-        StoreCommand::Label { store, labels } => {
-            let pair = |label: &String| {
-                let (name, value) = label.split_once('=').ok_or("a label is written NAME=VALUE")?;
-                Ok((name.to_owned(), value.to_owned()))
-            };
-            let labels: Result<Vec<_>, &str> = labels.iter().map(pair).collect();
-            let labels = labels.map_err(CliError::usage)?;
-            let change = move |settings: &mut StoreSettings| {
-                for (name, value) in labels {
-                    settings.labels.retain(|(other, _)| *other != name);
-                    settings.labels.extend((!value.is_empty()).then_some((name, value)));
-                }
-            };
-            (*store, Box::new(change))
+    let scheduler = client.scheduler();
+    match args.command {
+        StoreCommand::List => list(&all(&scheduler).await?, out),
+        StoreCommand::Show { store } => describe(&find(&scheduler, store).await?, out),
+        StoreCommand::Remove { store, cancel } => {
+            describe(&scheduler.remove_store(store, cancel).await?, out)
+        }
+        StoreCommand::Drain(ref args) => {
+            drain::run(args, &scheduler, connection.timeout, out).await
+        }
+        StoreCommand::Label { store, ref labels } => {
+            let labels: Vec<_> =
+                labels.iter().map(|it| parse_label(it)).collect::<Result<_, _>>()?;
+            let mut settings = find(&scheduler, store).await?.ways;
+            for (name, value) in labels {
+                settings.labels.retain(|(other, _)| *other != name);
+                settings.labels.extend((!value.is_empty()).then_some((name, value)));
+            }
+            describe(&scheduler.set_store_settings(store, settings).await?, out)
         }
         StoreCommand::Weight { store, leaders, data } => {
-            let (leaders, data) = (*leaders, *data);
-            let change = move |settings: &mut StoreSettings| {
-                settings.leader_weight = leaders.unwrap_or(settings.leader_weight);
-                settings.data_weight = data.unwrap_or(settings.data_weight);
-            };
-            (*store, Box::new(change))
+            let mut settings = find(&scheduler, store).await?.ways;
+            settings.leader_weight = leaders.unwrap_or(settings.leader_weight);
+            settings.data_weight = data.unwrap_or(settings.data_weight);
+            describe(&scheduler.set_store_settings(store, settings).await?, out)
         }
         StoreCommand::Limit { store, peers } => {
-            let peers = *peers;
-            (*store, Box::new(move |settings: &mut StoreSettings| settings.arriving_max = peers))
+            let mut settings = find(&scheduler, store).await?.ways;
+            settings.arriving_max = peers;
+            describe(&scheduler.set_store_settings(store, settings).await?, out)
         }
-        _ => return Ok(None),
-    };
-    Ok(Some((store, change)))
+        StoreCommand::Regions { store, limit } => {
+            let found = scheduler.list_regions(RegionOrder::Key, Some(store), limit).await?;
+            note_limit(found.len(), limit);
+            regions(&found, store, out)
+        }
+    }
+}
+
+async fn find(scheduler: &SchedulerClient, store: StoreId) -> Result<StoreDetail, CliError> {
+    scheduler.describe_store(store).await?.ok_or_else(|| {
+        CliError::refused(format!("no store has the id {store}"))
+            .with_hint("see `kiva ctl store list`")
+    })
+}
+
+fn parse_label(label: &str) -> Result<(String, String), CliError> {
+    let malformed = || CliError::usage("a label is written NAME=VALUE");
+    let (name, value) = label.split_once('=').ok_or_else(malformed)?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Parses a share relative to other stores, and returns it in percent.
@@ -205,6 +183,18 @@ pub(super) async fn all(scheduler: &SchedulerClient) -> Result<Vec<StoreDetail>,
         all.extend(scheduler.describe_store(store.id).await?);
     }
     Ok(all)
+}
+
+/// Prints stores as a table or as JSON.
+fn list(stores: &[StoreDetail], out: &mut Output) -> Result<ExitStatus, CliError> {
+    if out.is_json() {
+        for found in stores {
+            out.object(&object(found))?;
+        }
+    } else {
+        show(stores, out)?;
+    }
+    Ok(ExitStatus::Done)
 }
 
 /// Prints a table of stores.
