@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use kiva_console::exit::CliError;
-use kiva_console::output::{Output, thousands};
+use kiva_console::output::{Output, counted, thousands};
 use serde_json::{Value, json};
 
 use super::load_generator::{Interval, Measurement};
@@ -19,12 +19,14 @@ pub(super) fn head(plan: &BenchPlan, out: &mut Output) -> Result<(), CliError> {
     if out.is_json() {
         return Ok(());
     }
-    let (workload, target, clients) = (plan.workload.name(), plan.target.name(), plan.clients);
-    let (connections, threads) = (plan.connections, plan.threads);
+    let workload = plan.workload.name();
+    let target = plan.target.name();
+    let clients = counted(plan.clients as u64, "client");
+    let connections = counted(plan.connections as u64, "connection");
+    let threads = counted(plan.threads as u64, "thread");
     out.line(&format!(
-        "{workload} on {target}: {clients} clients, {connections} connections, {threads} threads, \
-         {} keys, {} byte values, seed {}",
-        thousands(plan.keys),
+        "{workload} on {target}: {clients}, {connections}, {threads}, {}, {} byte values, seed {}",
+        counted(plan.keys, "key"),
         plan.value_size,
         plan.seed
     ))?;
@@ -102,8 +104,8 @@ pub(super) fn summary(
         out.line(&format!("{} pairs per second", thousands(rate)))?;
     }
     if total.done.conflicts > 0 {
-        let conflicts = thousands(total.done.conflicts);
-        out.line(&format!("{conflicts} conflicts with a restart"))?;
+        let conflicts = counted(total.done.conflicts, "conflict");
+        out.line(&format!("{conflicts} with a restart"))?;
     }
     if let Some(error) = error {
         out.line(&format!("first error: {error}"))?;

@@ -108,7 +108,7 @@ enum CtlCommand {
     Backup(backup::BackupArgs),
     /// Restore a backup, or any moment of its log
     Restore(restore::RestoreArgs),
-    /// Go on after a majority of stores or scheduler members is lost for good
+    /// Recover after a majority of stores or scheduler members is lost for good
     Recover(recover::RecoverArgs),
     /// Catches `ctl get` and similar commands, to suggest `ctl raw get` and `ctl txn get`
     #[command(hide = true, name = "get")]

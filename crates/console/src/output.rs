@@ -233,6 +233,16 @@ pub fn thousands(number: u64) -> String {
     out
 }
 
+/// Formats a number with a regular noun: "1 entry", "1,024 entries", "2 keys".
+pub fn counted(number: u64, noun: &str) -> String {
+    let digits = thousands(number);
+    match noun.strip_suffix('y') {
+        _ if number == 1 => format!("{digits} {noun}"),
+        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{digits} {stem}ies"),
+        _ => format!("{digits} {noun}s"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -264,5 +274,11 @@ mod tests {
     fn large_numbers_are_grouped() {
         let shown: Vec<_> = [0, 999, 1_000, 1_234_567].map(thousands).into();
         assert_eq!(shown, ["0", "999", "1,000", "1,234,567"]);
+    }
+
+    #[test]
+    fn only_one_thing_is_singular() {
+        assert_eq!([0, 1, 1_001].map(|it| counted(it, "key")), ["0 keys", "1 key", "1,001 keys"]);
+        assert_eq!([1, 2].map(|it| counted(it, "entry")), ["1 entry", "2 entries"]);
     }
 }

@@ -14,7 +14,7 @@ use kiva_client::{ApiVersion, Client, KvPair, Raw, Snapshot, Ttl};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, counted, note, thousands};
 use kiva_console::progress;
 use kiva_console::range::{range, range_of_flags};
 use serde_json::json;
@@ -126,7 +126,7 @@ async fn run(
     };
     bar.finish_and_clear();
     let ExportTotals { rows, lost_ttls: forgotten } = copied?;
-    let done = format!("{} rows exported", thousands(rows));
+    let done = format!("{} exported", counted(rows, "row"));
     match target {
         // Standard output holds the rows.
         ExportTarget::Stdout => note(&done),
@@ -301,7 +301,7 @@ async fn copy(
             copied.rows += 1;
             copied.lost_ttls += u64::from(ttl > 0 && !layout.holds_ttl());
         }
-        bar.set_message(format!("{} rows", thousands(copied.rows)));
+        bar.set_message(counted(copied.rows, "row"));
         let last = match page.last() {
             Some(last) if page.len() == limit => last,
             _ => break,

@@ -18,7 +18,7 @@ use kiva_base::Key;
 use kiva_client::{ApiVersion, Client, KvPair, Raw, RawError};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, counted, note, thousands};
 use kiva_console::progress;
 use kiva_console::signals::Signals;
 use serde_json::json;
@@ -143,7 +143,7 @@ async fn run(
     let object = json!({ "rows": written, "written": !args.check });
     out.answer(&object, || {
         let done = if args.check { "valid" } else { "written" };
-        format!("{} rows {done}", thousands(written))
+        format!("{} {done}", counted(written, "row"))
     })?;
     Ok(ExitStatus::Done)
 }
@@ -266,7 +266,7 @@ async fn copy(
         if batch.is_full() || finished.is_some() && batch.rows > 0 {
             write(std::mem::take(&mut batch), sink, written).await?;
             bar.set_position(rows.bytes());
-            bar.set_message(format!("{} rows", thousands(*written)));
+            bar.set_message(counted(*written, "row"));
             if let Some(signals) = &mut signals
                 && signals.was_received().await
             {

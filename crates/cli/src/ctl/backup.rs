@@ -16,7 +16,7 @@ use kiva_backup::{BackupBase, BackupError, BackupRequest, Retention};
 use kiva_base::Timestamp;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, counted, note};
 use serde_json::json;
 
 use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate, start_job};
@@ -207,9 +207,9 @@ async fn create(
     })?;
     out.answer(&inspect::object(&backup), || {
         format!(
-            "created {}: {} records, {}, as of {}",
+            "created {}: {}, {}, as of {}",
             backup.name(),
-            thousands(backup.records),
+            counted(backup.records, "record"),
             HumanBytes(backup.size),
             format_time(Timestamp(backup.timestamp)),
         )
@@ -247,6 +247,7 @@ async fn expire(args: &BackupExpireArgs, out: &mut Output) -> Result<(), CliErro
     for name in expired.backups.iter().chain(&expired.abandoned) {
         out.line(&format!("{verb} {name}"))?;
     }
-    let (backups, segments) = (expired.backups.len(), thousands(expired.segments.len() as u64));
-    Ok(out.line(&format!("{verb} {backups} backups and {segments} log segments"))?)
+    let backups = counted(expired.backups.len() as u64, "backup");
+    let segments = counted(expired.segments.len() as u64, "log segment");
+    Ok(out.line(&format!("{verb} {backups} and {segments}"))?)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kiva_backup::unfinished_restore;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, thousands};
+use kiva_console::output::{Output, counted, thousands};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -54,7 +54,10 @@ pub(crate) async fn run(
     let leader = leader.unwrap_or("none");
     for (name, value) in [
         ("cluster", members.cluster.to_string()),
-        ("scheduler", format!("leader {leader}, {} members", members.members.len())),
+        (
+            "scheduler",
+            format!("leader {leader}, {}", counted(members.members.len() as u64, "member")),
+        ),
         ("regions", format!("{} with a leader", thousands(led))),
         ("data", format!("about {} bytes in all replicas", thousands(bytes))),
     ] {

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use kiva_base::RegionId;
 use kiva_console::encoding::show_hex;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, Table, thousands};
+use kiva_console::output::{Output, Table, counted, thousands};
 use kiva_server::inspect::{
     self, Damage, EntryId, HardState, InspectedItem, InspectedRecord, Inspection, Tombstone,
     UnreadableRange,
@@ -84,7 +84,11 @@ pub(crate) fn run(args: &LogArgs, out: &mut Output) -> Result<ExitStatus, CliErr
     summarize(&inspection, &regions, &offsets, out)?;
     match offsets.damaged(&inspection) {
         0 => Ok(ExitStatus::Done),
-        count => Err(CliError::refused(format!("the log is damaged in {count} places")).with_hint(
+        count => Err(CliError::refused(format!(
+            "the log is damaged in {}",
+            counted(count as u64, "place")
+        ))
+        .with_hint(
             "regions that lost only entries get them from other stores; if the store does not \
              start, replace it by a new one (docs/operations.md)",
         )),
@@ -250,9 +254,10 @@ fn summarize(
     out.line("")?;
     out.table(&table)?;
     out.line("")?;
-    let (segments, records) = (thousands(inspection.segments), thousands(inspection.records));
-    let entries = thousands(inspection.entries);
-    out.line(&format!("{segments} segments, {records} records, {entries} entries"))?;
+    let segments = counted(inspection.segments, "segment");
+    let records = counted(inspection.records, "record");
+    let entries = counted(inspection.entries, "entry");
+    out.line(&format!("{segments}, {records}, {entries}"))?;
     out.line(&format!("ends at {}, synced up to {}", inspection.end, inspection.known_durable))?;
     for lost in &inspection.unreadable {
         let kind = if offsets.is_damaged(lost, inspection) {
@@ -268,7 +273,7 @@ fn summarize(
     }
     match inspection.corrupt_entries {
         0 => Ok(()),
-        bad => out.line(&format!("DAMAGED: {} entries", thousands(bad))),
+        bad => out.line(&format!("DAMAGED: {}", counted(bad, "entry"))),
     }
 }
 
@@ -282,7 +287,7 @@ fn remarks(summary: &RegionLogSummary) -> String {
         remarks.push(format!("lost from entry {index} on{votes}"));
     }
     if summary.bad > 0 {
-        remarks.push(format!("{} entries DAMAGED", thousands(summary.bad)));
+        remarks.push(format!("{} DAMAGED", counted(summary.bad, "entry")));
     }
     remarks.join("; ")
 }

@@ -9,7 +9,7 @@ use kiva_client::{Raw, Ttl};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, thousands};
+use kiva_console::output::{Output, counted};
 use kiva_console::range::RangeArgs;
 use serde_json::json;
 
@@ -234,8 +234,9 @@ pub(crate) async fn run(
                 "bytes": sum.bytes,
             });
             out.answer(&object, || {
-                let (pairs, bytes) = (thousands(sum.pairs), thousands(sum.bytes));
-                format!("crc64 {:016x}, {pairs} pairs, {bytes} bytes", sum.crc64_xor)
+                let pairs = counted(sum.pairs, "pair");
+                let bytes = counted(sum.bytes, "byte");
+                format!("crc64 {:016x}, {pairs}, {bytes}", sum.crc64_xor)
             })?;
         }
     }

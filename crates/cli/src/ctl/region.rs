@@ -9,7 +9,7 @@ use kiva_client::rpc::{OperatorKind, RegionDetail, RegionInfo, RegionOrder};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs, serialize_bytes};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, Table, thousands};
+use kiva_console::output::{Output, Table, counted, thousands};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
@@ -271,7 +271,8 @@ pub(crate) async fn run(
             if out.is_json() {
                 out.object(&json!({ "regions": count, "percentage": percentage }))?;
             } else {
-                out.line(&format!("{percentage} % of {count} regions are being scattered"))?;
+                let regions = counted(count as u64, "region");
+                out.line(&format!("{percentage} % of {regions} are being scattered"))?;
             }
             if percentage < 100 {
                 return Err(CliError::refused("some regions have no leader, or another operator")
@@ -331,8 +332,9 @@ fn describe(found: &RegionDetail, encoding: Encoding, out: &mut Output) -> Resul
     out.line("")?;
     out.line(&format!("down      {}", list(down.collect())))?;
     out.line(&format!("pending   {}", list(found.pending.iter().map(peer).collect())))?;
-    let (size, keys) = (thousands(found.size_bytes), thousands(found.keys));
-    out.line(&format!("size      about {size} bytes, {keys} keys"))?;
+    let size = thousands(found.size_bytes);
+    let keys = counted(found.keys, "key");
+    out.line(&format!("size      about {size} bytes, {keys}"))?;
     let (reads, writes) = (thousands(found.load.keys_read), thousands(found.load.keys_written));
     out.line(&format!("load      {reads} reads/s, {writes} writes/s"))?;
     let doing = found.operator.as_ref().map_or("none".to_owned(), operator::summary);

@@ -14,7 +14,7 @@ use kiva_base::Timestamp;
 use kiva_client::rpc::MetadataChange;
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, note, printable, thousands};
+use kiva_console::output::{Output, counted, note, printable};
 use serde_json::{Value, json};
 
 use super::backup::flags::{
@@ -136,12 +136,13 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
         }))?;
     } else if args.dry_run {
         let verb = if report.is_resumed { "continue to restore" } else { "restore" };
-        let (files, size) = (thousands(report.files), HumanBytes(report.size));
-        out.line(&format!("would {verb} {backup} as of {time}: {files} files, {size}"))?;
+        let files = counted(report.files, "file");
+        let size = HumanBytes(report.size);
+        out.line(&format!("would {verb} {backup} as of {time}: {files}, {size}"))?;
         report.targets.iter().try_for_each(|set| out.line(&format!("  {}", describe(set))))?;
     } else {
-        let keys = thousands(report.keys);
-        out.line(&format!("restored and verified {keys} keys as of {time}, from {backup}"))?;
+        let keys = counted(report.keys, "key");
+        out.line(&format!("restored and verified {keys} as of {time}, from {backup}"))?;
     }
     if !out.is_json() {
         show_changes(&report.changes, args, out)?;
@@ -173,8 +174,8 @@ fn show(report: &RestoreReport, args: &RestoreArgs, out: &mut Output) -> Result<
     }
     if let Some(records @ 1..) = report.metadata {
         note(&format!(
-            "with {} records of users, rules, settings and etcd's keys",
-            thousands(records)
+            "with {} of users, rules, settings and etcd's keys",
+            counted(records, "record")
         ));
     }
     if report.files == 0 || (!args.dry_run && report.keys == 0) {

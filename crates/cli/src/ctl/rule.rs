@@ -7,7 +7,7 @@ use kiva_client::rpc::{ConfigChange, RuleRole, RuleSpec};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::{Encoding, EncodingArgs};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, Table, note};
+use kiva_console::output::{Output, Table, counted, note};
 use kiva_console::range::note_empty;
 use serde_json::json;
 
@@ -95,9 +95,10 @@ pub(crate) async fn run(
             let rule = rule(args, &scheduler, encoding)?;
             let config = scheduler.change_config(ConfigChange::PutRule(rule.clone())).await?;
             if let Some(count) = voting_replicas(&rule, &config.rules) {
+                let replicas = counted(count.into(), "voting replica");
                 note(&format!(
-                    "regions of this range now have at most {count} voting replicas: rules \
-                     override the setting `replicas`"
+                    "regions of this range now have at most {replicas}: rules override the \
+                     setting `replicas`"
                 ));
             }
             config

@@ -9,7 +9,7 @@ use kiva_client::rpc::{
 };
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_console::output::{Output, Table, thousands};
+use kiva_console::output::{Output, Table, counted, thousands};
 use serde_json::{Map, Value, json};
 
 use super::drain;
@@ -171,7 +171,7 @@ fn describe_settings(settings: &StoreSettings) -> String {
     let data = (settings.data_weight != 100)
         .then(|| format!("{} times the data", part(settings.data_weight)));
     let limit = (settings.arriving_max > 0)
-        .then(|| format!("at most {} incoming peers", settings.arriving_max));
+        .then(|| format!("at most {}", counted(settings.arriving_max.into(), "incoming peer")));
     leaders.into_iter().chain(data).chain(limit).collect::<Vec<_>>().join(", ")
 }
 
@@ -319,9 +319,9 @@ fn describe(found: &StoreDetail, out: &mut Output) -> Result<ExitStatus, CliErro
         (
             "regions",
             format!(
-                "{} peers, {} leaders, {} pending, about {} bytes",
-                thousands(found.peers),
-                thousands(found.leaders),
+                "{}, {}, {} pending, about {} bytes",
+                counted(found.peers, "peer"),
+                counted(found.leaders, "leader"),
                 thousands(found.pending),
                 thousands(found.size_bytes),
             ),

@@ -156,7 +156,7 @@ fn damage_in_a_log_is_named_and_exits_with_one() {
     let damaged = inspect("log", &store, &[]);
     assert_eq!(damaged.code, Some(1), "{damaged:?}");
     assert!(damaged.stdout.contains("is DAMAGED"), "{damaged:?}");
-    assert!(damaged.stderr.contains("damaged in 1 places"), "{damaged:?}");
+    assert!(damaged.stderr.contains("damaged in 1 place\n"), "{damaged:?}");
 }
 
 #[test]

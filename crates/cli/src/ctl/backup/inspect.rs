@@ -8,7 +8,7 @@ use kiva_backup::{BackupError, BackupKind, BackupLocation, BackupSummary, DataSe
 use kiva_base::Timestamp;
 use kiva_console::encoding::Encoding;
 use kiva_console::exit::CliError;
-use kiva_console::output::{Output, Table, note, thousands};
+use kiva_console::output::{Output, Table, counted, note, thousands};
 use serde_json::{Value, json};
 
 use super::report::StageBar;
@@ -118,7 +118,7 @@ pub(super) async fn show(
         ("cluster", format!("{}, API version {}", backup.cluster_id, backup.api_version)),
         ("written by", format!("Kiva {}", backup.kiva_version.escape_debug())),
         ("encryption", key.unwrap_or_else(|| "none".to_owned())),
-        ("size", format!("{} records, {}", thousands(backup.records), HumanBytes(backup.size))),
+        ("size", format!("{}, {}", counted(backup.records, "record"), HumanBytes(backup.size))),
     ] {
         out.line(&format!("{label:10}  {value}"))?;
     }
@@ -161,8 +161,9 @@ pub(super) async fn verify(
             "problems": problems,
         }))?;
     } else if problems.is_empty() {
-        let (files, records) = (thousands(files), thousands(records));
-        out.line(&format!("intact: {files} files with {records} records restore {time}"))?;
+        let files = counted(files, "file");
+        let records = counted(records, "record");
+        out.line(&format!("intact: {files} with {records}, as of {time}"))?;
     } else {
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }

@@ -9,7 +9,7 @@ use kiva_backup::time::format_time;
 use kiva_backup::{BackupError, LogBackup};
 use kiva_console::connection::ConnectionArgs;
 use kiva_console::exit::CliError;
-use kiva_console::output::{Output, note, thousands};
+use kiva_console::output::{Output, counted, note};
 use kiva_console::signals::Signals;
 use serde_json::json;
 use tokio::time::sleep;
@@ -122,6 +122,6 @@ fn stopped(error: BackupError) -> CliError {
 fn report(log: &LogBackup<'_>, records: u64, out: &mut Output) -> Result<(), CliError> {
     let (checkpoint, time) = (log.checkpoint(), format_time(log.checkpoint()));
     let object = json!({ "timestamp": checkpoint.0, "time": time, "records": records });
-    out.answer(&object, || format!("logged up to {time}: {} changes", thousands(records)))?;
+    out.answer(&object, || format!("logged up to {time}: {}", counted(records, "change")))?;
     Ok(out.flush()?)
 }
