@@ -16,6 +16,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
 /// Flags for the log, which every command has.
 #[derive(Debug, Args)]
+// The help of `ctl` has no headings. Clap numbers the flags of each command from zero, and would
+// mix these with the command's own.
+#[command(next_display_order = 100)]
 pub(crate) struct LogArgs {
     /// Log filter: error, warn, info, debug, trace, or directives such as kiva_server=debug
     /// [env: RUST_LOG]

@@ -44,4 +44,13 @@ mod tests {
         grouped.sort_unstable();
         assert_eq!(grouped, shown);
     }
+
+    #[test]
+    fn the_log_flags_follow_all_others() {
+        let help = crate::command().try_get_matches_from(["kiva", "ctl", "-h"]).unwrap_err();
+        let help = help.to_string();
+        let flags =
+            ["--schedulers", "--key-path", "--json", "--log ", "--log-format", "--log-file"];
+        assert!(flags.map(|flag| help.find(flag).unwrap()).is_sorted(), "{help}");
+    }
 }
