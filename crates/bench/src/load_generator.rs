@@ -9,7 +9,7 @@ use kiva_base::Clock;
 use kiva_console::exit::CliError;
 use kiva_console::output::Output;
 use kiva_console::signals::Signals;
-use kiva_server::clock::SystemClock;
+use kiva_server_rpc::clock::SystemClock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 

@@ -10,7 +10,7 @@ use kiva_base::Clock;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
 use kiva_net::{CertificateAuthority, CertificateUse, IssuedCertificate, Validity};
-use kiva_server::clock::SystemClock;
+use kiva_server_rpc::clock::SystemClock;
 
 /// Common name of all nodes, by which they recognise each other.
 const NODE_NAME: &str = "kiva-node";

@@ -9,7 +9,7 @@ use clap::Args;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending};
 use kiva_console::exit::{CliError, ExitStatus};
-use kiva_server::runtime;
+use kiva_server_rpc::runtime;
 
 use crate::serve::{self, ServerHandle};
 

@@ -16,10 +16,10 @@ use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
 use kiva_server::config::{ConnectionConfig, EtcdConfig, SchedulerConfig, ServerConfigError};
-use kiva_server::etcd::ETCD_VERSION;
-use kiva_server::runtime::RunningServer;
-use kiva_server::scheduler::{self, RunningScheduler};
 use kiva_server::takeover::{data_origin, has_cluster};
+use kiva_server_etcd::ETCD_VERSION;
+use kiva_server_rpc::runtime::RunningServer;
+use kiva_server_scheduler::scheduler::{self, RunningScheduler};
 
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use clap::{Args, ValueEnum};
 use kiva_console::exit::CliError;
 use kiva_console::output::wants_colour;
-use kiva_server::monitor::log_level::{self, LogFilter};
+use kiva_server_rpc::monitor::log_level::{self, LogFilter};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;

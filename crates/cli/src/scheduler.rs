@@ -10,7 +10,7 @@ use kiva_base::address::split_list;
 use kiva_console::connection::ApiVersionArg;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, SchedulerConfig};
-use kiva_server::scheduler::{self, RunningScheduler};
+use kiva_server_scheduler::scheduler::{self, RunningScheduler};
 
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};

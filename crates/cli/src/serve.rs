@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::note;
 use kiva_server::config::Config;
-use kiva_server::runtime::{self, Shutdown};
+use kiva_server_rpc::runtime::{self, Shutdown};
 use tracing::{info, warn};
 
 use crate::runtime::block_on;
@@ -48,7 +48,7 @@ pub(crate) trait ServerHandle: Send + 'static {
 pub(crate) fn until_signal<R: ServerHandle>(
     start: impl FnOnce(Shutdown) -> Result<R, CliError> + Send + 'static,
 ) -> Result<ExitStatus, CliError> {
-    kiva_server::resources::raise_open_files_limit();
+    kiva_server_rpc::resources::raise_open_files_limit();
     let (trigger, shutdown) = runtime::shutdown();
     block_on(async {
         let mut signals = ServerSignals::listen()?;

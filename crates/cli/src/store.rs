@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, StoreConfig};
-use kiva_server::store::{self, RunningStore};
+use kiva_server_store::store::{self, RunningStore};
 
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};

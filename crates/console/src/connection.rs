@@ -49,7 +49,7 @@ impl ConnectionArgs {
             api_version: self.api_version.into(),
             keyspace: self.keyspace.clone(),
             timeout: self.timeout,
-            seed: kiva_server::runtime::random_seed(),
+            seed: kiva_server_rpc::runtime::random_seed(),
             ..Options::default()
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use futures_util::future::select;
 use kiva_client::{Client, ConnectError, Options};
 use kiva_net::{Dialer, Listener, LocalNetwork};
-use kiva_server::runtime::{BackgroundRuntime, random_seed};
+use kiva_server_rpc::runtime::{BackgroundRuntime, random_seed};
 
 use crate::options::ClusterOptions;
 use crate::servers::{ClusterListeners, ClusterOpenError, ServerCounts, Servers};

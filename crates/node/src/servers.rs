@@ -12,9 +12,9 @@ use kiva_base::PeerRole;
 use kiva_client::ApiVersion;
 use kiva_net::Listener;
 use kiva_server::config::{SchedulerConfig, StoreConfig};
-use kiva_server::runtime::{Shutdown, ShutdownTrigger, shutdown};
-use kiva_server::scheduler::{self, RunningScheduler, SchedulerStartError};
-use kiva_server::store::{self, RunningStore, StoreStartError};
+use kiva_server_rpc::runtime::{Shutdown, ShutdownTrigger, shutdown};
+use kiva_server_scheduler::scheduler::{self, RunningScheduler, SchedulerStartError};
+use kiva_server_store::store::{self, RunningStore, StoreStartError};
 
 use crate::options::{ClusterOptions, OwnedSetting};
 use crate::runtime::run_all;

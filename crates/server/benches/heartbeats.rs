@@ -22,7 +22,8 @@ use kiva_proto::pdpb::{
     AllocIdRequest, BootstrapRequest, GetMembersRequest, RegionHeartbeatRequest, RequestHeader,
 };
 use kiva_server::config::SchedulerConfig;
-use kiva_server::{runtime, scheduler};
+use kiva_server_rpc::runtime;
+use kiva_server_scheduler::scheduler;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

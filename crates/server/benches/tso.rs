@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use kiva_proto::pdpb::pd_client::PdClient;
 use kiva_proto::pdpb::{GetMembersRequest, RequestHeader, TsoRequest};
 use kiva_server::config::SchedulerConfig;
-use kiva_server::{runtime, scheduler};
+use kiva_server_rpc::runtime;
+use kiva_server_scheduler::scheduler;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -64,12 +64,16 @@ const TABLE: &[Row] = &[
          control server-transport server-etcd server-store server-scheduler",
     ),
     row("backup", "base client"),
-    row("node", "base client net server"),
+    row("node", "base client net server-rpc server-store server-scheduler server"),
     row("kiva", "client node"),
-    row("console", "backup base client net node server"),
-    row("bench", "base client console net proto server"),
+    row("console", "backup base client net node server-rpc server-store server-scheduler server"),
+    row("bench", "base client console net proto server-rpc"),
     row("dump", "base client console"),
-    row("cli", "backup base auth bench client console dump net node server status"),
+    row(
+        "cli",
+        "backup base auth bench client console dump net node server-rpc server-etcd server-store \
+         server-scheduler server status",
+    ),
     row(
         "testkit",
         "base proto raft api engine txn coprocessor raftlog raftstore kv scheduler etcd client \

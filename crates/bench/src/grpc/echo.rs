@@ -13,7 +13,7 @@ use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::echopb::echo_client::EchoClient;
 use kiva_proto::echopb::echo_server::{Echo as EchoService, EchoServer};
 use kiva_proto::echopb::{GetRequest, GetResponse};
-use kiva_server::runtime::Shutdown;
+use kiva_server_rpc::runtime::Shutdown;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc};
 use tonic::transport::Server;

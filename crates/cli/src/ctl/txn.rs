@@ -9,7 +9,7 @@ use kiva_console::connection::ConnectionArgs;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::Output;
-use kiva_server::runtime::blocking;
+use kiva_server_rpc::runtime::blocking;
 use serde_json::json;
 
 use super::scan::{self, PlainArgs, ScanArgs, Style};

@@ -327,7 +327,8 @@ pub(super) fn socket_path(url: &str) -> Option<&str> {
 
 /// Parses a duration as Go writes it, such as `1h30m`, into milliseconds.
 pub(super) fn duration_ms(name: &str, text: &str) -> Result<u64, CliError> {
-    let duration = kiva_server::http::parse_go_duration(if text.is_empty() { "0" } else { text });
+    let duration =
+        kiva_server_scheduler::http::parse_go_duration(if text.is_empty() { "0" } else { text });
     duration
         .map(|it| it.as_millis() as u64)
         .ok_or_else(|| invalid(name, text, "a duration such as 90s or 1h30m"))

@@ -3,8 +3,8 @@
 use kiva_console::exit::CliError;
 use kiva_net::TlsFiles;
 use kiva_server::config::SchedulerConfig;
-use kiva_server::etcd::FollowConfig;
 use kiva_server::takeover::has_cluster;
+use kiva_server_etcd::FollowConfig;
 
 use super::flags::{EtcdFlags, address, is_https};
 

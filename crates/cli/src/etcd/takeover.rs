@@ -7,7 +7,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{Colour, Output, Table, printable, thousands};
 use kiva_console::progress;
 use kiva_net::TlsFiles;
-use kiva_server::etcd::{FollowConfig, TakeoverCall, TakeoverPhase, TakeoverReport};
+use kiva_server_etcd::{FollowConfig, TakeoverCall, TakeoverPhase, TakeoverReport};
 use tonic::{Code, Status};
 
 use super::flags::{address, is_https};

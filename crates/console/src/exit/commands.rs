@@ -7,9 +7,9 @@ use kiva_node::{ClusterOpenError, OwnedSetting};
 use kiva_server::config::ServerConfigError;
 use kiva_server::inspect::InspectError;
 use kiva_server::recovery::{SchedulerRecoveryError, StoreRecoveryError};
-use kiva_server::scheduler::SchedulerStartError;
-use kiva_server::scheduler_client::SchedulerClientError;
-use kiva_server::store::StoreStartError;
+use kiva_server_scheduler::scheduler::SchedulerStartError;
+use kiva_server_store::scheduler_client::SchedulerClientError;
+use kiva_server_store::store::StoreStartError;
 
 use super::{CliError, ExitStatus};
 

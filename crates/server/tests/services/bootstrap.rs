@@ -17,10 +17,10 @@ use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 use kiva_net::Dialer;
 use kiva_raftstore::meta::load_regions;
-use kiva_server::clock::SystemClock;
-use kiva_server::runtime::{self, ShutdownTrigger};
-use kiva_server::scheduler::{self, RunningScheduler};
-use kiva_server::scheduler_client;
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::runtime::{self, ShutdownTrigger};
+use kiva_server_scheduler::scheduler::{self, RunningScheduler};
+use kiva_server_store::scheduler_client;
 
 use crate::scheduler::{config, peers};
 

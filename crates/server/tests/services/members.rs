@@ -22,8 +22,8 @@ use kiva_proto::pdpb::{
 };
 use kiva_raftstore::meta::{StoreIdent, save_ident};
 use kiva_server::config::SchedulerConfig;
-use kiva_server::runtime::{ShutdownTrigger, shutdown};
-use kiva_server::scheduler::{self, RunningScheduler, SchedulerStartError};
+use kiva_server_rpc::runtime::{ShutdownTrigger, shutdown};
+use kiva_server_scheduler::scheduler::{self, RunningScheduler, SchedulerStartError};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -13,7 +13,7 @@ use axum::Router;
 use axum::routing::get;
 use kiva_proto::keyspacepb::LoadKeyspaceRequest;
 use kiva_proto::keyspacepb::keyspace_client::KeyspaceClient;
-use kiva_server::runtime::{self, PortService, RunningServer, ShutdownTrigger};
+use kiva_server_rpc::runtime::{self, PortService, RunningServer, ShutdownTrigger};
 use tokio::sync::Notify;
 use tonic::service::Routes;
 use tonic::transport::Channel;

@@ -19,7 +19,7 @@ use kiva_proto::tikvpb::batch_commands_request::Request as BatchRequest;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use kiva_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use kiva_proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsResponse};
-use kiva_server::limits::COMMANDS_MAX;
+use kiva_server_store::limits::COMMANDS_MAX;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};

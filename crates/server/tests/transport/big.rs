@@ -27,9 +27,9 @@ use kiva_raftstore::placement::NoScheduler;
 use kiva_raftstore::router::{RequestContext, Router};
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
 use kiva_raftstore::snapshot::SnapshotDir;
-use kiva_server::clock::SystemClock;
-use kiva_server::runtime::{RunningServer, ShutdownTrigger, shutdown};
-use kiva_server::transport::{LocalStore, Network, TransportOptions};
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::runtime::{RunningServer, ShutdownTrigger, shutdown};
+use kiva_server_transport::network::{LocalStore, Network, TransportOptions};
 use tonic::service::Routes;
 
 use crate::node::{AddressBook, CLUSTER, listen, peer, store};

@@ -14,7 +14,7 @@ use kiva_proto::kivapb::{FramesRequest, FramesResponse, Greeting};
 use kiva_raft::{Body, Entries, Entry, EntryId, Index, LogSlice, Message, Payload, Round, Term};
 use kiva_raftstore::transport::{Content, Envelope, Feedback, Transport};
 use kiva_raftstore::wire::{decode_frame, encode_frames};
-use kiva_server::transport::{AddressResolver, StoreAddressError};
+use kiva_server_transport::network::{AddressResolver, StoreAddressError};
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;

@@ -10,7 +10,7 @@ use kiva_proto::kivapb::{FramesRequest, FramesResponse};
 use kiva_raft::{Body, EntryId, Index, Round, Term, VoteReason};
 use kiva_raftstore::transport::{Envelope, Feedback, Transport};
 use kiva_raftstore::wire::decode_frame;
-use kiva_server::runtime::ShutdownTrigger;
+use kiva_server_rpc::runtime::ShutdownTrigger;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};

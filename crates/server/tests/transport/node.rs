@@ -15,11 +15,11 @@ use kiva_raftstore::mailbox::{Inbox, Mailbox, MailboxWaker};
 use kiva_raftstore::message::StoreMsg;
 use kiva_raftstore::snapshot::{ReceivedSnapshot, SnapshotDir};
 use kiva_raftstore::transport::{Content, Envelope, Feedback};
-use kiva_server::clock::SystemClock;
-use kiva_server::runtime::{
+use kiva_server_rpc::clock::SystemClock;
+use kiva_server_rpc::runtime::{
     PortService, RunningServer, Shutdown, ShutdownTrigger, serve, shutdown,
 };
-use kiva_server::transport::{
+use kiva_server_transport::network::{
     AddressResolver, GrpcTransport, LocalStore, Network, StoreAddressError, TransportOptions,
 };
 use tonic::service::Routes;

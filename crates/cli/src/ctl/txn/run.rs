@@ -8,7 +8,7 @@ use kiva_client::Transaction;
 use kiva_console::encoding::EncodingArgs;
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::{OnOutputError, Output, note};
-use kiva_server::runtime::blocking;
+use kiva_server_rpc::runtime::blocking;
 
 use crate::ctl::scan::{self, PlainArgs, ScanArgs, Style};
 

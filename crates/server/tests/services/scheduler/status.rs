@@ -3,7 +3,7 @@
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::{Clock, ClusterVersion, StoreId};
 use kiva_proto::kivapb::ReportVersionRequest;
-use kiva_server::clock::SystemClock;
+use kiva_server_rpc::clock::SystemClock;
 
 use super::*;
 

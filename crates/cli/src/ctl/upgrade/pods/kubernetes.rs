@@ -11,7 +11,7 @@ use axum::http::{Method, Request};
 use kiva_console::exit::{CliError, ExitStatus};
 use kiva_console::output::printable;
 use kiva_net::{ConnectionDeadlines, Dialer, TlsCredentials, TlsFiles, root_cause};
-use kiva_server::http::url;
+use kiva_server_rpc::http::url;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tonic::transport::Channel;
