@@ -274,7 +274,7 @@ pub fn run(args: BenchArgs) -> Result<ExitStatus, CliError> {
 
 impl BenchPlan {
     fn new(args: BenchArgs) -> Result<Self, CliError> {
-        let cores = kiva_server_rpc::runtime::cores();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let connections = args.connections.unwrap_or(4.min(args.clients));
         let threads = args.threads.unwrap_or(cores.min(connections));
         let plan = Self {

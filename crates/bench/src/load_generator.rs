@@ -5,11 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use kiva_base::Clock;
 use kiva_console::exit::CliError;
 use kiva_console::output::Output;
 use kiva_console::signals::Signals;
-use kiva_server_rpc::clock::SystemClock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -140,7 +138,7 @@ pub(crate) fn run(plan: &BenchPlan, out: &mut Output) -> Result<Measurement, Cli
         shared: Arc::new(Shared {
             newest: AtomicU64::new(0),
             // Milliseconds, leaving 2^20 sequence numbers for each of them.
-            first_sequence: SystemClock.wall_ms() << 20,
+            first_sequence: runtime::wall_ms() << 20,
         }),
         stop: Arc::new(AtomicBool::new(false)),
         go: watch::channel(false).0,

@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::io;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Builder;
@@ -69,6 +69,11 @@ where
 /// Returns the current time.
 pub(crate) fn now() -> Instant {
     Instant::now()
+}
+
+/// Returns the Unix time in milliseconds.
+pub(crate) fn wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
 }
 
 /// Returns the CPU time of this process, over all threads.

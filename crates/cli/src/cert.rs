@@ -12,6 +12,8 @@ use kiva_console::output::Output;
 use kiva_net::{CertificateAuthority, CertificateUse, IssuedCertificate, Validity};
 use kiva_server_rpc::clock::SystemClock;
 
+use crate::exit;
+
 /// Common name of all nodes, by which they recognise each other.
 const NODE_NAME: &str = "kiva-node";
 /// File with the revocation list.
@@ -137,8 +139,10 @@ pub(crate) struct CaDirectory(pub(crate) PathBuf);
 impl CaDirectory {
     /// Creates the CA, and returns the paths of its files.
     pub(crate) fn create(&self, lifetime_s: u64) -> Result<Vec<PathBuf>, CliError> {
-        let ca = CertificateAuthority::create(validity(lifetime_s))?;
-        let list = CertificateAuthority::decode(&ca)?.revoke(None, &[], now_s())?;
+        let ca =
+            CertificateAuthority::create(validity(lifetime_s)).map_err(exit::from_certificate)?;
+        let list = CertificateAuthority::decode(&ca).and_then(|ca| ca.revoke(None, &[], now_s()));
+        let list = list.map_err(exit::from_certificate)?;
         let [cert, key] = pair_paths(&self.0, "ca");
         let crl = self.0.join(CRL_FILE);
         create_files(&[(cert, &ca.cert, PUBLIC), (key, &ca.key, PRIVATE), (crl, &list, PUBLIC)])
@@ -151,7 +155,8 @@ impl CaDirectory {
         lifetime_s: u64,
     ) -> Result<NewPair, CliError> {
         let purpose = CertificateUse::Node(hosts);
-        Ok(NewPair(self.open()?.issue(NODE_NAME, purpose, validity(lifetime_s))?))
+        let issued = self.open()?.issue(NODE_NAME, purpose, validity(lifetime_s));
+        issued.map(NewPair).map_err(exit::from_certificate)
     }
 
     /// Issues the certificate of a client, which may also serve at `hosts`. Its name keeps it from
@@ -167,7 +172,8 @@ impl CaDirectory {
         }
         let purpose =
             if hosts.is_empty() { CertificateUse::Client } else { CertificateUse::Node(hosts) };
-        Ok(NewPair(self.open()?.issue(name, purpose, validity(lifetime_s))?))
+        let issued = self.open()?.issue(name, purpose, validity(lifetime_s));
+        issued.map(NewPair).map_err(exit::from_certificate)
     }
 
     /// Replaces the list at once, because a server may read it at any time.
@@ -178,7 +184,8 @@ impl CaDirectory {
         lock.lock()?;
         let previous = path.exists().then(|| read(&path)).transpose()?;
         let list = ca.revoke(previous.as_deref(), &[read(file)?], now_s());
-        let list = list.map_err(|error| CliError::from(error).with_context(file.display()))?;
+        let list =
+            list.map_err(|error| exit::from_certificate(error).with_context(file.display()))?;
         let next = path.with_extension("new");
         fs::write(&next, list).and_then(|()| fs::rename(&next, &path)).map_err(failed(&path))?;
         Ok(path)
@@ -190,7 +197,7 @@ impl CaDirectory {
                 .map_err(|it| it.with_hint("`kiva cert ca` creates a CA; --dir names another"))
         });
         CertificateAuthority::decode(&IssuedCertificate { cert: cert?, key: key? })
-            .map_err(|error| CliError::from(error).with_context(self.0.display()))
+            .map_err(|error| exit::from_certificate(error).with_context(self.0.display()))
     }
 }
 

@@ -36,7 +36,8 @@ pub(crate) fn run(args: &EchoArgs) -> Result<ExitStatus, CliError> {
     let value = Bytes::from(vec![b'e'; args.value_size]);
     let address = listener.local_addr()?;
     let threads = args.threads.unwrap_or_else(runtime::cores);
-    serve::until_signal(move |shutdown| {
+    serve::until_signal(move |mut shutdown| {
+        let shutdown = async move { shutdown.requested().await }.boxed();
         Ok(Server { address, thread: kiva_bench::start_echo(listener, threads, value, shutdown)? })
     })
 }

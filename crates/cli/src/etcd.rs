@@ -21,6 +21,7 @@ use kiva_server_etcd::ETCD_VERSION;
 use kiva_server_rpc::runtime::RunningServer;
 use kiva_server_scheduler::scheduler::{self, RunningScheduler};
 
+use crate::exit;
 use crate::logs::{LogArgs, LogFormat};
 use crate::serve::{self, ServerHandle};
 use flags::{EtcdFlags, address, duration_ms, invalid, is_https};
@@ -96,7 +97,8 @@ pub(crate) fn run(args: EtcdArgs, log: LogArgs) -> Result<ExitStatus, CliError> 
     let mut clients = tls::CLIENT.secure(&flags, &config.data_dir, clients)?;
     let health = tls::CLIENT.secure(&flags, &config.data_dir, health)?;
     serve::until_signal(move |shutdown| {
-        let member = scheduler::run(&config, clients.remove(0), peers, shutdown)?;
+        let member = scheduler::run(&config, clients.remove(0), peers, shutdown)
+            .map_err(exit::from_scheduler_start)?;
         let clients =
             clients.into_iter().map(|it| member.etcd().serve_clients(it, config.connections));
         let health = health.into_iter().map(|it| member.etcd().serve_health(it));
@@ -147,7 +149,7 @@ fn wal_dir(flags: &EtcdFlags, data_dir: &Path) -> Result<Option<PathBuf>, CliErr
 
 /// Names the flag of a wrong setting, instead of its field in the scheduler's configuration.
 fn with_flag_name(error: ServerConfigError) -> CliError {
-    let ServerConfigError::Field { field, reason } = error else { return error.into() };
+    let ServerConfigError::Field { field, reason } = error else { return exit::from_config(error) };
     let flag = match field.rsplit('.').next().unwrap_or(field) {
         "peer-addr" => "initial-advertise-peer-urls",
         "join" => "initial-cluster",
@@ -359,6 +361,6 @@ impl ServerHandle for EtcdServers {
 
     fn join(self) -> Result<(), CliError> {
         self.others.into_iter().for_each(RunningServer::join);
-        Ok(self.member.join()?)
+        self.member.join().map_err(exit::from_scheduler_start)
     }
 }

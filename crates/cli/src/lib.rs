@@ -23,6 +23,7 @@ mod ctl;
 mod documented;
 mod echo;
 mod etcd;
+mod exit;
 mod logs;
 mod manual;
 mod playground;

@@ -15,6 +15,8 @@ use kiva_server::config::SecurityConfig;
 use tempfile::TempDir;
 
 use crate::cert::{CaDirectory, LONG_LIFETIME_S, pair_paths};
+use crate::exit;
+use crate::security::merge_paths;
 use crate::serve::{self, ServerHandle};
 
 /// Default number of stores: one for each replica.
@@ -111,7 +113,8 @@ impl PortRange {
 impl PlaygroundArgs {
     /// Validates the flags before anything is bound.
     fn check(&self) -> Result<[PortRange; 3], CliError> {
-        let found = self.data_dir.as_deref().map(ServerCounts::of).transpose()?.unwrap_or_default();
+        let found = self.data_dir.as_deref().map(ServerCounts::of).transpose();
+        let found = found.map_err(exit::from_cluster_open)?.unwrap_or_default();
         let schedulers = self.schedulers.unwrap_or(found.schedulers.max(1));
         let stores = self.stores.unwrap_or(found.stores.max(STORES_DEFAULT));
         if !(1..=SCHEDULERS_MAX).contains(&schedulers) {
@@ -158,13 +161,13 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<ExitStatus, CliError> {
     let [port, store_ports, status_ports] = args.check()?;
     let mut config = serve::settings(args.config.as_deref())?;
     config.store.memory_bytes = args.memory_bytes.unwrap_or(config.store.memory_bytes);
-    let security = args.tls_paths.merge(std::mem::take(&mut config.security));
+    let security = merge_paths(&args.tls_paths, std::mem::take(&mut config.security));
     let options = ClusterOptions {
         stores: Some(store_ports.count),
         api_version: args.api_version.map(Into::into),
         config,
     };
-    options.validate()?;
+    options.validate().map_err(exit::from_owned_setting)?;
     let members = PortRange { flag: "--host", first: 0, count: port.count };
     // Bound before anything starts, so that a port in use is reported first.
     let listeners = ClusterListeners {
@@ -207,7 +210,9 @@ impl RunningPlayground {
             security =
                 SecurityConfig { ca_path: folder.join("ca.pem"), cert_path, key_path, ..security };
         }
-        let security = security.open(&[&SocketAddr::new(args.host, 0).to_string()])?;
+        let security = security
+            .open(&[&SocketAddr::new(args.host, 0).to_string()])
+            .map_err(exit::from_config)?;
         let for_clients =
             |all: Vec<_>| all.into_iter().map(|it| security.client_port(it)).collect();
         let listeners = ClusterListeners {
@@ -216,7 +221,7 @@ impl RunningPlayground {
             stores: for_clients(listeners.stores),
             statuses: for_clients(listeners.statuses),
         };
-        let servers = Servers::start(&path, options, listeners)?;
+        let servers = Servers::start(&path, options, listeners).map_err(exit::from_cluster_open)?;
         // The servers go on, because a recovery needs them.
         if let Err(error) = servers.check_majorities() {
             tracing::error!(%error, "the cluster cannot become ready");
@@ -298,7 +303,7 @@ impl ServerHandle for RunningPlayground {
         if let Some(directory) = self.directory {
             directory.close()?;
         }
-        Ok(outcome?)
+        outcome.map_err(exit::from_cluster_open)
     }
 }
 
@@ -348,7 +353,8 @@ mod tests {
     fn a_setting_that_would_be_ignored_is_refused() {
         let mut options = ClusterOptions::default();
         options.config.store.addr = "127.0.0.1:1".to_owned();
-        let failure: CliError = options.validate().expect_err("the playground sets it").into();
+        let failure =
+            exit::from_owned_setting(options.validate().expect_err("the playground sets it"));
         assert_eq!(failure.status, ExitStatus::Usage);
         assert!(failure.message.contains("store.addr"), "{}", failure.message);
     }

@@ -12,6 +12,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, SchedulerConfig};
 use kiva_server_scheduler::scheduler::{self, RunningScheduler};
 
+use crate::exit;
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 
@@ -85,21 +86,23 @@ impl SchedulerArgs {
             ..file
         };
         let security = self.security.merge(security)?;
-        if security.mode()?.is_some() {
+        if security.mode().map_err(exit::from_config)?.is_some() {
             let SchedulerConfig {
                 advertise_addr, advertise_peer_addr, initial_cluster, join, ..
             } = &mut config;
             let lists = [advertise_addr, advertise_peer_addr, initial_cluster, join];
             lists.into_iter().flatten().for_each(strip_https);
         }
-        config.validate()?;
+        config.validate().map_err(exit::from_config)?;
         if has_empty_list && config.creates_cluster_alone() {
             let reason = "the list of members is empty: this one would create a cluster of its own";
             return Err(CliError::usage(reason)
                 .with_hint("check for an unset shell variable, or leave the flag out"));
         }
         let advertised = config.advertise_addr.as_ref().unwrap_or(&config.addr);
-        let security = security.open(&[advertised, config.advertised_peer_addr()])?;
+        let security = security
+            .open(&[advertised, config.advertised_peer_addr()])
+            .map_err(exit::from_config)?;
         Ok((config, security))
     }
 }
@@ -114,7 +117,9 @@ pub(crate) fn run(args: SchedulerArgs) -> Result<ExitStatus, CliError> {
     }
     let listener = security.client_port(serve::bind(&config.addr, "--addr")?);
     let peers = security.member_port(serve::bind(&config.peer_addr, "--peer-addr")?);
-    serve::until_signal(move |shutdown| Ok(scheduler::run(&config, listener, peers, shutdown)?))
+    serve::until_signal(move |shutdown| {
+        scheduler::run(&config, listener, peers, shutdown).map_err(exit::from_scheduler_start)
+    })
 }
 
 impl ServerHandle for RunningScheduler {
@@ -135,6 +140,6 @@ impl ServerHandle for RunningScheduler {
     }
 
     fn join(self) -> Result<(), CliError> {
-        Ok(Self::join(self)?)
+        Self::join(self).map_err(exit::from_scheduler_start)
     }
 }

@@ -26,7 +26,18 @@ impl SecurityArgs {
             value.to_string_lossy().parse().map_err(invalid)
         });
         let tls = self.tls.map(Ok).or(variable).transpose()?.or(file.tls);
-        Ok(SecurityConfig { tls, ..self.paths.merge(file) })
+        Ok(SecurityConfig { tls, ..merge_paths(&self.paths, file) })
+    }
+}
+
+/// Merges the paths of the flags into the section of the file.
+pub(crate) fn merge_paths(flags: &TlsPathArgs, file: SecurityConfig) -> SecurityConfig {
+    let [ca, cert, key] = flags.paths();
+    SecurityConfig {
+        ca_path: ca.unwrap_or(file.ca_path),
+        cert_path: cert.unwrap_or(file.cert_path),
+        key_path: key.unwrap_or(file.key_path),
+        ..file
     }
 }
 

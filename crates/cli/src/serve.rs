@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::runtime::block_on;
 use crate::signals::ServerSignals;
-use crate::systemd;
+use crate::{exit, systemd};
 
 /// Running server, or several.
 pub(crate) trait ServerHandle: Send + 'static {
@@ -105,7 +105,7 @@ fn announce(addresses: &[SocketAddr]) {
 /// Loads the configuration file; returns the defaults without one.
 pub(crate) fn settings(file: Option<&Path>) -> Result<Config, CliError> {
     Ok(match file {
-        Some(file) => Config::load(file)?,
+        Some(file) => Config::load(file).map_err(exit::from_config)?,
         None => Config::default(),
     })
 }

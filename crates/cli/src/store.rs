@@ -10,6 +10,7 @@ use kiva_console::exit::{CliError, ExitStatus};
 use kiva_server::config::{Config, NodeSecurity, StoreConfig};
 use kiva_server_store::store::{self, RunningStore};
 
+use crate::exit;
 use crate::security::{SecurityArgs, strip_https};
 use crate::serve::{self, ServerHandle};
 
@@ -80,13 +81,15 @@ impl StoreArgs {
             ..file
         };
         let security = self.security.merge(security)?;
-        if security.mode()?.is_some() {
+        if security.mode().map_err(exit::from_config)?.is_some() {
             let advertised =
                 config.advertise_addr.iter_mut().chain(&mut config.advertise_status_addr);
             advertised.chain(&mut config.schedulers).for_each(strip_https);
         }
-        config.validate()?;
-        let security = security.open(&[config.advertise_addr.as_ref().unwrap_or(&config.addr)])?;
+        config.validate().map_err(exit::from_config)?;
+        let security = security
+            .open(&[config.advertise_addr.as_ref().unwrap_or(&config.addr)])
+            .map_err(exit::from_config)?;
         Ok((config, security))
     }
 }
@@ -102,7 +105,9 @@ pub(crate) fn run(args: StoreArgs) -> Result<ExitStatus, CliError> {
     }
     let listener = security.client_port(serve::bind(&config.addr, "--addr")?);
     let status = security.client_port(serve::bind(&config.status_addr, "--status-addr")?);
-    serve::until_signal(move |shutdown| Ok(store::run(&config, listener, Some(status), shutdown)?))
+    serve::until_signal(move |shutdown| {
+        store::run(&config, listener, Some(status), shutdown).map_err(exit::from_store_start)
+    })
 }
 
 impl ServerHandle for RunningStore {
@@ -119,6 +124,6 @@ impl ServerHandle for RunningStore {
     }
 
     fn join(self) -> Result<(), CliError> {
-        Ok(Self::join(self)?)
+        Self::join(self).map_err(exit::from_store_start)
     }
 }

@@ -1,5 +1,6 @@
 //! Connection flags shared by `ctl` and `bench`.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -49,7 +50,8 @@ impl ConnectionArgs {
             api_version: self.api_version.into(),
             keyspace: self.keyspace.clone(),
             timeout: self.timeout,
-            seed: kiva_server_rpc::runtime::random_seed(),
+            // The standard library seeds its hasher from the system's random generator.
+            seed: RandomState::new().hash_one(std::process::id()),
             ..Options::default()
         }
     }

@@ -8,16 +8,15 @@
 //! | 3 | unreachable or timed out; nothing was changed |
 //! | 4 | outcome unknown: the change may have happened |
 
-mod commands;
-
 use std::fmt::Display;
 use std::io;
 use std::process::ExitCode;
 
 use kiva_client::{
-    CommitError, ConnectError, GaveUp, GcBarrierError, RawError, RetryCause, SchedulerError,
-    TxnReadError,
+    CommitError, ConnectError, FeedError, GaveUp, GcBarrierError, RawError, RetryCause,
+    SchedulerError, TxnReadError,
 };
+use kiva_net::TlsFileError;
 
 /// Exit status of the process. The numbers are a stable interface for scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,6 +170,30 @@ impl From<ConnectError> for CliError {
         match error {
             ConnectError::NoAddress | ConnectError::Address { .. } => Self::usage(error),
             ConnectError::Scheduler(error) => error.into(),
+        }
+    }
+}
+
+impl From<TlsFileError> for CliError {
+    fn from(error: TlsFileError) -> Self {
+        Self::usage(error)
+    }
+}
+
+impl From<FeedError> for CliError {
+    fn from(error: FeedError) -> Self {
+        match error {
+            FeedError::Read(error) => error.into(),
+            FeedError::Scheduler(error) => error.into(),
+            FeedError::InvalidStart { .. } => Self::usage(error),
+            FeedError::RangeChanged { after } | FeedError::JournalGap { after } => {
+                Self::refused(error)
+                    .with_hint(format!("--resets --after {after} shows the changed ranges again"))
+            }
+            FeedError::TooOld { .. } => Self::refused(error).with_hint(
+                "use --snapshot without --after; --hold NAME keeps the changes for the next time",
+            ),
+            error => Self::refused(error),
         }
     }
 }

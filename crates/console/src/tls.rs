@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use kiva_net::{Dialer, TlsCredentials, TlsFiles};
-use kiva_server::config::SecurityConfig;
 
 use crate::exit::CliError;
 
@@ -24,7 +23,7 @@ pub struct TlsPathArgs {
 
 impl TlsPathArgs {
     /// Returns the paths of CA, certificate and key.
-    fn paths(&self) -> [Option<PathBuf>; 3] {
+    pub fn paths(&self) -> [Option<PathBuf>; 3] {
         [
             (&self.ca_path, "KIVA_CA_PATH"),
             (&self.cert_path, "KIVA_CERT_PATH"),
@@ -49,16 +48,5 @@ impl TlsPathArgs {
             [_, _, None] => return Err(CliError::usage("--cert-path needs --key-path")),
         };
         Ok(Dialer::tls(TlsCredentials::open(files)?))
-    }
-
-    /// Merges the paths into the section of a server's file.
-    pub fn merge(&self, file: SecurityConfig) -> SecurityConfig {
-        let [ca, cert, key] = self.paths();
-        SecurityConfig {
-            ca_path: ca.unwrap_or(file.ca_path),
-            cert_path: cert.unwrap_or(file.cert_path),
-            key_path: key.unwrap_or(file.key_path),
-            ..file
-        }
     }
 }

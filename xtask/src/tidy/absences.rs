@@ -47,7 +47,7 @@ const ABSENCES: [Absence; 8] = [
         may: |source| {
             is_in(source, &["runtime"])
                 || source.path == "crates/server-rpc/src/clock.rs"
-                || is_crate(source, &["cli", "bench", "dump", "launcher"])
+                || is_crate(source, &["cli", "console", "bench", "dump", "launcher"])
                 || source.path.starts_with("xtask/src/")
         },
         wrong: "time and randomness are not ours to take: two runs of one seed would differ",

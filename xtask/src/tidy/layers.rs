@@ -66,8 +66,8 @@ const TABLE: &[Row] = &[
     row("backup", "base client"),
     row("node", "base client net server-rpc server-store server-scheduler server"),
     row("kiva", "client node"),
-    row("console", "backup base client net node server-rpc server-store server-scheduler server"),
-    row("bench", "base client console net proto server-rpc"),
+    row("console", "base client net"),
+    row("bench", "base client console net proto"),
     row("dump", "base client console"),
     row(
         "cli",

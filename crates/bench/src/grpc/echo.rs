@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::poll_fn;
 use kiva_console::exit::CliError;
 use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::echopb::echo_client::EchoClient;
 use kiva_proto::echopb::echo_server::{Echo as EchoService, EchoServer};
 use kiva_proto::echopb::{GetRequest, GetResponse};
-use kiva_server_rpc::runtime::Shutdown;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc};
 use tonic::transport::Server;
@@ -35,12 +35,13 @@ impl EchoService for EchoReply {
     }
 }
 
-/// Starts a server that answers every request with `value`. Its threads take connections in turn.
+/// Starts a server that answers every request with `value`, until `shutdown` is ready. Its threads
+/// take connections in turn.
 pub fn start_echo(
     listener: std::net::TcpListener,
     threads: usize,
     value: Bytes,
-    mut shutdown: Shutdown,
+    mut shutdown: BoxFuture<'static, ()>,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
     listener.set_nonblocking(true)?;
     runtime::spawn_thread("echo", move || {
@@ -58,7 +59,7 @@ pub fn start_echo(
             for sender in senders.iter().cycle() {
                 let (socket, _) = tokio::select! {
                     accepted = listener.accept() => accepted?,
-                    () = shutdown.requested() => break,
+                    () = &mut shutdown => break,
                 };
                 socket.set_nodelay(true)?;
                 sender.send(socket.into_std()?).await.map_err(io::Error::other)?;

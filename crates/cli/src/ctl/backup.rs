@@ -22,6 +22,8 @@ use serde_json::json;
 use flags::{ConcurrencyArg, LocationArgs, SelectionArgs, open_location, parse_rate, start_job};
 use report::StageBar;
 
+use crate::exit;
+
 /// Flags of `kiva ctl backup`.
 #[derive(Debug, Args)]
 #[command(after_help = "A location is a folder on this machine, or s3://BUCKET/PATH with the \
@@ -150,14 +152,16 @@ pub(crate) async fn run(
             inspect::verify(&location.open()?, name, concurrency.get(), out).await?;
         }
         BackupCommand::Remove { location, name, with_log } => {
-            open_location(&location, None)?.remove(&name, with_log).await?;
+            let location = open_location(&location, None)?;
+            location.remove(&name, with_log).await.map_err(exit::from_backup)?;
             out.answer(&json!({ "removed": name }), || format!("removed {name}"))?;
         }
         BackupCommand::Expire(args) => expire(&args, out).await?,
         BackupCommand::Release { location } => {
             let (location, bar) = (open_location(&location, None)?, StageBar::hidden());
             let limits = ConcurrencyArg::ONE.with_rate(None);
-            start_job(connection, &location, limits, &bar).await?.release().await?;
+            let job = start_job(connection, &location, limits, &bar).await?;
+            job.release().await.map_err(exit::from_backup)?;
             let done = || format!("no versions are kept for {location} any more");
             out.answer(&json!({ "released": location.to_string() }), done)?;
         }
@@ -190,20 +194,20 @@ async fn create(
     let created = job.create(&request).await;
     bar.finish();
     let backup = created.map_err(|error| match error {
-        BackupError::Collected(_) if args.incremental => CliError::from(error).with_hint(
+        BackupError::Collected(_) if args.incremental => exit::from_backup(error).with_hint(
             "create a full backup, with a --hold that lasts until the next incremental one",
         ),
-        BackupError::Collected(_) => CliError::from(error)
+        BackupError::Collected(_) => exit::from_backup(error)
             .with_hint("the scheduler's setting gc-life-ms limits how far back --at reaches"),
-        BackupError::Unavailable(_) if !args.no_raw_snapshot => CliError::from(error).with_hint(
+        BackupError::Unavailable(_) if !args.no_raw_snapshot => exit::from_backup(error).with_hint(
             "see `kiva ctl status`; with --no-raw-snapshot only the selected keys are needed",
         ),
         BackupError::Storage { action: "write", .. } if location.is_folder() => {
-            CliError::from(error).with_hint("check the folder's free space and permissions")
+            exit::from_backup(error).with_hint("check the folder's free space and permissions")
         }
-        BackupError::Storage { action: "write", .. } => CliError::from(error)
+        BackupError::Storage { action: "write", .. } => exit::from_backup(error)
             .with_hint("remove the cause, and repeat the command with --resume"),
-        error => error.into(),
+        error => exit::from_backup(error),
     })?;
     out.answer(&inspect::object(&backup), || {
         format!(
@@ -227,12 +231,12 @@ async fn expire(args: &BackupExpireArgs, out: &mut Output) -> Result<(), CliErro
         (None, None) => return Err(CliError::usage("use --keep or --keep-last")),
     };
     let location = open_location(&args.location, None)?;
-    let expired = location.expired(retention).await?;
+    let expired = location.expired(retention).await.map_err(exit::from_backup)?;
     for name in &expired.unusable {
         note(&format!("{name} lacks files or its base, so older backups stay: create a full one"));
     }
     if !args.dry_run {
-        location.remove_expired(&expired).await?;
+        location.remove_expired(&expired).await.map_err(exit::from_backup)?;
     }
     if out.is_json() {
         return Ok(out.object(&json!({

@@ -12,6 +12,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::json;
 
 use super::region::{bound, parse_region, peer, peer_object};
+use crate::exit;
 
 /// Flags of `kiva ctl data`.
 #[derive(Debug, Args)]
@@ -85,8 +86,8 @@ impl From<CfArg> for Cf {
 pub(crate) fn run(args: &DataArgs, out: &mut Output) -> Result<ExitStatus, CliError> {
     let DataCommand::Inspect(args) = &args.command;
     let encoding = args.encoding.get();
-    let data = Data::open(&args.data_dir)?;
-    let ident = data.ident()?.ok_or_else(|| {
+    let data = Data::open(&args.data_dir).map_err(exit::from_inspection)?;
+    let ident = data.ident().map_err(exit::from_inspection)?.ok_or_else(|| {
         CliError::refused(format!("{} has no store yet", args.data_dir.display()))
             .with_hint("a store is initialised when it first reaches a scheduler")
     })?;
@@ -99,7 +100,7 @@ pub(crate) fn run(args: &DataArgs, out: &mut Output) -> Result<ExitStatus, CliEr
         }),
         || format!("store {} of cluster {}, API version {}", ident.store, ident.cluster, ident.api),
     )?;
-    let mut regions = data.regions()?;
+    let mut regions = data.regions().map_err(exit::from_inspection)?;
     let mut range = KeyRange::ALL;
     if let Some(id) = args.region {
         regions.retain(|(record, _)| record.region.id == id);
@@ -160,7 +161,7 @@ fn show_families(
 ) -> Result<(), CliError> {
     let mut table = Table::new(&["family", "keys", "key bytes", "value bytes"]);
     for cf in families {
-        let found = data.count(*cf, range)?;
+        let found = data.count(*cf, range).map_err(exit::from_inspection)?;
         if out.is_json() {
             out.object(&json!({
                 "kind": "family",
@@ -191,7 +192,7 @@ fn show_keys(
 ) -> Result<(), CliError> {
     let mut table = Table::new(&["family", "key", "value bytes"]);
     for cf in families {
-        for (key, value) in data.pairs(*cf, range, limit)? {
+        for (key, value) in data.pairs(*cf, range, limit).map_err(exit::from_inspection)? {
             if out.is_json() {
                 out.object(&StoredKeyLine {
                     family: cf.name(),

@@ -16,6 +16,7 @@ use kiva_server::inspect::{
 use serde_json::{Value, json};
 
 use super::region::parse_region;
+use crate::exit;
 
 /// Flags of `kiva ctl log`.
 #[derive(Debug, Args)]
@@ -79,7 +80,8 @@ pub(crate) fn run(args: &LogArgs, out: &mut Output) -> Result<ExitStatus, CliErr
                 result = show(&record, out);
             }
         }
-    })?;
+    })
+    .map_err(exit::from_inspection)?;
     result?;
     summarize(&inspection, &regions, &offsets, out)?;
     match offsets.damaged(&inspection) {

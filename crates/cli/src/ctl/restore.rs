@@ -22,6 +22,7 @@ use super::backup::flags::{
 };
 use super::backup::inspect::describe;
 use super::backup::report::StageBar;
+use crate::exit;
 
 /// Flags of `kiva ctl restore`.
 #[derive(Debug, Args)]
@@ -90,7 +91,7 @@ pub(crate) async fn run(
     let report =
         if args.dry_run { job.plan_restore(&request).await } else { job.restore(&request).await };
     bar.finish();
-    show(&report?, args, out)?;
+    show(&report.map_err(exit::from_backup)?, args, out)?;
     Ok(ExitStatus::Done)
 }
 
@@ -220,8 +221,10 @@ async fn abandon(connection: &ConnectionArgs, out: &mut Output) -> Result<ExitSt
     let client = connect(connection).await?;
     match unfinished_restore(&client).await {
         Ok(None) => return Err(CliError::refused("the cluster has no unfinished restore")),
-        Ok(Some(_)) | Err(BackupError::Unfinished(_)) => RestoreState::abandon(&client).await?,
-        Err(error) => return Err(error.into()),
+        Ok(Some(_)) | Err(BackupError::Unfinished(_)) => {
+            RestoreState::abandon(&client).await.map_err(exit::from_backup)?
+        }
+        Err(error) => return Err(exit::from_backup(error)),
     }
     let done = || "abandoned the restore; the keys that it has written are incomplete".to_owned();
     out.answer(&json!({ "abandoned": true }), done)?;

@@ -14,6 +14,7 @@ use kiva_net::{
 use super::flags::{EtcdFlags, invalid, is_https};
 use super::listen::BoundUrl;
 use crate::cert::{LONG_LIFETIME_S, NewPair, pair_paths, validity};
+use crate::exit;
 
 /// Names of the flags for one kind of port.
 pub(super) struct PortFlags {
@@ -145,7 +146,8 @@ fn self_signed(trust: &TlsFiles, folder: &Path, name: &str) -> Result<TlsCredent
         }
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
         let (purpose, validity) = (CertificateUse::Node(&hosts), validity(LONG_LIFETIME_S));
-        NewPair(IssuedCertificate::self_signed(name, purpose, validity)?).save(folder, name)?;
+        let issued = IssuedCertificate::self_signed(name, purpose, validity);
+        NewPair(issued.map_err(exit::from_certificate)?).save(folder, name)?;
     }
     // Scripts look for the files under etcd's names.
     fs::create_dir_all(folder.join(name))?;

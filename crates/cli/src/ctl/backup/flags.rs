@@ -19,6 +19,7 @@ use kiva_console::range::{range_of_flags, refuse_empty};
 
 use super::report::StageBar;
 use crate::ctl::DEFAULT_KEYSPACE;
+use crate::exit;
 
 /// Most bytes that are read of a key file, which has 64 digits.
 const KEY_FILE_MAX: u64 = 4_096;
@@ -48,7 +49,8 @@ pub(crate) fn open_location(
     url: &str,
     key_file: Option<&Path>,
 ) -> Result<BackupLocation, CliError> {
-    let location = BackupLocation::open(url)?
+    let location = BackupLocation::open(url)
+        .map_err(exit::from_backup)?
         .with_outage_report(|cause| note(&format!("waiting for S3: {cause}")));
     let Some(path) = key_file else { return Ok(location) };
     let mut contents = Vec::new();
@@ -175,7 +177,8 @@ pub(crate) async fn start_job<'a>(
     limits: TransferLimits,
     bar: &'a StageBar,
 ) -> Result<BackupJob<'a>, CliError> {
-    Ok(BackupJob::new(connect(connection).await?, location, limits, bar).await?)
+    let client = connect(connection).await?;
+    BackupJob::new(client, location, limits, bar).await.map_err(exit::from_backup)
 }
 
 #[cfg(test)]

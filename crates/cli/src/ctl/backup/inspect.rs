@@ -12,6 +12,7 @@ use kiva_console::output::{Output, Table, counted, note, thousands};
 use serde_json::{Value, json};
 
 use super::report::StageBar;
+use crate::exit;
 
 /// Returns the JSON object of a backup.
 pub(super) fn object(backup: &BackupSummary) -> Value {
@@ -37,8 +38,8 @@ pub(crate) fn describe(set: &DataSet) -> String {
 }
 
 pub(super) async fn list(location: &BackupLocation, out: &mut Output) -> Result<(), CliError> {
-    location.check_exists()?;
-    let catalog = location.catalog().await?;
+    location.check_exists().map_err(exit::from_backup)?;
+    let catalog = location.catalog().await.map_err(exit::from_backup)?;
     let spans = catalog.log_spans();
     if out.is_json() {
         for backup in &catalog.backups {
@@ -91,11 +92,11 @@ pub(super) async fn show(
     name: Option<&str>,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let catalog = location.catalog().await?;
-    let backup = catalog.find(name)?;
+    let catalog = location.catalog().await.map_err(exit::from_backup)?;
+    let backup = catalog.find(name).map_err(exit::from_backup)?;
     let data = match location.manifest(&backup.name()).await {
         Err(BackupError::KeyRequired(_)) => None,
-        manifest => Some(manifest?.data),
+        manifest => Some(manifest.map_err(exit::from_backup)?.data),
     };
     if out.is_json() {
         let mut object = object(backup);
@@ -149,7 +150,7 @@ pub(super) async fn verify(
     let bar = StageBar::new();
     let report = location.verify(name, concurrency, &bar).await;
     bar.finish();
-    let report = report?;
+    let report = report.map_err(exit::from_backup)?;
     let problems: Vec<_> = report.problems.iter().map(ToString::to_string).collect();
     let (time, files, records) = (format_time(report.timestamp), report.files, report.records);
     if out.is_json() {

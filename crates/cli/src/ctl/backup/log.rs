@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::flags::{ConcurrencyArg, LocationArgs, parse_rate, start_job};
 use super::report::StageBar;
+use crate::exit;
 
 /// Flags of `kiva ctl backup log`.
 #[derive(Debug, Args)]
@@ -53,7 +54,10 @@ pub(super) async fn run(
     let (location, bar) = (args.location.open()?, StageBar::hidden());
     let limits = args.concurrency.with_rate(NonZeroU64::new(args.rate_limit));
     let job = start_job(connection, &location, limits, &bar).await?;
-    let mut log = job.start_log(args.hold, args.interval, args.raw_interval).await?;
+    let mut log = job
+        .start_log(args.hold, args.interval, args.raw_interval)
+        .await
+        .map_err(exit::from_backup)?;
     let mut signals = Signals::listen()?;
     let follow = async {
         // An error of the first segment ends the command, so that a wrong setup is noticed.
@@ -112,10 +116,10 @@ async fn advance(log: &mut LogBackup<'_>) -> Result<u64, BackupError> {
 fn stopped(error: BackupError) -> CliError {
     match error {
         BackupError::Collected(_) | BackupError::JournalGap(_) | BackupError::Refused(_) => {
-            CliError::from(error)
+            exit::from_backup(error)
                 .with_hint("create a full backup and start the log again: it continues there")
         }
-        error => error.into(),
+        error => exit::from_backup(error),
     }
 }
 

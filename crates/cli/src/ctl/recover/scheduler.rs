@@ -12,6 +12,7 @@ use kiva_server::recovery::{LastMember, SurvivingStore};
 use serde_json::json;
 
 use super::Consent;
+use crate::exit;
 
 /// Flags of `kiva ctl recover member`.
 #[derive(Debug, Args)]
@@ -49,8 +50,8 @@ pub(super) fn run_member(
     consent: &Consent,
     out: &mut Output,
 ) -> Result<(), CliError> {
-    let member = LastMember::open(&args.data_dir)?;
-    member.check_others_are_down()?;
+    let member = LastMember::open(&args.data_dir).map_err(exit::from_scheduler_recovery)?;
+    member.check_others_are_down().map_err(exit::from_scheduler_recovery)?;
     let id = member.ident.store;
     let others = member.members.iter().filter(|other| other.id != id);
     let others = Vec::from_iter(others.map(|other| printable(&other.name)));
@@ -88,7 +89,7 @@ pub(super) fn run_member(
     if !consent.ask("continue with this member alone?", out)? {
         return Ok(());
     }
-    member.recover()?;
+    member.recover().map_err(exit::from_scheduler_recovery)?;
     out.answer(&json!({ "kind": "recovered" }), || {
         "recovered: start this member as before, and add others with empty directories. Never \
          start the removed members with their old ones."
@@ -106,7 +107,7 @@ pub(super) fn run_scheduler(
     let spinner = progress::counting().with_message("looking for the latest commit");
     let read = SurvivingStore::read(&args.from_store);
     spinner.finish_and_clear();
-    let mut store = read?;
+    let mut store = read.map_err(exit::from_scheduler_recovery)?;
     store.replicas = args.replicas.unwrap_or(store.replicas);
     let (ident, replicas) = (store.ident, store.replicas);
     let latest = Some(store.latest_ts()).filter(|ts| !ts.is_zero());
@@ -141,7 +142,7 @@ pub(super) fn run_scheduler(
     if !consent.ask("are all members of the old scheduler lost for good?", out)? {
         return Ok(());
     }
-    store.create_scheduler(&args.data_dir, args.tick_ms)?;
+    store.create_scheduler(&args.data_dir, args.tick_ms).map_err(exit::from_scheduler_recovery)?;
     out.answer(&json!({ "kind": "recovered" }), || {
         format!(
             "created: start `kiva scheduler --name NAME --data-dir {}`, then all stores",

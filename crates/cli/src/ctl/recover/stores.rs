@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::Consent;
 use crate::ctl::region::{bound, parse_store};
+use crate::exit;
 
 /// Flags of `kiva ctl recover stores`.
 #[derive(Debug, Args)]
@@ -47,12 +48,12 @@ pub(super) async fn run(
     let client = connection.connect(options).await?;
     let recovery =
         kiva_server::recovery::connect(client.clone(), connection.dialer()?, connection.timeout);
-    let recovery = recovery.await?;
+    let recovery = recovery.await.map_err(exit::from_store_recovery)?;
     let lost = BTreeSet::from_iter(args.lost.iter().copied());
     let spinner = progress::counting().with_message("asking the stores for their replicas");
     let survey = recovery.survey(&lost).await;
     spinner.finish_and_clear();
-    let survey = survey?;
+    let survey = survey.map_err(exit::from_store_recovery)?;
     let encoding = args.encoding.get();
     let behind = peers_behind(&client, &survey).await?;
     show_plan(&survey, &behind, client.timestamp().await?, encoding, out)?;
@@ -67,7 +68,8 @@ pub(super) async fn run(
         return Ok(());
     }
 
-    let again = |error| CliError::from(error).with_hint("run the same command again to go on");
+    let again =
+        |error| exit::from_store_recovery(error).with_hint("run the same command again to go on");
     let bar = progress::over_count(survey.plan.steps.len() as u64, "replicas");
     recovery.fence(&survey).await.map_err(again)?;
     for step in &survey.plan.steps {
