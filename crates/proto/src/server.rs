@@ -113,6 +113,9 @@ macro_rules! service_server {
 pub(crate) use service_server;
 
 /// Calls a method.
+///
+/// NB: This is compiled for each method, and so is every closure or combinator in it. Steps that do
+/// not need the types of the messages belong in functions without type parameters.
 pub(crate) fn call<T, Q, R>(
     service: &Arc<T>,
     limits: SizeLimits,
@@ -125,32 +128,41 @@ where
     R: ResponseContent,
 {
     let service = Arc::clone(service);
-    if let Err(status) = frame::refuse_compressed(request.headers()) {
-        return refusal(status);
-    }
-    let (http::request::Parts { headers, extensions, .. }, body) = request.into_parts();
     Box::pin(async move {
-        let request = |it| Request::from_parts(MetadataMap::from_headers(headers), extensions, it);
-        let called = Q::read(body, limits.request).await.map(|it| method(&service, request(it)));
-        let result = match called {
-            Ok(response) => response.await,
-            Err(status) => Err(status),
+        let response = match decode(Q::read(request, limits.request).await) {
+            Ok(request) => method(&service, request),
+            Err(status) => return Ok(status.into_http()),
         };
-        let response = result.and_then(|response| {
-            let (metadata, message, extensions) = response.into_parts();
-            Ok(to_response(metadata, message.into_body(limits.response)?, extensions))
-        });
-        Ok(response.unwrap_or_else(Status::into_http))
+        Ok(encode(response.await, limits.response))
     })
+}
+
+fn decode<Q: RequestContent>(
+    request: Result<Request<Q::Encoded>, Status>,
+) -> Result<Request<Q>, Status> {
+    let (metadata, extensions, content) = request?.into_parts();
+    match Q::decode(content) {
+        Ok(content) => Ok(Request::from_parts(metadata, extensions, content)),
+        Err(status) => Err(status),
+    }
+}
+
+fn encode<R: ResponseContent>(
+    response: Result<Response<R>, Status>,
+    limit: Option<usize>,
+) -> http::Response<Body> {
+    match response {
+        Ok(response) => {
+            let (metadata, content, extensions) = response.into_parts();
+            to_response(metadata, content.into_body(limit), extensions)
+        }
+        Err(status) => status.into_http(),
+    }
 }
 
 /// Response to an unknown method.
 pub(crate) fn unknown_method() -> CallFuture {
-    refusal(Status::unimplemented(""))
-}
-
-fn refusal(status: Status) -> CallFuture {
-    Box::pin(async { Ok(status.into_http()) })
+    Box::pin(async { Ok(Status::unimplemented("").into_http()) })
 }
 
 /// Future of a method without an implementation.
@@ -160,20 +172,60 @@ pub(crate) fn unimplemented<'a, R: Send + 'a>() -> ResponseFuture<'a, R> {
 
 /// Content of requests: a message, or a stream of messages.
 pub(crate) trait RequestContent: Sized + Send + 'static {
+    /// Form of the content before it is decoded.
+    type Encoded;
+
     /// Reads the request, or its start.
-    fn read(body: Body, limit: Option<usize>) -> impl Future<Output = Result<Self, Status>> + Send;
+    fn read(
+        request: http::Request<Body>,
+        limit: Option<usize>,
+    ) -> impl Future<Output = Result<Request<Self::Encoded>, Status>> + Send;
+
+    /// Decodes the content that has been read.
+    fn decode(content: Self::Encoded) -> Result<Self, Status>;
 }
 
 impl<M: MethodMessage> RequestContent for M {
-    async fn read(body: Body, limit: Option<usize>) -> Result<Self, Status> {
-        M::decode_slice(read_message(body, limit).await?)
+    type Encoded = Bytes;
+
+    // Not `async`, so that all messages share one future.
+    fn read(
+        request: http::Request<Body>,
+        limit: Option<usize>,
+    ) -> impl Future<Output = Result<Request<Bytes>, Status>> + Send {
+        read_unary(request, limit)
+    }
+
+    fn decode(message: Bytes) -> Result<Self, Status> {
+        M::decode_slice(message)
     }
 }
 
+/// A stream decodes its messages as they arrive.
 impl<M: MethodMessage> RequestContent for Streaming<M> {
-    async fn read(body: Body, limit: Option<usize>) -> Result<Self, Status> {
-        Ok(Streaming::new_request(MessageDecoder::default(), body, None, limit))
+    type Encoded = Self;
+
+    async fn read(
+        request: http::Request<Body>,
+        limit: Option<usize>,
+    ) -> Result<Request<Self>, Status> {
+        frame::refuse_compressed(request.headers())?;
+        let messages = |body| Streaming::new_request(MessageDecoder::default(), body, None, limit);
+        Ok(Request::from_http(request).map(messages))
     }
+
+    fn decode(messages: Self) -> Result<Self, Status> {
+        Ok(messages)
+    }
+}
+
+async fn read_unary(
+    request: http::Request<Body>,
+    limit: Option<usize>,
+) -> Result<Request<Bytes>, Status> {
+    frame::refuse_compressed(request.headers())?;
+    let (metadata, extensions, body) = Request::from_http(request).into_parts();
+    Ok(Request::from_parts(metadata, extensions, read_message(body, limit).await?))
 }
 
 /// Reads the only message of a request.
@@ -198,9 +250,7 @@ pub(crate) trait ResponseContent: Send + 'static {
 
 impl<M: MethodMessage> ResponseContent for M {
     fn into_body(self, limit: Option<usize>) -> Result<Body, Status> {
-        let mut trailers = HeaderMap::with_capacity(1);
-        trailers.insert(Status::GRPC_STATUS, const { http::HeaderValue::from_static("0") });
-        Ok(frame::body(self.into_frame(limit)?, Some(trailers)))
+        unary_body(self.into_frame(limit))
     }
 }
 
@@ -211,8 +261,21 @@ impl<M: Message + 'static> ResponseContent for BoxStream<M> {
     }
 }
 
-fn to_response(metadata: MetadataMap, body: Body, extensions: Extensions) -> http::Response<Body> {
-    let mut response = http::Response::new(body);
+fn unary_body(message: Result<Bytes, Status>) -> Result<Body, Status> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(Status::GRPC_STATUS, const { http::HeaderValue::from_static("0") });
+    Ok(frame::body(message?, Some(trailers)))
+}
+
+fn to_response(
+    metadata: MetadataMap,
+    body: Result<Body, Status>,
+    extensions: Extensions,
+) -> http::Response<Body> {
+    let mut response = match body {
+        Ok(body) => http::Response::new(body),
+        Err(status) => return status.into_http(),
+    };
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     *response.extensions_mut() = extensions;
