@@ -17,6 +17,7 @@
 mod auth;
 mod eviction;
 mod gc;
+mod handler;
 mod json_body;
 mod keyspaces;
 mod query;
@@ -43,6 +44,7 @@ use kiva_server_rpc::limits::RESOLVED_TS_INTERVAL;
 use kiva_status::StatusDocument;
 use serde_json::{Value, json};
 
+use self::handler::boxed;
 use self::time::{date_to_text, duration_to_text};
 use crate::limits::RULES_BODY_MAX;
 use crate::service::scheduler::SchedulerService;
@@ -56,21 +58,21 @@ const NO_TRANSFER: &str =
 pub fn routes(service: SchedulerService) -> Router {
     let rules = rules::routes().merge(region_labels::routes());
     let known = Router::new()
-        .route("/health", get(members_health))
-        .route("/members", get(members))
-        .route("/members/id/{id}", delete(remove_member))
-        .route("/members/name/{name}", delete(remove_member_by_name))
-        .route("/leader", get(leader))
+        .route("/health", get(boxed(members_health)))
+        .route("/members", get(boxed(members)))
+        .route("/members/id/{id}", delete(boxed(remove_member)))
+        .route("/members/name/{name}", delete(boxed(remove_member_by_name)))
+        .route("/leader", get(boxed(leader)))
         .route("/leader/resign", unsupported(NO_TRANSFER))
         .route("/leader/transfer/{name}", unsupported(NO_TRANSFER))
-        .route("/cluster", get(cluster))
-        .route("/cluster/status", get(cluster_status))
-        .route("/config/cluster-version", get(cluster_version))
-        .route("/status", get(status))
-        .route("/version", get(version))
-        .route("/min-resolved-ts", get(min_resolved_ts))
-        .route("/min-resolved-ts/{store}", get(min_resolved_ts_of))
-        .route("/ping", get(|| async {}))
+        .route("/cluster", get(boxed(cluster)))
+        .route("/cluster/status", get(boxed(cluster_status)))
+        .route("/config/cluster-version", get(boxed(cluster_version)))
+        .route("/status", get(boxed(status)))
+        .route("/version", get(boxed(version)))
+        .route("/min-resolved-ts", get(boxed(min_resolved_ts)))
+        .route("/min-resolved-ts/{store}", get(boxed(min_resolved_ts_of)))
+        .route("/ping", get(boxed(|| async {})))
         .merge(eviction::routes())
         .merge(gc::routes())
         .merge(regions::routes())
@@ -78,12 +80,12 @@ pub fn routes(service: SchedulerService) -> Router {
         .merge(stores::routes())
         .merge(scheduling::routes());
     Router::new()
-        .route("/health", get(health))
-        .route(kiva_status::page::JSON_PATH, get(status_document))
+        .route("/health", get(boxed(health)))
+        .route(kiva_status::page::JSON_PATH, get(boxed(status_document)))
         .merge(auth::routes())
         .nest("/pd/api/v1", known)
         .nest("/pd/api/v2", keyspaces::routes())
-        .fallback(not_found)
+        .fallback(boxed(not_found))
         .with_state(service)
 }
 
@@ -143,7 +145,7 @@ impl IntoResponse for HttpError {
 
 /// Route of PD without an equivalent here. Every request gets the reason.
 fn unsupported(reason: &'static str) -> MethodRouter<SchedulerService> {
-    any(move || async move { HttpError::bad_request(reason) })
+    any(boxed(move || async move { HttpError::bad_request(reason) }))
 }
 
 async fn health() -> Json<Value> {

@@ -11,12 +11,13 @@ use kiva_server_rpc::access::{Caller, audit};
 use serde_json::json;
 
 use super::HttpError;
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
-    Router::new().route(POLICY_PATH, get(policy).post(change))
+    Router::new().route(POLICY_PATH, get(boxed(policy)).post(boxed(change)))
 }
 
 /// Returns the policy; to a user who is no administrator only its own part. A store names itself

@@ -11,6 +11,7 @@ use kiva_scheduler::{Scheduler, StoreState};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::stores::update_settings;
 use super::{HttpError, HttpResult};
@@ -22,9 +23,9 @@ pub(super) const NAME: &str = "evict-leader-scheduler";
 pub(super) fn routes() -> Router<SchedulerService> {
     let path = |rest| format!("/scheduler-config/{NAME}/{rest}");
     Router::new()
-        .route(&path("list"), get(list))
-        .route(&path("config"), post(add))
-        .route(&path("delete/{id}"), delete(remove))
+        .route(&path("list"), get(boxed(list)))
+        .route(&path("config"), post(boxed(add)))
+        .route(&path("delete/{id}"), delete(boxed(remove)))
 }
 
 /// Returns the stores that may not lead.

@@ -7,11 +7,14 @@ use kiva_scheduler::Error;
 use kiva_scheduler::gc::GcBarrier;
 use serde_json::json;
 
+use super::handler::boxed;
 use super::{HttpError, HttpResult};
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
-    Router::new().route("/gc/safepoint", get(list)).route("/gc/safepoint/{service}", delete(remove))
+    Router::new()
+        .route("/gc/safepoint", get(boxed(list)))
+        .route("/gc/safepoint/{service}", delete(boxed(remove)))
 }
 
 async fn list(State(service): State<SchedulerService>) -> HttpResult {

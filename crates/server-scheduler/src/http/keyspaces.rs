@@ -9,15 +9,16 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::HttpResult;
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::{UrlQuery, invalid};
 use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/keyspaces", get(all).post(create))
-        .route("/keyspaces/{name}", get(one))
-        .route("/keyspaces/id/{id}", get(by_id))
+        .route("/keyspaces", get(boxed(all)).post(boxed(create)))
+        .route("/keyspaces/{name}", get(boxed(one)))
+        .route("/keyspaces/id/{id}", get(boxed(by_id)))
 }
 
 /// Lists at most `limit` keyspaces, from the id in `page_token` on.

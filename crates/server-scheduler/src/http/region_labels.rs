@@ -10,6 +10,7 @@ use kiva_scheduler::RequestError;
 use kiva_scheduler::region_labels::{LabelPatch, LabelRule, RegionLabel};
 use serde::{Deserialize, Serialize};
 
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::{hex_range, invalid};
 use super::regions::hex;
@@ -24,10 +25,10 @@ const KEY_RANGE: &str = "key-range";
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/config/region-label/rule", post(put))
-        .route("/config/region-label/rule/{id}", get(one).delete(remove))
-        .route("/config/region-label/rules", get(all).patch(patch))
-        .route("/config/region-label/rules/ids", get(named))
+        .route("/config/region-label/rule", post(boxed(put)))
+        .route("/config/region-label/rule/{id}", get(boxed(one)).delete(boxed(remove)))
+        .route("/config/region-label/rules", get(boxed(all)).patch(boxed(patch)))
+        .route("/config/region-label/rules/ids", get(boxed(named)))
 }
 
 #[derive(Serialize, Deserialize)]

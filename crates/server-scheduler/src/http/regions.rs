@@ -20,6 +20,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::task::yield_now;
 
+use super::handler::boxed;
 use super::{HttpError, HttpResult, MIB, query};
 use crate::limits::{REGIONS_ENCODED_MAX, REGIONS_LISTED_MAX};
 use crate::service::scheduler::SchedulerService;
@@ -28,26 +29,26 @@ type ListResponse = Result<Response, HttpError>;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/regions", get(all))
-        .route("/regions/count", get(count))
-        .route("/regions/store/{id}", get(on_store))
-        .route("/regions/readflow", get(most_read))
-        .route("/regions/writeflow", get(most_written))
-        .route("/regions/key", get(in_range))
-        .route("/regions/sibling/{id}", get(siblings))
-        .route("/regions/check/empty-region", get(empty))
+        .route("/regions", get(boxed(all)))
+        .route("/regions/count", get(boxed(count)))
+        .route("/regions/store/{id}", get(boxed(on_store)))
+        .route("/regions/readflow", get(boxed(most_read)))
+        .route("/regions/writeflow", get(boxed(most_written)))
+        .route("/regions/key", get(boxed(in_range)))
+        .route("/regions/sibling/{id}", get(boxed(siblings)))
+        .route("/regions/check/empty-region", get(boxed(empty)))
         .route("/regions/check/miss-peer", counted_as(|census| census.missing_peers))
         .route("/regions/check/extra-peer", counted_as(|census| census.extra_peers))
         .route("/regions/check/down-peer", counted_as(|census| census.down_peers))
         .route("/regions/check/pending-peer", counted_as(|census| census.pending_peers))
         .route("/regions/check/offline-peer", counted_as(|census| census.offline_peers))
         .route("/regions/check/learner-peer", counted_as(|census| census.learners))
-        .route("/region/id/{id}", get(by_id))
-        .route("/region/key/{key}", get(by_key))
-        .route("/stats/region", get(stats))
-        .route("/hotspot/regions/read", get(hot_read))
-        .route("/hotspot/regions/write", get(hot_written))
-        .route("/hotspot/stores", get(stores))
+        .route("/region/id/{id}", get(boxed(by_id)))
+        .route("/region/key/{key}", get(boxed(by_key)))
+        .route("/stats/region", get(boxed(stats)))
+        .route("/hotspot/regions/read", get(boxed(hot_read)))
+        .route("/hotspot/regions/write", get(boxed(hot_written)))
+        .route("/hotspot/stores", get(boxed(stores)))
 }
 
 async fn all(State(service): State<SchedulerService>) -> ListResponse {
@@ -61,9 +62,9 @@ async fn count(State(service): State<SchedulerService>) -> HttpResult {
 
 /// Route of the regions in one condition.
 fn counted_as(number: fn(&RegionCensus) -> usize) -> MethodRouter<SchedulerService> {
-    get(move |State(service): State<SchedulerService>| async move {
+    get(boxed(move |State(service): State<SchedulerService>| async move {
         list(blocking(move || service.scheduler().regions_counted_as(number)).await)
-    })
+    }))
 }
 
 /// Regions with a peer on a store; with `?type=` only those whose peer has this role or is pending.

@@ -14,6 +14,7 @@ use kiva_scheduler::rules::{GroupChange, OWN_GROUP, Rule};
 use kiva_scheduler::{RequestError, Scheduler};
 use serde::Deserialize;
 
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::{UrlQuery, hex_range, invalid};
 use super::rule_json::{BundleJson, GroupJson, RuleJson};
@@ -25,17 +26,20 @@ type Changes = Vec<(String, GroupChange)>;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/config/rule", post(put_rule))
-        .route("/config/rule/{group}/{id}", get(rule).delete(remove_rule))
-        .route("/config/rules", get(rules))
-        .route("/config/rules/batch", post(change_rules))
-        .route("/config/rules/group/{group}", get(rules_of))
-        .route("/config/rule_group", post(configure_group))
-        .route("/config/rule_group/{group}", get(group).delete(reset_group))
-        .route("/config/rule_groups", get(groups))
-        .route("/config/placement-rule", get(bundles).post(put_bundles))
-        .route("/config/placement-rule/{group}", get(bundle).post(put_bundle).delete(remove_bundle))
-        .route("/regions/replicated", get(replicated))
+        .route("/config/rule", post(boxed(put_rule)))
+        .route("/config/rule/{group}/{id}", get(boxed(rule)).delete(boxed(remove_rule)))
+        .route("/config/rules", get(boxed(rules)))
+        .route("/config/rules/batch", post(boxed(change_rules)))
+        .route("/config/rules/group/{group}", get(boxed(rules_of)))
+        .route("/config/rule_group", post(boxed(configure_group)))
+        .route("/config/rule_group/{group}", get(boxed(group)).delete(boxed(reset_group)))
+        .route("/config/rule_groups", get(boxed(groups)))
+        .route("/config/placement-rule", get(boxed(bundles)).post(boxed(put_bundles)))
+        .route(
+            "/config/placement-rule/{group}",
+            get(boxed(bundle)).post(boxed(put_bundle)).delete(boxed(remove_bundle)),
+        )
+        .route("/regions/replicated", get(boxed(replicated)))
 }
 
 fn bundle_of(scheduler: &Scheduler, name: &str) -> BundleJson {

@@ -13,6 +13,7 @@ use kiva_scheduler::{RequestError, ScheduleConfig};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::UrlQuery;
 use super::time::{duration, duration_to_text};
@@ -21,14 +22,17 @@ use crate::service::scheduler::SchedulerService;
 
 pub(super) fn routes() -> Router<SchedulerService> {
     Router::new()
-        .route("/operators", get(operators).post(add_operator).delete(cancel_operators))
-        .route("/operators/{region}", get(operator).delete(cancel_operator))
-        .route("/schedulers", get(schedulers).post(add_scheduler))
-        .route("/schedulers/{name}", post(pause).delete(remove_scheduler))
-        .route("/checker/{name}", get(checker).post(pause_checker))
-        .route("/config", get(config).post(set_config))
-        .route("/config/schedule", get(schedule_config).post(set_config))
-        .route("/config/replicate", get(replication_config).post(set_config))
+        .route(
+            "/operators",
+            get(boxed(operators)).post(boxed(add_operator)).delete(boxed(cancel_operators)),
+        )
+        .route("/operators/{region}", get(boxed(operator)).delete(boxed(cancel_operator)))
+        .route("/schedulers", get(boxed(schedulers)).post(boxed(add_scheduler)))
+        .route("/schedulers/{name}", post(boxed(pause)).delete(boxed(remove_scheduler)))
+        .route("/checker/{name}", get(boxed(checker)).post(boxed(pause_checker)))
+        .route("/config", get(boxed(config)).post(boxed(set_config)))
+        .route("/config/schedule", get(boxed(schedule_config)).post(boxed(set_config)))
+        .route("/config/replicate", get(boxed(replication_config)).post(boxed(set_config)))
 }
 
 fn operator_to_json(view: &OperatorView) -> Value {

@@ -13,6 +13,7 @@ use kiva_scheduler::{RequestError, Scheduler, StoreSettings, StoreState, StoreVi
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::handler::boxed;
 use super::json_body::JsonBody;
 use super::query::{UrlQuery, invalid};
 use super::time::{date_to_text, duration_to_text};
@@ -31,16 +32,16 @@ const STATE_NAMES: [&str; 5] = ["Up", "Disconnected", "Down", "Offline", "Tombst
 pub(super) fn routes() -> Router<SchedulerService> {
     let tombstones = "tombstones stay, to keep their stores out; lists show them only on request";
     Router::new()
-        .route("/stores", get(all))
-        .route("/stores/check", get(by_state_name))
+        .route("/stores", get(boxed(all)))
+        .route("/stores/check", get(boxed(by_state_name)))
         .route("/stores/limit", unsupported(NO_RATE_LIMIT))
         .route("/stores/remove-tombstone", unsupported(tombstones))
-        .route("/store/{id}", get(one).delete(remove))
-        .route("/store/{id}/state", post(set_state))
-        .route("/store/{id}/label", post(set_labels).delete(remove_label))
-        .route("/store/{id}/weight", post(weight))
-        .route("/store/{id}/limit", post(limit))
-        .route("/labels", get(labels))
+        .route("/store/{id}", get(boxed(one)).delete(boxed(remove)))
+        .route("/store/{id}/state", post(boxed(set_state)))
+        .route("/store/{id}/label", post(boxed(set_labels)).delete(boxed(remove_label)))
+        .route("/store/{id}/weight", post(boxed(weight)))
+        .route("/store/{id}/limit", post(boxed(limit)))
+        .route("/labels", get(boxed(labels)))
 }
 
 /// Lists the stores in the states of `?state=N`, by default all but tombstones.
