@@ -60,6 +60,14 @@ pub struct StatusDocument {
     pub is_upgrading: bool,
 }
 
+impl StatusDocument {
+    /// Decodes a document. The decoder is large, and a crate that calls `serde_json` itself
+    /// compiles it again.
+    pub fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+}
+
 /// Overall state of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -32,7 +32,7 @@ async fn fetch(connection: &ConnectionArgs) -> Result<(Value, StatusDocument), C
     let client = JsonClient::new(connection)?;
     let ask = async |address: &String| {
         let json = client.send_to(address, JSON_PATH, None).await?;
-        match serde_json::from_value::<StatusDocument>(json.clone()) {
+        match StatusDocument::from_json(json.to_string().as_bytes()) {
             Ok(status) if !status.summary.is_empty() => Ok((json, status)),
             _ => Err(CliError::new(
                 ExitStatus::Unreachable,

@@ -93,7 +93,7 @@ impl StatusPage {
 }
 
 async fn html(State(page): State<StatusPage>, request: Request) -> Result<Response, Response> {
-    let status = serde_json::from_slice(&page.document(request).await?)
+    let status = StatusDocument::from_json(&page.document(request).await?)
         .map_err(|error| bad_gateway(&format!("the leader's status is unreadable: {error}")))?;
     Ok(file("text/html; charset=utf-8", page::render(&status)))
 }
