@@ -11,14 +11,14 @@ use futures_channel::oneshot;
 use kiva_base::{Clock, ClusterId, Feature};
 use kiva_control::member::MemberGroups;
 use kiva_engine::tree::{self, TreeEngine};
-use kiva_engine::{Engine, EngineError, WriteBatch};
+use kiva_engine::{Engine, WriteBatch};
 use kiva_etcd::backup::directory::DataOrigin;
 use kiva_etcd::limits::RETRY_INTERVAL;
 use kiva_etcd::{EtcdMember, backup};
 use kiva_net::Listener;
-use kiva_raftlog::{Log, LogOpenError, OpenedLog};
+use kiva_raftlog::{Log, OpenedLog};
 use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::meta::{MetaError, StoreIdent, load_ident, save_ident};
+use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident};
 use kiva_raftstore::open;
 use kiva_raftstore::options::{NEVER_TICKS, Options};
 use kiva_raftstore::placement::NoScheduler;
@@ -33,10 +33,11 @@ use kiva_server_rpc::runtime::{
     BackgroundRuntime, PortService, RunningServer, Shutdown, cores, random_seed, serve, shutdown,
     spawn_guarded,
 };
-use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_rpc::start_error::io_error;
 use kiva_server_transport::log_folder::open_log_folder;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
+use kiva_server_transport::replica_error::ReplicaStartError;
 use kiva_server_transport::replicas::{ENGINE_FOLDER, ETCD_FOLDER, ReplicaPorts, RunningReplicas};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -53,21 +54,9 @@ use crate::{background, http, metrics};
 /// Reasons why a member cannot serve etcd's API.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdStartError {
-    /// Failure of a file, a thread or a socket.
+    /// Failure of the replicas, or of their files, threads and sockets.
     #[error(transparent)]
-    Io(#[from] StartIoError),
-    /// Failure of the engine.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// Unreadable metadata of the member.
-    #[error(transparent)]
-    Meta(#[from] MetaError),
-    /// Failure to open the Raft log.
-    #[error(transparent)]
-    Log(#[from] LogOpenError),
-    /// Failure to load the replica.
-    #[error(transparent)]
-    Replica(#[from] open::OpenStoreError),
+    Replicas(ReplicaStartError),
     /// Unreadable records of the scheduler.
     #[error(transparent)]
     Records(#[from] SchedulerOpenError),
@@ -78,6 +67,8 @@ pub enum EtcdStartError {
     #[error("cannot restore: {0}")]
     Restore(#[from] backup::EtcdBackupError),
 }
+
+kiva_server_transport::from_replica_errors!(EtcdStartError);
 
 /// Thread of the group.
 pub struct RunningEtcd {

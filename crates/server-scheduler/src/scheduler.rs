@@ -29,11 +29,7 @@ use futures_util::FutureExt;
 use futures_util::future::select_all;
 use kiva_base::{KeyRange, Region};
 use kiva_control::member::MemberError;
-use kiva_engine::EngineError;
 use kiva_net::Listener;
-use kiva_raftlog::LogOpenError;
-use kiva_raftstore::meta::MetaError;
-use kiva_raftstore::open;
 use kiva_scheduler::regions::RegionHeartbeat;
 use kiva_scheduler::settings::SettingsMismatch;
 use kiva_scheduler::{Scheduler, SchedulerOpenError};
@@ -43,7 +39,8 @@ use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{
     BackgroundRuntime, PortService, RunningServer, ServerFailure, Shutdown, ShutdownTrigger,
 };
-use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_rpc::start_error::io_error;
+use kiva_server_transport::replica_error::ReplicaStartError;
 use kiva_server_transport::replicas::RunningReplicas;
 use tokio::time::sleep;
 
@@ -64,33 +61,18 @@ pub enum SchedulerStartError {
     /// Invalid settings.
     #[error(transparent)]
     Config(#[from] ServerConfigError),
-    /// Failure of a file, a thread or a socket.
+    /// Failure of the replicas, or of their files, threads and sockets.
     #[error(transparent)]
-    Io(#[from] StartIoError),
-    /// Failure of the engine.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// Unreadable metadata of the member.
-    #[error(transparent)]
-    Meta(#[from] MetaError),
-    /// Failure to open the Raft log.
-    #[error(transparent)]
-    Log(#[from] LogOpenError),
-    /// Failure to load the replica.
-    #[error(transparent)]
-    Replica(#[from] open::OpenStoreError),
+    Replicas(ReplicaStartError),
     /// Unreadable records of the scheduler.
     #[error(transparent)]
     Records(#[from] SchedulerOpenError),
     /// A setting differs from the one that the cluster was created with.
     #[error(transparent)]
     Settings(#[from] SettingsMismatch),
-    /// Unreadable data of etcd's API.
+    /// Failure of etcd's group.
     #[error(transparent)]
-    Etcd(#[from] kiva_etcd::EtcdError),
-    /// Failure to load a backup of etcd.
-    #[error("cannot restore: {0}")]
-    Restore(#[from] kiva_etcd::backup::EtcdBackupError),
+    Etcd(#[from] EtcdStartError),
     /// The directory belongs to a store, whose id a member may have as well.
     #[error(
         "{path} belongs to a store: give the scheduler its own --data-dir",
@@ -114,6 +96,8 @@ pub enum SchedulerStartError {
     },
 }
 
+kiva_server_transport::from_replica_errors!(SchedulerStartError);
+
 impl From<MemberError> for SchedulerStartError {
     fn from(error: MemberError) -> Self {
         match error {
@@ -125,21 +109,6 @@ impl From<MemberError> for SchedulerStartError {
             MemberError::Removed | MemberError::OlderCopy(_) | MemberError::SecondCluster(_) => {
                 Self::WrongDirectory(error)
             }
-        }
-    }
-}
-
-impl From<EtcdStartError> for SchedulerStartError {
-    fn from(error: EtcdStartError) -> Self {
-        match error {
-            EtcdStartError::Io(error) => error.into(),
-            EtcdStartError::Engine(error) => error.into(),
-            EtcdStartError::Meta(error) => error.into(),
-            EtcdStartError::Log(error) => error.into(),
-            EtcdStartError::Replica(error) => error.into(),
-            EtcdStartError::Records(error) => error.into(),
-            EtcdStartError::Etcd(error) => error.into(),
-            EtcdStartError::Restore(error) => error.into(),
         }
     }
 }

@@ -20,16 +20,13 @@ use std::sync::Arc;
 
 use kiva_base::{Region, RegionId, StoreId};
 use kiva_control::registration::DirectoryError;
-use kiva_engine::EngineError;
 use kiva_kv::ApiVersion;
 use kiva_net::Listener;
-use kiva_raftlog::LogOpenError;
-use kiva_raftstore::meta::MetaError;
-use kiva_raftstore::open;
 use kiva_server_rpc::config::ServerConfigError;
 use kiva_server_rpc::monitor::Monitor;
 use kiva_server_rpc::runtime::{BackgroundRuntime, RunningServer, ServerFailure, Shutdown};
-use kiva_server_rpc::start_error::{StartIoError, io_error};
+use kiva_server_rpc::start_error::io_error;
+use kiva_server_transport::replica_error::ReplicaStartError;
 use kiva_server_transport::replicas::RunningReplicas;
 
 use crate::config::StoreConfig;
@@ -43,21 +40,9 @@ pub enum StoreStartError {
     /// Invalid settings.
     #[error(transparent)]
     Config(#[from] ServerConfigError),
-    /// Failure of a file, a thread or a socket.
+    /// Failure of the replicas, or of their files, threads and sockets.
     #[error(transparent)]
-    Io(#[from] StartIoError),
-    /// Failure to open the engine.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// Unreadable metadata of the store.
-    #[error(transparent)]
-    Meta(#[from] MetaError),
-    /// Failure to open the Raft log.
-    #[error(transparent)]
-    Log(#[from] LogOpenError),
-    /// Failure to load the replicas.
-    #[error(transparent)]
-    Replicas(#[from] open::OpenStoreError),
+    Replicas(ReplicaStartError),
     /// No scheduler answers, or it refuses the store.
     #[error(transparent)]
     Scheduler(#[from] SchedulerClientError),
@@ -68,6 +53,8 @@ pub enum StoreStartError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
 }
+
+kiva_server_transport::from_replica_errors!(StoreStartError);
 
 /// Handle of a running store.
 #[must_use = "a store runs until it is joined"]

@@ -6,4 +6,5 @@ pub mod limits;
 pub mod log_folder;
 pub mod network;
 pub mod private_dir;
+pub mod replica_error;
 pub mod replicas;
