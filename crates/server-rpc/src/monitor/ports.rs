@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::MetricsText;
-use crate::port_memory::BackpressureCounts;
+use crate::memory::port::BackpressureCounts;
 use crate::runtime::{PortSecurity, RunningServer};
 
 /// Ports of one server.
