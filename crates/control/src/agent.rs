@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kiva_base::Clock;
 use kiva_base::clock::BoxFuture;
+use kiva_kv::import::Importer;
 use kiva_kv::{BlockingPool, Executor};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::Space;
@@ -33,6 +34,8 @@ pub struct StoreAgent {
     pub store: Store,
     /// Executor of its commands.
     pub executor: Executor,
+    /// Uploads of imports; abandoned ones are removed.
+    pub importer: Importer,
     /// Raft log of the store.
     pub log: Log,
     /// Received snapshots; unused ones are removed with every heartbeat.
@@ -73,17 +76,19 @@ impl Default for AgentOptions {
 }
 
 impl StoreAgent {
-    /// Reports the store, its regions and its machine, and passes operator steps to the store
-    /// loops. Returns when the store has to stop, because a recovery has declared it lost.
-    pub async fn report(&self) {
-        first_of([Box::pin(self.run_heartbeats()), Box::pin(self.report_node())]).await;
-    }
-
-    /// Deletes old versions, breaks deadlocks and resolves orphaned locks, forever.
-    pub async fn clean_up(&self, connect: ClientFactory) {
-        let orphans = Box::pin(self.resolve_orphan_locks(connect));
-        first_of([orphans, Box::pin(self.collect_garbage()), Box::pin(self.break_deadlocks())])
-            .await;
+    /// Reports the store, its regions and its machine, passes operator steps to the store loops,
+    /// and cleans up after clients. Returns when the store has to stop, because a recovery has
+    /// declared it lost.
+    pub async fn run(&self, connect: ClientFactory) {
+        first_of([
+            Box::pin(self.run_heartbeats()),
+            Box::pin(self.report_node()),
+            Box::pin(self.resolve_orphan_locks(connect)),
+            Box::pin(self.collect_garbage()),
+            Box::pin(self.break_deadlocks()),
+            Box::pin(self.remove_abandoned_uploads()),
+        ])
+        .await;
     }
 
     fn clock(&self) -> &dyn Clock {

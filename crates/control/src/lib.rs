@@ -2,7 +2,7 @@
 //!
 //! | process | protocol |
 //! |---|---|
-//! | store | [`registration`] at its start, then the [`agent`]'s reports, with [`failover`] |
+//! | store | [`registration`], assembly of the [`store`], the [`agent`]'s reports, [`failover`] |
 //! | [`member`] of the scheduler | founding or joining, reports, changes of its two groups |
 //! | leader of the scheduler | rounds of [`gc`], the facts of the [`status`] |
 //! | `kiva ctl recover` | [`recovery`] of regions without a majority |
@@ -26,5 +26,6 @@ pub mod registration;
 pub mod report_queue;
 mod signal;
 pub mod status;
+pub mod store;
 pub mod timestamps;
 pub mod wire;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use kiva_kv::limits::UPLOAD_IDLE_MAX;
 use kiva_scheduler::limits::STORE_DOWN_MS_MIN;
 
 /// Interval at which a store reports its lock waits to the scheduler. Most waits are shorter.
@@ -30,6 +31,9 @@ pub const ORPHANS_IN_FLIGHT_MAX: usize = 16;
 
 /// Timeout of a resolution; later searches find the locks again.
 pub const ORPHANS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval of searches for abandoned uploads, which so outlive their limit by a fifth at most.
+pub const UPLOADS_POLL_INTERVAL: Duration = Duration::from_secs(UPLOAD_IDLE_MAX.as_secs() / 5);
 
 /// Interval of checks whether the store has become slow or fast since its last heartbeat.
 pub const SLOWNESS_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -25,11 +25,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::{PutPair, RawBatchPut, RawGet};
-use kiva_base::{Clock, Epoch, Key, ManualClock, Moment, RegionId, StoreId, fixtures};
+use kiva_api::store::{PutPair, RangeChange, RawBatchPut, RawGet};
+use kiva_base::clock::BoxFuture;
+use kiva_base::{Clock, Epoch, Key, ManualClock, Moment, RegionId, StoreId, Timestamp, fixtures};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Engine, WriteBatch};
-use kiva_kv::{ApiVersion, CommandContext, Executor, InlinePool};
+use kiva_kv::future_ts::TimestampSource;
+use kiva_kv::range_journal::RangeJournalPort;
+use kiva_kv::{ApiVersion, CommandContext, Executor, ExecutorPorts, InlinePool};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::FileDisk;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -60,6 +63,21 @@ struct BenchStore {
     value: Bytes,
     next: usize,
     _directory: tempfile::TempDir,
+}
+
+/// Stand-in for the scheduler, which raw puts and gets never call.
+struct NoScheduler;
+
+impl TimestampSource for NoScheduler {
+    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
+        unreachable!("raw commands have no timestamps")
+    }
+}
+
+impl RangeJournalPort for NoScheduler {
+    fn record(&self, _: RangeChange, _: bool) -> BoxFuture<'_, Result<Timestamp, String>> {
+        unreachable!("no range is imported or deleted")
+    }
 }
 
 impl BenchStore {
@@ -94,13 +112,13 @@ impl BenchStore {
             slow_query_threshold: Some(Duration::from_secs(1)),
             ..kiva_kv::Options::new(7)
         };
-        let executor = Executor::new(
-            ApiVersion::V1,
-            assembly.router,
-            clock.clone(),
-            Arc::new(InlinePool),
-            kv_options,
-        );
+        let ports = ExecutorPorts {
+            clock: clock.clone(),
+            pool: Arc::new(InlinePool),
+            timestamps: Arc::new(NoScheduler),
+            range_journal: Arc::new(NoScheduler),
+        };
+        let executor = Executor::new(ApiVersion::V1, assembly.router, ports, kv_options);
         let mut store = Self {
             clock,
             core,

@@ -19,26 +19,33 @@ use crate::raw::{HEADER_SIZE_MAX, has_expired};
 /// Drops expired raw values, and versions below the GC watermark that no read needs.
 pub struct GcCompactionFilter {
     api: ApiVersion,
+    limits: Mutex<Option<GarbageLimits>>,
+}
+
+/// Sources of the times before which data is garbage.
+#[derive(Clone)]
+struct GarbageLimits {
+    gc_watermark: Arc<GcWatermark>,
     clock: Arc<dyn Clock>,
-    gc_watermark: Mutex<Option<Arc<GcWatermark>>>,
 }
 
 impl GcCompactionFilter {
     /// Creates a filter for a store of this API version. The engine is opened with the filter, but
-    /// the GC watermark is read from the engine; so all versions are kept until
-    /// [`Self::set_gc_watermark`] is called.
-    pub fn new(api: ApiVersion, clock: Arc<dyn Clock>) -> Self {
-        Self { api, clock, gc_watermark: Mutex::default() }
+    /// the GC watermark is read from the engine; so everything is kept until [`Self::connect`] is
+    /// called.
+    pub fn new(api: ApiVersion) -> Self {
+        Self { api, limits: Mutex::default() }
     }
 
-    /// Sets the GC watermark, whose later changes are followed.
-    pub fn set_gc_watermark(&self, watermark: &Arc<GcWatermark>) {
-        *self.gc_watermark() = Some(Arc::clone(watermark));
+    /// Sets the GC watermark, whose later changes are followed, and the clock by which raw values
+    /// expire.
+    pub fn connect(&self, gc_watermark: &Arc<GcWatermark>, clock: Arc<dyn Clock>) {
+        *self.limits() = Some(GarbageLimits { gc_watermark: gc_watermark.clone(), clock });
     }
 
-    fn gc_watermark(&self) -> MutexGuard<'_, Option<Arc<GcWatermark>>> {
+    fn limits(&self) -> MutexGuard<'_, Option<GarbageLimits>> {
         // No update can leave inconsistent data behind.
-        self.gc_watermark.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -48,8 +55,10 @@ impl CompactionFilterFactory for GcCompactionFilter {
     }
 
     fn create_filter(self: Arc<Self>) -> Box<dyn CompactionFilter> {
-        let (api, now_s) = (self.api, self.clock.wall_ms() / 1_000);
-        let watermark = self.gc_watermark().as_ref().map(|watermark| watermark.get());
+        let api = self.api;
+        let limits = self.limits().clone();
+        let now_s = limits.as_ref().map_or(0, |it| it.clock.wall_ms() / 1_000);
+        let watermark = limits.map(|it| it.gc_watermark.get());
         // API version 1ttl has no transactions.
         let mut versions = watermark.filter(|_| api != ApiVersion::V1Ttl).map(CompactionGc::new);
         Box::new(move |cf: Cf, key: &[u8], value: &Bytes| {

@@ -35,12 +35,11 @@ use crate::safe_ts::{LockScanId, OldestLocks};
 use crate::txn_status_cache::TxnStatusCache;
 
 /// In-memory state of the regions led by this store. Clones share it.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct ConcurrencyManager {
     shared: Arc<Shared>,
 }
 
-#[derive(Default)]
 struct Shared {
     max_ts: MaxTs,
     future_ts: FutureTsCheck,
@@ -85,6 +84,23 @@ impl Drop for LockReplacement {
 }
 
 impl ConcurrencyManager {
+    pub(crate) fn new(future_ts: FutureTsCheck) -> Self {
+        let shared = Shared {
+            max_ts: MaxTs::default(),
+            future_ts,
+            gc_hints: GcHints::default(),
+            lock_waits: LockWaitQueues::default(),
+            in_flight: InFlightWrites::default(),
+            memory_lock_count: AtomicUsize::new(0),
+            txn_status_cache: TxnStatusCache::default(),
+            orphans: Orphans::default(),
+            recent_commits: RecentCommits::default(),
+            late_imports: LateImports::default(),
+            leader_regions: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
     /// Returns max-ts.
     pub fn max_ts(&self) -> &MaxTs {
         &self.shared.max_ts

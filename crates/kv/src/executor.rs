@@ -20,8 +20,8 @@ mod serializable;
 use std::collections::BTreeSet;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ use crate::concurrency_manager::ConcurrencyManager;
 use crate::coprocessor::Coprocess;
 use crate::error::{Error, Failure};
 use crate::flashback;
-use crate::future_ts::TimestampSource;
+use crate::future_ts::{FutureTsCheck, TimestampSource};
 use crate::latch::{LatchGuard, LatchScope, Latches};
 use crate::limits::{COMMIT_WAIT_MAX, ENTRY_SIZE_MAX, FLOW_CONTROL_WAIT_MAX};
 use crate::memory_locks::overlay;
@@ -87,6 +87,19 @@ impl BlockingPool for InlinePool {
     }
 }
 
+/// Services that an executor needs.
+#[derive(Clone)]
+pub struct ExecutorPorts {
+    /// Clock for deadlines and TTLs.
+    pub clock: Arc<dyn Clock>,
+    /// Threads for long reads, and for those that need the disk.
+    pub pool: Arc<dyn BlockingPool>,
+    /// Source for checks of timestamps from the future.
+    pub timestamps: Arc<dyn TimestampSource>,
+    /// Journal of imports and range deletions.
+    pub range_journal: Arc<dyn RangeJournalPort>,
+}
+
 /// Executes commands on the replicas of one store. Clones share the state.
 #[derive(Clone)]
 pub struct Executor {
@@ -112,7 +125,7 @@ struct Shared {
     replicates_pessimistic_locks: bool,
     replicates_sql_locks: bool,
     raw_snapshots: Arc<raw_snapshot::RawSnapshots>,
-    range_journal: OnceLock<Box<dyn RangeJournalPort>>,
+    range_journal: Arc<dyn RangeJournalPort>,
 }
 
 /// Statistics of the executor.
@@ -144,19 +157,14 @@ struct LatchedView {
 
 impl Executor {
     /// Creates an executor for the replicas behind `router`.
-    pub fn new(
-        api: ApiVersion,
-        router: Router,
-        clock: Arc<dyn Clock>,
-        pool: Arc<dyn BlockingPool>,
-        options: Options,
-    ) -> Self {
+    pub fn new(api: ApiVersion, router: Router, ports: ExecutorPorts, options: Options) -> Self {
+        let ExecutorPorts { clock, pool, timestamps, range_journal } = ports;
         let shared = Shared {
             api,
             cluster_version: AtomicU32::new(options.cluster_version.0),
             router,
             latches: Latches::new(options.seed),
-            concurrency: ConcurrencyManager::default(),
+            concurrency: ConcurrencyManager::new(FutureTsCheck::new(timestamps, clock.clone())),
             slow_log: SlowQueryLog::new(clock.clone(), options.slow_query_threshold),
             clock,
             pool,
@@ -165,18 +173,12 @@ impl Executor {
             replicates_pessimistic_locks: options.replicates_pessimistic_locks,
             replicates_sql_locks: options.replicates_sql_locks,
             raw_snapshots: Arc::default(),
-            range_journal: OnceLock::new(),
+            range_journal,
             flow_control: flow_control::FlowControl::new(options.write_rate_min),
             proposed: AtomicU64::new(0),
         };
         shared.concurrency.recent_commits().set_size_max(options.recent_commits_size_max);
         Self { shared: Arc::new(shared) }
-    }
-
-    /// Sets the source for checks of timestamps from the future. Without a source such timestamps
-    /// are accepted.
-    pub fn set_timestamp_source(&self, source: Arc<dyn TimestampSource>) {
-        self.shared.concurrency.future_ts().set_source(source, self.shared.clock.clone());
     }
 
     /// Records a timestamp that the scheduler has handed out after `requested_at`, which saves
@@ -185,13 +187,8 @@ impl Executor {
         self.shared.concurrency.future_ts().observe(ts, requested_at);
     }
 
-    /// Sets the journal of imports and range deletions. Later calls have no effect.
-    pub fn set_range_journal(&self, journal: Box<dyn RangeJournalPort>) {
-        let _ = self.shared.range_journal.set(journal);
-    }
-
-    pub(crate) fn range_journal(&self) -> Option<&dyn RangeJournalPort> {
-        self.shared.range_journal.get().map(Box::as_ref)
+    pub(crate) fn range_journal(&self) -> &dyn RangeJournalPort {
+        &*self.shared.range_journal
     }
 
     /// Returns the API version of the cluster.

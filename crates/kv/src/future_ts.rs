@@ -23,7 +23,7 @@
 //! No commit timestamp is calculated beyond the horizon: such a transaction takes two phases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -44,15 +44,15 @@ pub trait TimestampSource: Send + Sync {
     fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>>;
 }
 
-/// Knowledge of a store about the scheduler's time. Without a source, every timestamp is past.
-#[derive(Default)]
+/// Knowledge of a store about the scheduler's time.
 pub(crate) struct FutureTsCheck {
     /// Newest timestamp known to be handed out by the scheduler.
     newest: AtomicU64,
     /// Largest horizon so far.
     horizon: AtomicU64,
     contact: Mutex<SchedulerContact>,
-    source: OnceLock<(Arc<dyn TimestampSource>, Arc<dyn Clock>)>,
+    source: Arc<dyn TimestampSource>,
+    clock: Arc<dyn Clock>,
 }
 
 /// State of the requests for timestamps.
@@ -67,9 +67,8 @@ struct SchedulerContact {
 }
 
 impl FutureTsCheck {
-    /// Sets the source. Later calls have no effect.
-    pub(crate) fn set_source(&self, source: Arc<dyn TimestampSource>, clock: Arc<dyn Clock>) {
-        let _ = self.source.set((source, clock));
+    pub(crate) fn new(source: Arc<dyn TimestampSource>, clock: Arc<dyn Clock>) -> Self {
+        Self { newest: 0.into(), horizon: 0.into(), contact: Mutex::default(), source, clock }
     }
 
     /// Records a timestamp that the scheduler has handed out after `requested_at`.
@@ -88,7 +87,7 @@ impl FutureTsCheck {
 
     /// Returns true if every transaction that begins from now on sees a commit at `ts`.
     pub(crate) fn is_past(&self, ts: Timestamp) -> bool {
-        ts.prev() <= self.newest() || self.source.get().is_none()
+        ts.prev() <= self.newest()
     }
 
     /// Returns true if the scheduler may have reached `ts`.
@@ -143,30 +142,28 @@ impl FutureTsCheck {
 
     /// Waits until `ts` [is past](Self::is_past), for at most [`FUTURE_TS_WAIT_MAX`].
     pub(crate) async fn wait_until_past(&self, ts: Timestamp) -> Result<(), RegionError> {
-        let Some((_, clock)) = self.source.get() else { return Ok(()) };
-        let until = clock.now() + FUTURE_TS_WAIT_MAX;
+        let until = self.clock.now() + FUTURE_TS_WAIT_MAX;
         loop {
             let has_answered = self.fetch_up_to(ts.prev()).await;
             if self.is_past(ts) {
                 return Ok(());
             }
-            let left = until.since(clock.now());
+            let left = until.since(self.clock.now());
             if left.is_zero() {
                 return Err(unconfirmed(ts));
             }
             let ahead_ms = ts.physical_ms().saturating_sub(self.newest().physical_ms());
             let ahead = Duration::from_millis(ahead_ms + 1);
             let delay = if has_answered { ahead } else { TIMESTAMP_RETRY_DELAY };
-            clock.sleep(delay.min(left)).await;
+            self.clock.sleep(delay.min(left)).await;
         }
     }
 
     async fn check_with_scheduler(&self, stored: StoredTs) -> Result<(), Error> {
         let StoredTs { largest, rolled_back } = stored;
-        let Some((_, clock)) = self.source.get() else { return Ok(()) };
         let is_plausible = || {
             let expected_ms = self.newest().physical_ms() + self.ms_since_request();
-            is_near(largest, expected_ms.max(clock.wall_ms()))
+            is_near(largest, expected_ms.max(self.clock.wall_ms()))
         };
         // The agent keeps asking, so commands need not wait for one timeout after the other.
         let is_silent = self.contact().is_silent;
@@ -199,13 +196,12 @@ impl FutureTsCheck {
 
     /// Awaits the request in flight, or a new one. Returns false if the scheduler does not answer.
     async fn fetch(&self) -> bool {
-        let Some((source, clock)) = self.source.get() else { return false };
         let (request, requested_at) = {
             let mut contact = self.contact();
             let known = contact.request.as_ref().and_then(|(it, at)| Some((it.upgrade()?, *at)));
             let in_flight = known.filter(|(request, _)| request.peek().is_none());
-            let (request, requested_at) =
-                in_flight.unwrap_or_else(|| (source.fresh_timestamp().shared(), clock.now()));
+            let (request, requested_at) = in_flight
+                .unwrap_or_else(|| (self.source.fresh_timestamp().shared(), self.clock.now()));
             contact.request = request.downgrade().map(|request| (request, requested_at));
             (request, requested_at)
         };
@@ -219,8 +215,8 @@ impl FutureTsCheck {
 
     /// Returns the milliseconds since the newest timestamp was requested; zero if there is none.
     fn ms_since_request(&self) -> u64 {
-        let times = self.contact().requested_at.zip(self.source.get());
-        times.map_or(0, |(at, (_, clock))| clock.now().since(at).as_millis() as u64)
+        let requested_at = self.contact().requested_at;
+        requested_at.map_or(0, |at| self.clock.now().since(at).as_millis() as u64)
     }
 
     fn refusal(&self, ts: Timestamp) -> Error {

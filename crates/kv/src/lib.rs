@@ -87,7 +87,7 @@ pub use delete_versions::DeleteVersions;
 pub use digest_filter::digest_filter;
 pub use dispatch::Dispatch;
 pub use error::{Error, Failure, Refusal};
-pub use executor::{BlockingPool, Executor, ExecutorStats, InlinePool};
+pub use executor::{BlockingPool, Executor, ExecutorPorts, ExecutorStats, InlinePool};
 pub use flashback::Flashback;
 pub use kiva_api::admission;
 pub use kiva_base::api_version::{ApiVersion, KeyMode};

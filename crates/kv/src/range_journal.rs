@@ -32,8 +32,8 @@ impl Executor {
         // Boxed, to keep the futures of all commands small.
         let work = Box::pin(work);
         let is_enabled = || self.cluster_version().allows(Feature::RangeJournal);
-        let range = range.filter(|range| !range.is_empty());
-        let Some((journal, range)) = self.range_journal().zip(range) else { return work.await };
+        let Some(range) = range.filter(|range| !range.is_empty()) else { return work.await };
+        let journal = self.range_journal();
         let (begin_ts, end_ts) = Default::default();
         let mut change = RangeChange { range, commit_ts, begin_ts, end_ts };
         let result = if is_enabled() {

@@ -65,6 +65,19 @@ pub struct ReplicaPorts<P> {
     pub placement: P,
 }
 
+/// Opens the received snapshots of the data directory at `path`.
+pub fn open_snapshots(
+    path: &Path,
+    engine: &Arc<dyn Engine>,
+    clock: &dyn Clock,
+) -> Result<SnapshotDir, StartIoError> {
+    let path = path.join(SNAPSHOT_FOLDER);
+    let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
+    let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
+        .map_err(io_error("look through", path.display()))?;
+    Ok(snapshots.with_staging(engine, SNAPSHOT_BATCH_MAX as u64))
+}
+
 impl RunningReplicas {
     /// Starts the replicas of the data directory at `path`.
     pub fn start<P: Placement + Clone + 'static>(
@@ -72,14 +85,20 @@ impl RunningReplicas {
         path: &Path,
         ports: ReplicaPorts<P>,
     ) -> Result<Self, StartIoError> {
+        let snapshots = open_snapshots(path, &ports.engine, &*ports.clock)?;
+        Self::start_with_snapshots(opened, path, snapshots, ports)
+    }
+
+    /// Like [`Self::start`], for a caller that has opened the snapshots already.
+    pub fn start_with_snapshots<P: Placement + Clone + 'static>(
+        opened: OpenedStore,
+        path: &Path,
+        snapshots: SnapshotDir,
+        ports: ReplicaPorts<P>,
+    ) -> Result<Self, StartIoError> {
         let ReplicaPorts { local, engine, clock, addresses, transport, placement } = ports;
         let OpenedStore { router, inbox, loops, log } = opened;
         let log_path = path.join(LOG_FOLDER);
-        let path = path.join(SNAPSHOT_FOLDER);
-        let disk = FileDisk::open(&path).map_err(io_error("open", path.display()))?;
-        let snapshots = SnapshotDir::open(Arc::new(disk), clock.now())
-            .map_err(io_error("look through", path.display()))?
-            .with_staging(&engine, SNAPSHOT_BATCH_MAX as u64);
         let network =
             Network::start(local, addresses, inbox, snapshots.clone(), clock.clone(), transport)
                 .map_err(io_error("start", "the transport thread"))?;
@@ -101,9 +120,14 @@ impl RunningReplicas {
         monitor.machine.add_log(&self.log_path, self.log.clone());
     }
 
-    /// Like [`Self::watch_disk`], and makes liveness depend on the engine.
+    /// Watches both the disk and the engine.
     pub fn watch_storage(&self, monitor: &Monitor) {
         self.watch_disk(monitor);
+        self.watch_engine(monitor);
+    }
+
+    /// Makes liveness depend on the engine.
+    pub fn watch_engine(&self, monitor: &Monitor) {
         let engine = self.router.engine().clone();
         monitor.add_check(Probe::Liveness, "storage", move || {
             ready(match engine.health() {

@@ -1,4 +1,4 @@
-//! Cleanup after transactions: old versions, deadlocks across stores, and locks of dead clients.
+//! Cleanup: old versions, deadlocks across stores, and the locks and uploads of dead clients.
 
 use std::error::Error;
 use std::pin::pin;
@@ -16,7 +16,7 @@ use kiva_scheduler::limits::LOCK_WAIT_TTL;
 use super::StoreAgent;
 use crate::limits::{
     LOCK_WAITS_INTERVAL, LOCK_WAITS_REPORTED_MAX, ORPHANS_IN_FLIGHT_MAX, ORPHANS_POLL_INTERVAL,
-    ORPHANS_TIMEOUT,
+    ORPHANS_TIMEOUT, UPLOADS_POLL_INTERVAL,
 };
 use crate::port::ClientFactory;
 
@@ -72,6 +72,13 @@ impl StoreAgent {
                     suspected.push((cycle, since));
                 }
             }
+        }
+    }
+
+    pub(super) async fn remove_abandoned_uploads(&self) {
+        loop {
+            self.clock().sleep(UPLOADS_POLL_INTERVAL).await;
+            self.importer.remove_abandoned().await;
         }
     }
 

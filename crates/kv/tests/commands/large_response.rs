@@ -1,6 +1,5 @@
 //! Responses above the limit: the split of the region, and what stays refused.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawScan};
@@ -13,7 +12,7 @@ use kiva_kv::{
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{BatchGet, BufferBatchGet, Commit, MutationOp, PessimisticLock, Scan, ScanLock};
 
-use crate::support::{InlinePool, Store, block_on, lock_request, prewrite, scan};
+use crate::support::{Store, block_on, lock_request, prewrite, scan};
 
 /// Largest response: ten pairs with a value of a kilobyte, or 82 small ones.
 const LIMIT: usize = 10_500;
@@ -30,8 +29,7 @@ impl Fixture {
         let store = Store::with(api, KeyRange::ALL);
         let router = store.executor.router().clone();
         let options = Options { response_size_max: LIMIT, ..Options::new(7) };
-        let executor =
-            Executor::new(api, router, store.clock.clone(), Arc::new(InlinePool), options);
+        let executor = Executor::new(api, router, store.ports.clone(), options);
         Self { store, executor }
     }
 

@@ -17,7 +17,7 @@ use kiva_txn::{
     BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
 };
 
-use crate::support::{InlinePool, SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
+use crate::support::{SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
 
 /// Pool that holds its jobs until the test releases them.
 #[derive(Default)]
@@ -39,8 +39,8 @@ impl ManualPool {
 /// Returns a second executor for the replicas of a store, and its pool.
 fn executor_with_manual_pool(store: &Store, options: Options) -> (Executor, Arc<ManualPool>) {
     let (router, pool) = (store.executor.router().clone(), Arc::new(ManualPool::default()));
-    let executor =
-        Executor::new(ApiVersion::V1, router, store.clock.clone(), pool.clone(), options);
+    let ports = kiva_kv::ExecutorPorts { pool: pool.clone(), ..store.ports.clone() };
+    let executor = Executor::new(ApiVersion::V1, router, ports, options);
     (executor, pool)
 }
 
@@ -163,9 +163,9 @@ fn pairs() -> (Vec<String>, String) {
 
 /// Returns a second executor for the replicas of a store, whose responses fit ten such pairs.
 fn executor_with_small_responses(store: &Store) -> Executor {
-    let (router, clock) = (store.executor.router().clone(), store.clock.clone());
+    let router = store.executor.router().clone();
     let options = Options { response_size_max: 10_500, ..Options::new(7) };
-    Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options)
+    Executor::new(ApiVersion::V1, router, store.ports.clone(), options)
 }
 
 /// Returns a store whose client asks for less after a response was too large.

@@ -294,9 +294,10 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
 #[test]
 fn compaction_reclaims_expired_raw_values_only() {
     let clock = support::early_clock();
-    let engine =
-        MemoryEngine::with_filter(Arc::new(GcCompactionFilter::new(ApiVersion::V2, clock.clone())));
+    let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V2));
+    let engine = MemoryEngine::with_filter(filter.clone());
     let store = Store::on(engine, ApiVersion::V2, KeyRange::ALL);
+    filter.connect(store.executor.router().gc_watermark(), clock.clone());
     store.put_in(Cf::Default, "rshort", "v", 10).unwrap();
     store.put_in(Cf::Default, "rlong", "v", 1_000).unwrap();
     store.put_in(Cf::Default, "rever", "v", 0).unwrap();

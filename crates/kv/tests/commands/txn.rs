@@ -294,7 +294,7 @@ fn a_read_raises_max_ts_to_its_timestamp() {
 /// store, and earlier snapshots still see them.
 #[test]
 fn compactions_drop_old_versions() {
-    let garbage = Arc::new(GcCompactionFilter::new(ApiVersion::V1, support::early_clock()));
+    let garbage = Arc::new(GcCompactionFilter::new(ApiVersion::V1));
     let engine = MemoryEngine::with_filter(garbage.clone());
     let store = Store::on(engine, ApiVersion::V1, KeyRange::ALL);
     for start in [1, 3, 5, 30] {
@@ -306,7 +306,7 @@ fn compactions_drop_old_versions() {
         std::iter::from_fn(|| iter.next().expect("memory")).count()
     };
     let router = store.executor.router();
-    garbage.set_gc_watermark(router.gc_watermark());
+    garbage.connect(router.gc_watermark(), support::early_clock());
     store.engine.compact().expect("memory");
     assert_eq!(records(&*store.engine.snapshot()), 4, "nothing was collected yet");
 

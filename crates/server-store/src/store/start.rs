@@ -8,32 +8,27 @@ use std::time::Duration;
 
 use axum::Router as HttpRouter;
 use axum::routing::get;
-use futures_util::future::{OptionFuture, join5};
-use kiva_base::{Clock, ClusterId, ClusterVersion};
+use futures_util::future::{OptionFuture, join3};
+use kiva_base::{Clock, ClusterId};
 use kiva_client::Client;
 use kiva_control::agent::{AgentOptions, StoreAgent};
 use kiva_control::error::retry_during_election;
 use kiva_control::port::{ClientFactory, LogVerdict};
-use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
-use kiva_control::report_queue::ReportQueue;
-use kiva_control::timestamps::SchedulerTimestamps;
+use kiva_control::store::{ConnectedStore, Registration, StoreData, StoreOptions, StorePorts};
 use kiva_engine::Engine;
 use kiva_engine::tree::TreeEngine;
 use kiva_kv::import::Importer;
-use kiva_kv::limits::{RESPONSE_SIZE_MAX, UPLOAD_BYTES_MAX, UPLOAD_IDLE_MAX};
+use kiva_kv::limits::RESPONSE_SIZE_MAX;
 use kiva_kv::{ApiVersion, Executor, GcCompactionFilter};
 use kiva_net::{Dialer, Listener};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::{FileDisk, FileDiskOptions, Space};
-use kiva_raftstore::meta::{StoreIdent, raise_cluster_version};
-use kiva_raftstore::observer::RegionObserver;
-use kiva_raftstore::open;
+use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::Router;
 use kiva_scheduler::Store;
-use kiva_scheduler::cluster_clock::ConfirmedClock;
 use kiva_server_rpc::access::UserTable;
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::advertised_address;
@@ -49,7 +44,9 @@ use kiva_server_rpc::{REPORTED_VERSION, http};
 use kiva_server_transport::limits::PEER_QUEUE_MAX;
 use kiva_server_transport::network::{LocalStore, TransportOptions};
 use kiva_server_transport::private_dir::create_engine_folder;
-use kiva_server_transport::replicas::{ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas};
+use kiva_server_transport::replicas::{
+    ENGINE_FOLDER, LOG_FOLDER, ReplicaPorts, RunningReplicas, open_snapshots,
+};
 use tonic::service::Routes;
 
 use super::metrics::StoreMetrics;
@@ -112,9 +109,7 @@ pub(super) struct StoreReplicas {
     pub(super) running: RunningReplicas,
     executor: Executor,
     importer: Importer,
-    /// Reports of the loops to the scheduler.
-    queue: ReportQueue,
-    pool: Arc<ReadPool>,
+    agent: StoreAgent,
     /// Raft tick of the loops.
     tick: Duration,
 }
@@ -156,8 +151,7 @@ impl<'a> StoreStart<'a> {
         &self,
         cluster: &FoundCluster,
     ) -> Result<StoreDirectory, StoreStartError> {
-        let clock = Arc::new(ConfirmedClock(self.monitor.machine.clock.clone()));
-        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api, clock));
+        let gc_filter = Arc::new(GcCompactionFilter::new(cluster.api));
         let path = self.config.data_dir.join(ENGINE_FOLDER);
         create_engine_folder(&self.config.data_dir).map_err(io_error("create", path.display()))?;
         let options = kiva_engine::tree::Options {
@@ -235,45 +229,39 @@ impl<'a> StoreStart<'a> {
         store: &RegisteredStore,
     ) -> Result<StoreReplicas, StoreStartError> {
         let StoreDirectory { engine: tree, gc_filter, saved_ident } = directory;
-        let (engine, clock): (Arc<dyn Engine>, _) = (tree.clone(), self.clock.clone());
+        let engine: Arc<dyn Engine> = tree.clone();
         let StoreIdent { cluster, store: id, api } = store.ident;
+        let data_dir = &self.config.data_dir;
         let log = self.open_log()?;
         let verdict = self.report_log(background, store, &log, saved_ident)?;
-        let version = verdict.cluster_version.unwrap_or(ClusterVersion::OLDEST);
-        let version = raise_cluster_version(&*engine, version)?;
-        let loops = match self.config.raft_loops {
-            0 => kiva_raftstore::runtime::loops(self.config.cores()),
-            loops => loops,
+        let registration = Registration::from_verdict(store.info.clone(), api, verdict);
+        let measured_dir = data_dir.clone();
+        let data = StoreData {
+            engine: engine.clone(),
+            tree: Some(tree),
+            gc_filter,
+            log,
+            log_path: data_dir.join(LOG_FOLDER),
+            snapshots: open_snapshots(data_dir, &engine, &*self.clock)?,
+            upload_dir: data_dir.clone(),
+            disk_space: Box::new(move || disk_space(&measured_dir)),
         };
-        let options = Options {
-            region_bounds: self.config.region_bounds(),
-            quorum_reads: self.config.quorum_reads,
-            region_load_max: self.config.region_max_load,
-            boundary: kiva_kv::split::boundary,
-            expiry_filter: kiva_kv::digest_filter(api),
-            entry_memory_max: as_usize(self.memory.writes / 2),
-            proposal_bytes_max: as_usize(self.memory.writes),
-            ..Options::new(random_seed()).with_tick(store.tick)
-        };
-        let mut opened =
-            open::open(id, &options, &engine, log, clock.clone(), loops, &verdict.lost_peers)?;
-        tree.set_region_ends(opened.router.region_ends());
-        gc_filter.set_gc_watermark(opened.router.gc_watermark());
         let pool = ReadPool::start(self.config.read_threads(), self.shutdown.supervisor())
-            .map(Arc::new)
             .map_err(io_error("start", "the read threads"))?;
-        let executor = self.executor(api, version, opened.router.clone(), pool.clone());
-        let timestamps = SchedulerTimestamps(Arc::new(store.scheduler.clone()), clock.clone());
-        executor.set_timestamp_source(Arc::new(timestamps));
-        let journal = SchedulerJournal(Arc::new(store.scheduler.clone()), Arc::new(SystemClock));
-        executor.set_range_journal(Box::new(journal));
-        let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
-        opened.set_observer(&observer);
-        let queue = ReportQueue::default();
+        let ports = StorePorts {
+            clock: self.clock.clone(),
+            machine: self.monitor.machine.clone(),
+            pool: Arc::new(pool),
+            scheduler: Arc::new(store.scheduler.clone()),
+        };
+        let options = self.store_options(store.tick);
+        let Options { tick, entry_memory_max, .. } = options.replicas;
+        let ConnectedStore { replicas, executor, importer, agent } =
+            kiva_control::store::open(registration, data, ports, options)?;
         let ports = ReplicaPorts {
             local: LocalStore { cluster, store: id },
             engine,
-            clock,
+            clock: self.clock.clone(),
             addresses: Arc::new(store.scheduler.addresses()),
             transport: TransportOptions {
                 dialer: self.dialer.clone(),
@@ -282,15 +270,14 @@ impl<'a> StoreStart<'a> {
                 snapshot_bytes_per_second: self.config.snapshot_bytes_per_second.try_into().ok(),
                 snapshots_receiving_max: self.memory.snapshots_receiving_max(),
                 // Twice the windows of all regions, which adapt to a burst only with the next tick.
-                queue_bytes_max: PEER_QUEUE_MAX.max(2 * options.entry_memory_max),
+                queue_bytes_max: PEER_QUEUE_MAX.max(2 * entry_memory_max),
                 ..TransportOptions::new(random_seed())
             },
-            placement: queue.clone(),
+            placement: agent.queue.clone(),
         };
-        let running = RunningReplicas::start(opened, &self.config.data_dir, ports)?;
-        let importer =
-            Importer::new(executor.clone(), self.config.data_dir.clone(), UPLOAD_BYTES_MAX);
-        Ok(StoreReplicas { running, executor, importer, queue, pool, tick: options.tick })
+        let snapshots = agent.snapshots.clone();
+        let running = RunningReplicas::start_with_snapshots(replicas, data_dir, snapshots, ports)?;
+        Ok(StoreReplicas { running, executor, importer, agent, tick })
     }
 
     fn open_log(&self) -> Result<kiva_raftlog::OpenedLog, StoreStartError> {
@@ -319,14 +306,20 @@ impl<'a> StoreStart<'a> {
         })?)
     }
 
-    fn executor(
-        &self,
-        api: ApiVersion,
-        cluster_version: ClusterVersion,
-        router: Router,
-        pool: Arc<ReadPool>,
-    ) -> Executor {
-        let options = kiva_kv::Options {
+    fn store_options(&self, tick: Duration) -> StoreOptions {
+        let replicas = Options {
+            region_bounds: self.config.region_bounds(),
+            quorum_reads: self.config.quorum_reads,
+            region_load_max: self.config.region_max_load,
+            entry_memory_max: as_usize(self.memory.writes / 2),
+            proposal_bytes_max: as_usize(self.memory.writes),
+            ..Options::new(random_seed()).with_tick(tick)
+        };
+        let loops = match self.config.raft_loops {
+            0 => kiva_raftstore::runtime::loops(self.config.cores()),
+            loops => loops,
+        };
+        let executor = kiva_kv::Options {
             slow_query_threshold: self.config.slow_query_threshold(),
             write_memory_max: as_usize(self.memory.requests),
             read_memory_max: as_usize(self.memory.long_reads),
@@ -334,11 +327,9 @@ impl<'a> StoreStart<'a> {
             recent_commits_size_max: as_usize(self.memory.recent_commits),
             replicates_pessimistic_locks: self.config.replicate_pessimistic_locks,
             replicates_sql_locks: self.config.replicate_sql_locks,
-            cluster_version,
             ..kiva_kv::Options::new(random_seed())
         };
-        let clock = self.monitor.machine.clock.clone();
-        Executor::new(api, router, clock, pool, options)
+        StoreOptions { replicas, loops, executor, agent: AgentOptions::default() }
     }
 
     /// Fetches the users and roles, so that the first clients need not try again.
@@ -440,7 +431,7 @@ impl<'a> StoreStart<'a> {
         let StoreReplicas { running, executor, .. } = replicas;
         let monitor = &self.monitor;
         let clock = &self.clock;
-        running.watch_storage(monitor);
+        running.watch_engine(monitor);
         health::watch_scheduler(monitor, &store.scheduler, clock.clone());
         let replay =
             health::watch_log_replay(monitor.clone(), running.router.clone(), clock.clone());
@@ -467,28 +458,14 @@ impl<'a> StoreStart<'a> {
         replicas: StoreReplicas,
     ) -> RunningReplicas {
         let users = OptionFuture::from(self.policy_poller(&store).map(PolicyPoller::run));
-        let RegisteredStore { ident, info, scheduler, .. } = store;
-        let StoreReplicas { running, executor, importer, queue, pool, .. } = replicas;
+        let RegisteredStore { ident, scheduler, .. } = store;
+        let StoreReplicas { running, executor, agent, .. } = replicas;
         let activity = ActivityTask {
-            scheduler: scheduler.clone(),
+            scheduler,
             store: ident.store,
-            executor: executor.clone(),
-            log: running.log.clone(),
-            dialer: self.dialer.clone(),
-        };
-        let data_dir = self.config.data_dir.clone();
-        let agent = StoreAgent {
-            scheduler: Arc::new(scheduler),
-            store: info,
             executor,
             log: running.log.clone(),
-            snapshots: running.snapshots.clone(),
-            queue,
-            machine: self.monitor.machine.clone(),
-            disk_space: Box::new(move || disk_space(&data_dir)),
-            pool,
-            is_draining: Arc::default(),
-            options: AgentOptions::default(),
+            dialer: self.dialer.clone(),
         };
         health::watch_agent(&self.monitor, &agent);
         let dialer = self.dialer.clone();
@@ -496,13 +473,12 @@ impl<'a> StoreStart<'a> {
         let mut shutdown = self.shutdown.clone();
         let work = async move {
             let reachability = warn_if_unreachable(&dialer, &agent.store.address, &schedulers);
-            let cleanup = agent.clean_up(client_factory(dialer.clone(), schedulers.clone()));
-            let uploads = remove_abandoned_uploads(importer);
+            let connect = client_factory(dialer.clone(), schedulers.clone());
             tokio::select! {
                 biased;
                 () = shutdown.requested() => {}
-                () = agent.report() => shutdown.supervisor().fail("the registration of the store"),
-                _ = join5(cleanup, activity.run(), users, uploads, reachability) => {}
+                () = agent.run(connect) => shutdown.supervisor().fail("the registration of the store"),
+                _ = join3(activity.run(), users, reachability) => {}
             }
         };
         background.spawn(self.shutdown.supervisor().task("the background work of the store", work));
@@ -519,13 +495,6 @@ async fn wait_for_leaders(router: Router, clock: Arc<dyn Clock>) {
     let is_open = |info: &Arc<PeerInfo>| info.region.peers.len() == 1 && !info.is_serving;
     while router.regions().iter().any(is_open) && clock.now() < give_up {
         clock.sleep(ELECTION_POLL_INTERVAL).await;
-    }
-}
-
-async fn remove_abandoned_uploads(importer: Importer) {
-    loop {
-        SystemClock.sleep(UPLOAD_IDLE_MAX / 5).await;
-        importer.remove_abandoned().await;
     }
 }
 

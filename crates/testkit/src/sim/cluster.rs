@@ -123,6 +123,8 @@ pub struct SimCluster {
     crash_injector: CrashInjector,
     /// Requests to be cancelled by a disconnect of their callers.
     disconnects: BTreeMap<(Moment, TaskId), (Host, CallId)>,
+    /// Directory for uploads, which are real files: no fault needs to touch them.
+    upload_dir: tempfile::TempDir,
     /// Faults beside those of the schedule, by name.
     counts: BTreeMap<&'static str, u64>,
 }
@@ -185,6 +187,7 @@ impl SimCluster {
                 config.injected_crash_modes.clone(),
             ),
             disconnects: BTreeMap::new(),
+            upload_dir: tempfile::tempdir().expect("there is a folder for temporary files"),
             counts: BTreeMap::new(),
             config,
         }
@@ -609,7 +612,8 @@ impl SimCluster {
             }
             return;
         };
-        let (executor, scheduler) = (process.executor.clone(), process.scheduler.clone());
+        let services = process.services.clone().expect("only stores get requests");
+        let scheduler = process.scheduler.clone();
         let etcd = process.etcd.clone();
         if is_command {
             self.running_commands.insert(call, (host, client));
@@ -623,10 +627,10 @@ impl SimCluster {
                 }
                 (StoreRequest { body: RequestBody::RawSnapshot(call), .. }, _) => {
                     let spawn = |expiry| spawner.start("snapshot expiry", expiry);
-                    let reply = executor.raw_snapshot(*call, spawn).await;
+                    let reply = services.executor.raw_snapshot(*call, spawn).await;
                     StoreReply::RawSnapshot(Box::new(reply.map_err(client_ports::call_error)))
                 }
-                (request, _) => serve(&executor, &scheduler, request).await,
+                (request, _) => serve(&services, &scheduler, request).await,
             };
             let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
             replies.push_back((host, client, call, reply));

@@ -1,10 +1,12 @@
 //! In-memory store with a manual clock.
 
+use std::future::ready;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 pub(crate) use futures_executor::block_on;
-use kiva_api::store::{PutPair, RawBatchPut, RawGet, RawScan};
+use kiva_api::store::{PutPair, RangeChange, RawBatchPut, RawGet, RawScan};
+use kiva_base::clock::BoxFuture;
 use kiva_base::error::Assertion;
 use kiva_base::{
     Epoch, Key, KeyRange, ManualClock, Moment, Peer, PeerId, PeerRole, Region, RegionId, StoreId,
@@ -12,8 +14,10 @@ use kiva_base::{
 };
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
-pub(crate) use kiva_kv::InlinePool;
+use kiva_kv::future_ts::TimestampSource;
+use kiva_kv::range_journal::RangeJournalPort;
 use kiva_kv::{ApiVersion, CommandContext, Error, Executor, ReadCommand, WriteCommand};
+use kiva_kv::{ExecutorPorts, InlinePool};
 use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
 use kiva_raftstore::lost_peers::LostPeers;
@@ -65,6 +69,31 @@ impl Engine for ObservedEngine {
     }
 }
 
+/// Scheduler that has handed out every timestamp, unless a test sets another source.
+#[derive(Default)]
+pub(crate) struct LateScheduler(OnceLock<Arc<dyn TimestampSource>>);
+
+impl LateScheduler {
+    pub(crate) fn set_timestamp_source(&self, source: Arc<dyn TimestampSource>) {
+        assert!(self.0.set(source).is_ok(), "the source is set once");
+    }
+}
+
+impl TimestampSource for LateScheduler {
+    fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
+        match self.0.get() {
+            Some(source) => source.fresh_timestamp(),
+            None => Box::pin(ready(Some(Timestamp::MAX.prev()))),
+        }
+    }
+}
+
+impl RangeJournalPort for LateScheduler {
+    fn record(&self, _: RangeChange, _: bool) -> BoxFuture<'_, Result<Timestamp, String>> {
+        Box::pin(ready(Ok(Timestamp(1))))
+    }
+}
+
 /// Store with one region.
 pub(crate) struct Store {
     pub(crate) engine: MemoryEngine,
@@ -72,6 +101,8 @@ pub(crate) struct Store {
     pub(crate) disk: MemoryDisk,
     pub(crate) log: Log,
     pub(crate) executor: Executor,
+    pub(crate) ports: ExecutorPorts,
+    pub(crate) scheduler: Arc<LateScheduler>,
     pub(crate) clock: Arc<ManualClock>,
     pub(crate) threads: StoreThreads,
     /// Dangles once one of the threads has ended.
@@ -169,8 +200,14 @@ impl Store {
         )
         .expect("the initial region");
         let router = assembly.router.clone();
-        let executor =
-            Executor::new(api, router.clone(), clock.clone(), Arc::new(InlinePool), options);
+        let scheduler = Arc::new(LateScheduler::default());
+        let ports = ExecutorPorts {
+            clock: clock.clone(),
+            pool: Arc::new(InlinePool),
+            timestamps: scheduler.clone(),
+            range_journal: scheduler.clone(),
+        };
+        let executor = Executor::new(api, router.clone(), ports.clone(), options);
         let observer: Arc<dyn RegionObserver> = Arc::new(executor.concurrency_manager().clone());
         assembly.set_observer(&observer);
         let loops = assembly.loops.into_iter().map(|core| LoopParts {
@@ -201,7 +238,7 @@ impl Store {
             api: if api == ApiVersion::V2 { ApiVersion::V2 } else { ApiVersion::V1 },
             ..Default::default()
         };
-        Self { engine, disk, log, executor, clock, threads, is_alive, ctx }
+        Self { engine, disk, log, executor, ports, scheduler, clock, threads, is_alive, ctx }
     }
 
     pub(crate) fn read<C: ReadCommand>(&self, command: C) -> Result<C::Reply, Error> {

@@ -70,7 +70,7 @@ impl TimedStore {
         let store = leader_store();
         let clock = ManualClock::clone(&store.clock);
         let oracle = Arc::new(RunningOracle { clock, delay, ..RunningOracle::default() });
-        store.executor.set_timestamp_source(oracle.clone());
+        store.scheduler.set_timestamp_source(oracle.clone());
         let fresh = oracle.allocate();
         store.executor.observe_timestamp(fresh, store.clock.now());
         deliver_timestamp(&store, fresh.0);

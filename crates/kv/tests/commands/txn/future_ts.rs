@@ -24,7 +24,7 @@ impl TimestampSource for StoppedOracle {
 
 fn checking_store() -> Store {
     let store = Store::new();
-    store.executor.set_timestamp_source(Arc::new(StoppedOracle));
+    store.scheduler.set_timestamp_source(Arc::new(StoppedOracle));
     store
 }
 

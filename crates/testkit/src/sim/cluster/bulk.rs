@@ -1,27 +1,29 @@
 //! Bulk imports and range deletions on a store, in the place of their gRPC services.
 
-use kiva_kv::import::{Importer, UploadId};
-use kiva_kv::{CommandContext, DeleteVersions, Error, Executor};
+use kiva_kv::import::UploadId;
+use kiva_kv::{CommandContext, DeleteVersions, Error};
 
 use super::message::StoreReply;
+use super::process::StoreServices;
 use crate::workload::backup::BulkRequest;
 
-/// Executes a request. An upload goes through a real file, which no fault needs to touch.
+/// Executes a request.
 pub(super) async fn execute(
     request: BulkRequest,
-    executor: &Executor,
+    services: &StoreServices,
     target: &CommandContext,
 ) -> Result<StoreReply, Error> {
+    let StoreServices { executor, importer } = services;
     match request {
         BulkRequest::Delete(keys) => {
             let command = DeleteVersions { start: keys.start, end: keys.end, notify_only: false };
             executor.delete_versions(target, command).await?;
         }
         BulkRequest::Import(ts, keys, value) => {
-            let folder = tempfile::tempdir().expect("there is a folder for temporary files");
-            let importer = Importer::new(executor.clone(), folder.path().into(), u64::MAX);
             let version = target.epoch.map_or(0, |epoch| epoch.version);
-            let id = UploadId { name: [0; 16], region: target.region, version };
+            // Each import has its own timestamp.
+            let name = u128::from(ts.0).to_be_bytes();
+            let id = UploadId { name, region: target.region, version };
             let Some(mut upload) = importer.begin(id).await? else {
                 return Ok(StoreReply::Refused);
             };

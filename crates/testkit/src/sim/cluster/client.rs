@@ -12,10 +12,11 @@ use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
-use kiva_kv::{CommandContext, Error, Executor};
+use kiva_kv::{CommandContext, Error};
 
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
+use super::process::StoreServices;
 use super::scheduler_member::MemberScheduler;
 use super::{bulk, client_ports, large_txn};
 use crate::check::Value;
@@ -299,10 +300,11 @@ impl KvClient for SimClient {
 
 /// Executes a client's request on a store, or on the scheduler member that runs there.
 pub(super) async fn serve(
-    executor: &Executor,
+    services: &StoreServices,
     member: &MemberScheduler,
     request: StoreRequest,
 ) -> StoreReply {
+    let executor = &services.executor;
     if let Some(reply) = client_ports::execute_command(executor, &request).await {
         return reply;
     }
@@ -335,7 +337,7 @@ pub(super) async fn serve(
             let command = RawScan { cf, start, end, limit, key_only: false, order };
             executor.read(&target, command).await.map(StoreReply::Pairs)
         }
-        RequestBody::Bulk(_, request) => bulk::execute(*request, executor, &target).await,
+        RequestBody::Bulk(_, request) => bulk::execute(*request, services, &target).await,
         RequestBody::LargeTxn(_, request) => large_txn::execute(*request, executor, &target).await,
         RequestBody::ClientCommand(_)
         | RequestBody::Serializable(_)

@@ -18,6 +18,8 @@ use crate::workload::follow::FollowWorkload;
 pub struct SimConfig {
     /// Number of stores; each has a peer of every initial region.
     pub stores: u64,
+    /// API version of the cluster.
+    pub api: ApiVersion,
     /// Keys at which the key space is split initially.
     pub split_keys: Vec<Bytes>,
     /// Settings of all peers. Each start of a store draws its own seed.
@@ -100,7 +102,6 @@ impl SimConfig {
         options.report_ticks = 4;
         options.stale_peer_check_ticks = [15, 60][rng.stream("stale peers").index(2)];
         options.safe_ts_ticks = 3;
-        options.boundary = kiva_kv::split::boundary;
         options.hibernate_ticks = 1 + rng.number(0..60);
         options.consistency_check_ticks = 20 + rng.number(0..200);
         options.apply_ring_slots = [1, 2, 5, 40][rng.index(4)];
@@ -118,6 +119,7 @@ impl SimConfig {
         }
         Self {
             stores: if rng.happens(Probability::percent(30)) { 5 } else { 3 },
+            api: ApiVersion::V1,
             split_keys: Vec::new(),
             options,
             segment_size: [4096, 16_384, 65_536][rng.index(3)],

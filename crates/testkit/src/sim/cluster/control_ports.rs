@@ -255,7 +255,8 @@ impl SchedulerCalls for SimConnection {
         self.call(move |it| {
             at_once(it.admit_store(store.get(), Some(ClusterVersion::CURRENT), report.is_start))?;
             let log = at_once(it.on_log_report(store.get(), report))?;
-            Ok(LogVerdict { lost_peers: log.lost_peers, log_id: log.id, cluster_version: None })
+            let cluster_version = Some(it.cluster_version());
+            Ok(LogVerdict { lost_peers: log.lost_peers, log_id: log.id, cluster_version })
         })
         .await
     }

@@ -56,6 +56,13 @@ impl SimEngine {
         }
     }
 
+    pub(super) fn tree(&self) -> Option<Arc<TreeEngine>> {
+        match self {
+            Self::Memory(_) => None,
+            Self::Tree(engine, _) => Some(engine.clone()),
+        }
+    }
+
     /// Ends the engine, and returns its successor. A tree keeps what it has flushed. For the memory
     /// engine, `survivors` chooses a part of the number of unflushed batches.
     pub(super) fn crash(&self, survivors: impl FnOnce(usize) -> usize) -> Self {

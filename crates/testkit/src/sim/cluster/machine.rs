@@ -42,6 +42,7 @@ pub(super) struct Machine {
     pub(super) has_lost_power: bool,
     /// Error that ended the process, if any.
     pub(super) failure: Option<String>,
+    api: ApiVersion,
     tree: Option<tree::Options>,
     rng: SimRng,
     extra_sync_time: Duration,
@@ -80,10 +81,16 @@ pub(super) struct Directory {
 pub(super) const UNREGISTERED: StoreId = StoreId::new(u64::MAX).expect("not zero");
 
 impl Directory {
-    fn empty(id: StoreId, clock: &LocalClock, tree: Option<&tree::Options>) -> Self {
-        let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V1, Arc::new(clock.clone())));
+    fn empty(api: ApiVersion, tree: Option<&tree::Options>) -> Self {
+        let filter = Arc::new(GcCompactionFilter::new(api));
         let engine = SimEngine::new(tree, filter.clone());
-        Self { id, log_disk: MemoryDisk::new(), snapshot_disk: MemoryDisk::new(), engine, filter }
+        Self {
+            id: UNREGISTERED,
+            log_disk: MemoryDisk::new(),
+            snapshot_disk: MemoryDisk::new(),
+            engine,
+            filter,
+        }
     }
 
     /// Copies the durable contents. The process must be stopped.
@@ -105,7 +112,8 @@ impl Machine {
     pub(super) fn new(host: Host, clock: LocalClock, rng: SimRng, config: &SimConfig) -> Self {
         Self {
             host,
-            dir: Directory::empty(UNREGISTERED, &clock, config.tree.as_ref()),
+            dir: Directory::empty(config.api, config.tree.as_ref()),
+            api: config.api,
             tree: config.tree.clone(),
             clock,
             shelved: None,
@@ -130,7 +138,7 @@ impl Machine {
     }
 
     pub(super) fn empty_directory(&self) -> Directory {
-        Directory::empty(UNREGISTERED, &self.clock, self.tree.as_ref())
+        Directory::empty(self.api, self.tree.as_ref())
     }
 
     /// Writes the initial regions to the engine.

@@ -18,22 +18,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::api_version::ApiVersion;
 use kiva_base::{Clock, DiskHealth, Moment, StoreId};
 use kiva_control::report_queue::ReportQueue;
-use kiva_kv::{Executor, InlinePool};
+use kiva_kv::Executor;
+use kiva_kv::import::Importer;
 use kiva_raft::{Entry, Payload};
-use kiva_raftlog::{Log, LogBatch, OpenedLog, UnsyncedWrite};
+use kiva_raftlog::{Log, LogBatch, UnsyncedWrite};
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
-use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
     AfterSyncList, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
 };
-use kiva_raftstore::observer::RegionObserver;
-use kiva_raftstore::open::{self, OpenedStore};
-use kiva_raftstore::options::Options;
+use kiva_raftstore::open::OpenedStore;
 use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
 use kiva_raftstore::snapshot::{
@@ -43,13 +40,15 @@ use kiva_raftstore::store::StoreLoop;
 use kiva_raftstore::transport::{Envelope, Feedback, Lane, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, wire};
 
+use super::SimConfig;
 use super::crash_injection::log_uniform_delay;
 use super::engine::SimEngine;
 use super::etcd_member::SimEtcdMember;
 use super::invariants::InvariantChecker;
+use super::machine::Machine;
 use super::message::{PacketContent, SnapshotPacket};
 use super::scheduler_member::MemberScheduler;
-use crate::sim::{Probability, SimRng};
+use crate::sim::{LocalClock, Probability, SimRng};
 
 /// Maximum size of a frame in bytes.
 const FRAME_MAX: usize = 1024 * 1024;
@@ -64,8 +63,6 @@ const REQUEST_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_
 
 /// Time after its start in which an overloaded engine is behind.
 const PRESSURE_PERIOD: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(5);
-/// Lowest limit of flow control: a few of the simulated writes per second.
-const WRITE_RATE_MIN: u64 = 500;
 
 /// State that a crash destroys.
 pub(super) struct StoreProcess {
@@ -73,7 +70,8 @@ pub(super) struct StoreProcess {
     pub(super) apply: ApplyLoop,
     pub(super) mailbox: Mailbox,
     pub(super) router: Router,
-    pub(super) executor: Executor,
+    /// `None` in a member of the scheduler.
+    pub(super) services: Option<StoreServices>,
     /// Scheduler, while the member on this store leads.
     pub(super) scheduler: MemberScheduler,
     /// Member of etcd's group, if the stores host it.
@@ -84,6 +82,7 @@ pub(super) struct StoreProcess {
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
     engine: SimEngine,
+    clock: LocalClock,
     /// Events for the summary of the run.
     counted: Vec<&'static str>,
     /// Local time in which the engine reports write pressure.
@@ -148,83 +147,58 @@ pub(super) struct ProcessOutput {
     pub(super) snapshot_packets: Vec<(StoreId, SnapshotPacket)>,
 }
 
-/// Data and settings with which a process starts.
-pub(super) struct ProcessOptions {
-    pub(super) id: StoreId,
-    pub(super) options: Options,
-    pub(super) engine: SimEngine,
-    pub(super) opened: OpenedLog,
+/// Opened replicas, with their surroundings in the process.
+pub(super) struct ProcessParts {
+    pub(super) replicas: OpenedStore,
     pub(super) snapshot_dir: SnapshotDir,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) lost_peers: LostPeers,
-    pub(super) etcd: Option<kiva_etcd::Options>,
-    pub(super) is_overloaded: bool,
-    pub(super) recent_commits_size_max: usize,
-    pub(super) response_size_max: usize,
-    pub(super) command_memory_max: usize,
-    pub(super) applies_separately: bool,
-    pub(super) request_delays: Probability,
-    pub(super) rng: SimRng,
-    pub(super) maintenance_at: Moment,
+    pub(super) queue: ReportQueue,
+    /// `None` in a member of the scheduler.
+    pub(super) services: Option<StoreServices>,
+    pub(super) etcd: Option<SimEtcdMember>,
+}
+
+/// Executors of the requests to a store.
+#[derive(Clone)]
+pub(super) struct StoreServices {
+    pub(super) executor: Executor,
+    pub(super) importer: Importer,
 }
 
 impl StoreProcess {
-    pub(super) fn start(process_options: ProcessOptions) -> Result<Self, open::OpenStoreError> {
-        let ProcessOptions { id, options, engine, opened, snapshot_dir, clock, .. } =
-            process_options;
-        let lost = process_options.lost_peers;
-        let port = engine.port();
-        let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
-        let (seed, router) = (options.seed, assembly.router.clone());
-        // Half of the processes read on the pool, and half stage their snapshots.
-        match &engine {
-            SimEngine::Memory(engine) => engine.set_cache_cold(seed & 1 == 0),
-            SimEngine::Tree(engine, _) => engine.set_region_ends(router.region_ends()),
-        }
-        let snapshot_dir =
-            snapshot_dir.with_staging(&port, if seed & 2 == 0 { 0 } else { u64::MAX });
-        let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
-        let etcd = process_options.etcd.map(open_member);
-        let recent_commits_size_max = process_options.recent_commits_size_max;
-        let pressure_period = process_options
+    pub(super) fn start(
+        parts: ProcessParts,
+        machine: &mut Machine,
+        config: &SimConfig,
+        now: Moment,
+    ) -> Self {
+        let ProcessParts { replicas, snapshot_dir, queue, services, etcd } = parts;
+        let OpenedStore { router, inbox, mut loops, log } = replicas;
+        let core = loops.pop().expect("a store has one loop here");
+        let local = machine.clock.now();
+        let pressure_period = config
             .is_overloaded
-            .then(|| clock.now() + PRESSURE_PERIOD.start..clock.now() + PRESSURE_PERIOD.end);
-        let options = kiva_kv::Options {
-            recent_commits_size_max,
-            response_size_max: process_options.response_size_max,
-            write_memory_max: process_options.command_memory_max,
-            read_memory_max: process_options.command_memory_max,
-            write_rate_min: WRITE_RATE_MIN,
-            ..kiva_kv::Options::new(seed)
-        };
-        let executor = Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options);
-        let observer: Arc<dyn RegionObserver> = match &etcd {
-            Some(etcd) => etcd.member.observer(),
-            None => Arc::new(executor.concurrency_manager().clone()),
-        };
-        assembly.set_observer(&observer);
-        let OpenedStore { router, inbox, loops: mut cores, log } = assembly;
-        let core = cores.pop().expect("a store has one loop here");
-        Ok(Self {
+            .then(|| local + PRESSURE_PERIOD.start..local + PRESSURE_PERIOD.end);
+        Self {
             store: core.store,
             apply: core.apply,
             mailbox: core.mailbox,
             router,
-            executor,
+            services,
             scheduler: MemberScheduler::default(),
             etcd,
-            queue: ReportQueue::default(),
+            queue,
             inbox,
             log,
             snapshot_dir,
-            engine,
+            engine: machine.dir.engine.clone(),
+            clock: machine.clock.clone(),
             counted: Vec::new(),
             pressure_period,
-            applies_separately: process_options.applies_separately,
+            applies_separately: config.applies_separately,
             messages: VecDeque::new(),
             delayed_requests: Vec::new(),
-            request_delays: process_options.request_delays,
-            rng: process_options.rng,
+            request_delays: config.request_delays,
+            rng: SimRng::from_seed(machine.rng().next_u64()),
             events: Vec::new(),
             leased: Vec::new(),
             log_jobs: Vec::new(),
@@ -234,8 +208,8 @@ impl StoreProcess {
             apply_batches: 0,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
-            maintenance_at: process_options.maintenance_at,
-        })
+            maintenance_at: machine.next_maintenance(now),
+        }
     }
 
     /// Returns true when the store loop has work at this time of its own clock.
@@ -245,7 +219,8 @@ impl StoreProcess {
 
     /// Returns true while flow control limits writes, once it has delayed one.
     fn is_throttled(&self) -> bool {
-        let stats = self.pressure_period.as_ref().map(|_| self.executor.stats());
+        let services = self.services.as_ref().filter(|_| self.pressure_period.is_some());
+        let stats = services.map(|it| it.executor.stats());
         stats.is_some_and(|stats| stats.write_limit.is_some() && !stats.write_delay.is_zero())
     }
 
@@ -256,9 +231,7 @@ impl StoreProcess {
         }
         let dropped = self.router.timings().dropped_appends.swap(0, Ordering::Relaxed);
         self.counted.extend((0..dropped).map(|_| "dropped appends"));
-        if has_ticked
-            && self.log.slow_store().health(self.executor.clock().now()) == DiskHealth::Outlier
-        {
+        if has_ticked && self.log.slow_store().health(self.clock.now()) == DiskHealth::Outlier {
             let leads = self.router.regions().iter().any(|it| it.is_leader());
             self.counted.push(if leads { "leading outlier ticks" } else { "evicted ticks" });
         }
@@ -468,7 +441,7 @@ impl StoreProcess {
         for job in &jobs {
             last = Some(self.log.write(&job.batch).map_err(|error| format!("{error:?}"))?);
         }
-        let began = self.executor.clock().now();
+        let began = self.clock.now();
         self.log.slow_store().begin_wait(began);
         self.unsynced = last.map(|written| PendingSync { began, due, written, jobs });
         Ok(())
@@ -479,7 +452,7 @@ impl StoreProcess {
         let Some(PendingSync { began, written, jobs, .. }) = self.unsynced.take() else {
             return Ok(());
         };
-        self.log.slow_store().end_wait(began, self.executor.clock().now());
+        self.log.slow_store().end_wait(began, self.clock.now());
         self.log.sync(&written).map_err(|error| format!("{error:?}"))?;
         for job in jobs {
             self.mailbox.send(StoreMsg::Synced(job.after_sync));

@@ -5,18 +5,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join};
 use kiva_base::{Clock, StoreId};
-use kiva_control::agent::{AgentOptions, StoreAgent};
+use kiva_control::agent::AgentOptions;
 use kiva_control::error::retry_during_election;
 use kiva_control::port::SchedulerCalls;
-use kiva_control::range_journal::SchedulerJournal;
 use kiva_control::registration::{check_directory, first_log_report, register_store, verify_log};
-use kiva_control::timestamps::SchedulerTimestamps;
-use kiva_kv::{ApiVersion, InlinePool};
+use kiva_control::report_queue::ReportQueue;
+use kiva_control::store::{
+    self, ConnectedStore, Registration, StoreData, StoreOptions, StorePorts,
+};
+use kiva_kv::InlinePool;
 use kiva_raftlog::disk::Space;
 use kiva_raftlog::{Log, OpenedLog};
 use kiva_raftstore::lost_peers::LostPeers;
+use kiva_raftstore::open::OpenedStore;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::snapshot::SnapshotDir;
 use kiva_scheduler::Store;
@@ -25,11 +27,14 @@ use kiva_scheduler::machine_monitor::MachineMonitor;
 use super::client_ports::SimPorts;
 use super::control_ports::SimConnection;
 use super::engine::SimEngine;
-use super::etcd_member::EtcdConnection;
-use super::process::{ProcessOptions, StoreProcess};
+use super::etcd_member::{EtcdConnection, SimEtcdMember};
+use super::process::{ProcessParts, StoreProcess, StoreServices};
 use super::{SimCluster, scheduler_member};
-use crate::sim::{Host, SimContext, SimRng};
+use crate::sim::{Host, Probability, SimContext};
 use crate::workload::follow::SourceConnection;
+
+/// Lowest limit of flow control: a few of the simulated writes per second.
+const WRITE_RATE_MIN: u64 = 500;
 
 pub(super) type StartError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -37,9 +42,8 @@ pub(super) type StartError = Box<dyn std::error::Error + Send + Sync>;
 struct StartingStore {
     ports: SimPorts,
     scheduler: SimConnection,
-    store: Store,
+    registration: Registration,
     opened: OpenedLog,
-    lost_peers: LostPeers,
 }
 
 impl SimCluster {
@@ -80,14 +84,13 @@ impl SimCluster {
             return Err("the log is damaged without a disk fault".into());
         }
         let lost_below = if machine.is_excluded { u64::MAX } else { machine.lost_below };
-        let store = Store::new(machine.dir.id, host.to_string());
-        Ok(StartingStore {
-            ports,
-            scheduler,
-            store,
-            opened,
+        let id = machine.dir.id;
+        let registration = Registration {
+            store: Store::new(id, host.to_string()),
             lost_peers: LostPeers::below(lost_below),
-        })
+            ..Registration::new(id, self.config.api)
+        };
+        Ok(StartingStore { ports, scheduler, registration, opened })
     }
 
     fn finish_start(
@@ -97,7 +100,7 @@ impl SimCluster {
         sim: &SimContext,
     ) {
         self.machine(host).is_starting = false;
-        if let Err(error) = starting.and_then(|starting| self.open_replicas(starting)) {
+        if let Err(error) = starting.and_then(|starting| self.open_store(starting)) {
             self.trace(sim, host, format_args!("cannot start: {error}"));
             self.machine(host).failure = Some(error.to_string());
             if self.config.has_administrator {
@@ -119,45 +122,120 @@ impl SimCluster {
         host: Host,
         id: StoreId,
     ) -> Result<&mut StoreProcess, StartError> {
-        let StartingStore { ports, opened, lost_peers, .. } = self.open_log(host)?;
-        let process = self.open_process(&ports, id, opened, lost_peers)?;
-        Ok(self.machine(host).process.insert(process))
+        let StartingStore { ports, opened, registration, .. } = self.open_log(host)?;
+        let options = self.store_options(host).replicas;
+        let engine = self.machine(host).dir.engine.port();
+        let clock = Arc::new(ports.clock.clone());
+        let lost = &registration.lost_peers;
+        let mut replicas =
+            kiva_raftstore::open::open(id, &options, &engine, opened, clock, 1, lost)?;
+        let parts = ProcessParts {
+            etcd: self.open_etcd(&ports, &mut replicas),
+            replicas,
+            snapshot_dir: self.open_snapshots(host)?,
+            queue: ReportQueue::default(),
+            services: None,
+        };
+        Ok(self.run_replicas(&ports, parts))
     }
 
-    fn open_process(
-        &mut self,
-        ports: &SimPorts,
-        id: StoreId,
-        opened: OpenedLog,
-        lost_peers: LostPeers,
-    ) -> Result<StoreProcess, StartError> {
+    /// Opens a store as the server does, and starts its agent.
+    fn open_store(&mut self, starting: StartingStore) -> Result<(), StartError> {
+        let StartingStore { ports, scheduler, registration, opened } = starting;
+        let SimPorts { host, spawner, handle, clock, .. } = ports.clone();
+        let options = self.store_options(host);
+        let snapshots = self.open_snapshots(host)?;
+        let dir = &self.machines[Self::position(host)].dir;
+        let data = StoreData {
+            engine: dir.engine.port(),
+            tree: dir.engine.tree(),
+            gc_filter: dir.filter.clone(),
+            log: opened,
+            log_path: "log".into(),
+            snapshots,
+            upload_dir: self.upload_dir.path().into(),
+            disk_space: Box::new(|| Space { total: 1 << 40, free: 1 << 39 }),
+        };
+        let clock: Arc<dyn Clock> = Arc::new(clock);
+        let store_ports = StorePorts {
+            machine: Arc::new(MachineMonitor::new(clock.clone())),
+            clock,
+            pool: Arc::new(InlinePool),
+            scheduler: Arc::new(scheduler),
+        };
+        let ConnectedStore { mut replicas, executor, importer, agent } =
+            store::open(registration, data, store_ports, options)?;
+        let parts = ProcessParts {
+            etcd: self.open_etcd(&ports, &mut replicas),
+            replicas,
+            snapshot_dir: agent.snapshots.clone(),
+            queue: agent.queue.clone(),
+            services: Some(StoreServices { executor, importer }),
+        };
+        self.run_replicas(&ports, parts);
+        spawner.start("agent", async move {
+            agent.run(Box::new(move |_, _| Box::pin(ready(Ok(ports.clone().connect()))))).await;
+            let position = Self::position(host);
+            handle.run(move |it, sim| it.end_process(position, "fenced".into(), sim)).await;
+        });
+        Ok(())
+    }
+
+    fn store_options(&mut self, host: Host) -> StoreOptions {
+        let config = &self.config;
+        let rng = self.machines[Self::position(host)].rng();
+        let seed = rng.next_u64();
+        StoreOptions {
+            replicas: Options { seed, ..config.options.clone() },
+            loops: 1,
+            executor: kiva_kv::Options {
+                recent_commits_size_max: config.recent_commits_size_max,
+                response_size_max: config.response_size_max,
+                write_memory_max: config.command_memory_max,
+                read_memory_max: config.command_memory_max,
+                write_rate_min: WRITE_RATE_MIN,
+                ..kiva_kv::Options::new(seed)
+            },
+            agent: AgentOptions {
+                heartbeat_interval: config.heartbeat_interval,
+                safe_point_interval: Duration::from_millis(rng.number(100..2_000)),
+                flaws: config.options.flaws,
+            },
+        }
+    }
+
+    /// Opens the received snapshots. Half of the processes stage them.
+    fn open_snapshots(&mut self, host: Host) -> Result<SnapshotDir, StartError> {
+        let machine = self.machine(host);
+        let disk = Arc::new(machine.dir.snapshot_disk.clone());
+        let staged_from = [0, u64::MAX][machine.rng().index(2)];
+        let snapshots = SnapshotDir::open(disk, machine.clock.now())?;
+        Ok(snapshots.with_staging(&machine.dir.engine.port(), staged_from))
+    }
+
+    /// Opens a member of etcd's group on the replicas, if the stores host it.
+    fn open_etcd(&self, ports: &SimPorts, replicas: &mut OpenedStore) -> Option<SimEtcdMember> {
+        let options = self.config.etcd.clone()?;
+        let clock = Arc::new(ports.clock.clone());
+        let etcd = SimEtcdMember::open(replicas.router.clone(), clock, options);
+        replicas.set_observer(&etcd.member.observer());
+        Some(etcd)
+    }
+
+    /// Makes opened replicas the process of their machine, and starts the members on them.
+    fn run_replicas(&mut self, ports: &SimPorts, parts: ProcessParts) -> &mut StoreProcess {
         let SimPorts { host, spawner, calls, .. } = ports.clone();
         let config = &self.config;
         let machine = &mut self.machines[Self::position(host)];
         let clock = Arc::new(machine.clock.clone());
+        let id = parts.replicas.router.store();
         machine.dir.id = id;
-        let mut process = StoreProcess::start(ProcessOptions {
-            id,
-            options: Options { seed: machine.rng().next_u64(), ..config.options.clone() },
-            engine: machine.dir.engine.clone(),
-            opened,
-            snapshot_dir: SnapshotDir::open(
-                Arc::new(machine.dir.snapshot_disk.clone()),
-                clock.now(),
-            )?,
-            clock: clock.clone(),
-            lost_peers,
-            etcd: config.etcd.clone(),
-            is_overloaded: config.is_overloaded,
-            recent_commits_size_max: config.recent_commits_size_max,
-            response_size_max: config.response_size_max,
-            command_memory_max: config.command_memory_max,
-            applies_separately: config.applies_separately,
-            request_delays: config.request_delays,
-            rng: SimRng::from_seed(machine.rng().next_u64()),
-            maintenance_at: machine.next_maintenance(self.time.now()),
-        })?;
-        machine.dir.filter.set_gc_watermark(process.router.gc_watermark());
+        // Half of the processes read on the pool.
+        let is_cold = machine.rng().happens(Probability::percent(50));
+        if let SimEngine::Memory(engine) = &machine.dir.engine {
+            engine.set_cache_cold(is_cold);
+        }
+        let mut process = StoreProcess::start(parts, machine, config, self.time.now());
         self.invariants.on_start(id, process.store.statuses());
         if config.hosts_scheduler {
             process.scheduler =
@@ -173,64 +251,22 @@ impl SimCluster {
                 spawner.start("follow", async move { member.follow(connect).await });
             }
         }
-        Ok(process)
-    }
-
-    fn open_replicas(&mut self, starting: StartingStore) -> Result<(), StartError> {
-        let StartingStore { ports, scheduler, store, opened, lost_peers } = starting;
-        let process = self.open_process(&ports, store.id, opened, lost_peers)?;
-        let SimPorts { host, spawner, handle, clock, .. } = ports.clone();
-        let config = &self.config;
-        let machine = &mut self.machines[Self::position(host)];
-        let agent = StoreAgent {
-            scheduler: Arc::new(scheduler),
-            store,
-            executor: process.executor.clone(),
-            log: process.log.clone(),
-            snapshots: process.snapshot_dir.clone(),
-            queue: process.queue.clone(),
-            machine: Arc::new(MachineMonitor::new(Arc::new(clock))),
-            disk_space: Box::new(|| Space { total: 1 << 40, free: 1 << 39 }),
-            pool: Arc::new(InlinePool),
-            is_draining: Arc::default(),
-            options: AgentOptions {
-                heartbeat_interval: config.heartbeat_interval,
-                safe_point_interval: Duration::from_millis(machine.rng().number(100..2_000)),
-                flaws: config.options.flaws,
-            },
-        };
-        let journal = SchedulerJournal(agent.scheduler.clone(), Arc::new(ports.clock.clone()));
-        agent.executor.set_range_journal(Box::new(journal));
-        let timestamps = SchedulerTimestamps(agent.scheduler.clone(), agent.machine.clock.clone());
-        agent.executor.set_timestamp_source(Arc::new(timestamps));
-        agent.machine.add_log(Path::new("log"), process.log.clone());
-        machine.process = Some(process);
-        let has_transactions = config.version_lifetime.is_some();
-        spawner.start("agent", async move {
-            let cleanup =
-                agent.clean_up(Box::new(move |_, _| Box::pin(ready(Ok(ports.clone().connect())))));
-            let reports = async {
-                agent.report().await;
-                let position = Self::position(host);
-                handle.run(move |it, sim| it.end_process(position, "fenced".into(), sim)).await;
-            };
-            join(reports, OptionFuture::from(has_transactions.then_some(cleanup))).await;
-        });
-        Ok(())
+        machine.process.insert(process)
     }
 }
 
 impl StartingStore {
     async fn register(self, engine: SimEngine) -> Result<Self, StartError> {
-        let Self { ports, scheduler, opened, .. } = &self;
+        let Self { ports, scheduler, registration, opened } = &self;
+        let api = registration.api;
         let cluster = scheduler.members().cluster();
-        let ident = check_directory(Path::new("data"), &*engine, cluster, ApiVersion::V1)?;
-        let describe = |id| Store { id, ..self.store.clone() };
-        let attempt = || register_store(scheduler, &*engine, ApiVersion::V1, &describe);
+        let ident = check_directory(Path::new("data"), &*engine, cluster, api)?;
+        let describe = |id| Store { id, ..registration.store.clone() };
+        let attempt = || register_store(scheduler, &*engine, api, &describe);
         let store = retry_during_election(&ports.clock, || false, attempt).await?;
         let report = first_log_report(opened, ident.is_some());
         let attempt = || verify_log(scheduler, store.id, &opened.log, report);
         let verdict = retry_during_election(&ports.clock, || false, attempt).await?;
-        Ok(Self { store, lost_peers: verdict.lost_peers, ..self })
+        Ok(Self { registration: Registration::from_verdict(store, api, verdict), ..self })
     }
 }
