@@ -11,6 +11,7 @@
 //! | `lists` | append to lists in transactions, and insert keys | snapshot isolation |
 //! | `raw_snapshots` | write sequences of raw keys, and take snapshots | each has a prefix |
 //! | `backup` | commit, import and delete ranges; back up, watch | restores and feeds match |
+//! | `tenants` | scan and delete whole keyspaces, beside another workload | each stays in its own |
 //! | [`scheduler`] | request timestamps, ids and safe points | never repeated or revoked |
 //! | `etcd` | use keys, leases and watches of etcd's API | its guarantees |
 //! | `follow` | write to a model of etcd, and ask for a takeover | no revision or lease is lost |
@@ -46,6 +47,8 @@ pub mod manual_large_txn;
 pub mod raw_snapshots;
 pub mod register;
 pub mod scheduler;
+#[cfg(feature = "cluster")]
+pub mod tenants;
 #[cfg(feature = "cluster")]
 mod wrong_clock;
 
@@ -118,6 +121,17 @@ pub trait KvClient: Send + Sync {
     /// Imports or deletes keys of one region. Refused by clusters without transactions.
     #[cfg(feature = "cluster")]
     fn change_range(&self, _: backup::BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
+        Box::pin(std::future::ready(Err(OpError::Refused)))
+    }
+
+    /// Deletes the transactional keys of a keyspace from `start` on, with their history. Refused
+    /// unless one region has them all.
+    #[cfg(feature = "cluster")]
+    fn delete_to_keyspace_end(
+        &self,
+        _keyspace: u32,
+        _start: Key,
+    ) -> BoxFuture<'_, Result<(), OpError>> {
         Box::pin(std::future::ready(Err(OpError::Refused)))
     }
 

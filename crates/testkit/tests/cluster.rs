@@ -5,7 +5,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use kiva_client::IsolationLevel;
+use kiva_client::{ApiVersion, IsolationLevel};
 use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind, simulate, simulate_clients};
 use kiva_testkit::sim::{EventTrace, Probability, RunSummary};
 use kiva_testkit::workload::Lists;
@@ -56,6 +56,24 @@ fn sum_of_verdicts(runs: &[RunSummary], name: &str) -> u64 {
 /// Sums up the faults of this kind in all runs.
 fn fault_count(runs: &[RunSummary], name: &str) -> u64 {
     runs.iter().filter_map(|run| run.faults.get(name)).sum()
+}
+
+/// Under version 2 the neighbouring keyspaces are in use too.
+#[test]
+fn seeds_draw_every_api_version_that_serves_a_workload() {
+    use ApiVersion::{V1, V1Ttl, V2};
+    let cases = [(WorkloadKind::Splits, &[V1, V1Ttl, V2][..]), (WorkloadKind::Lists, &[V1, V2])];
+    for (kind, versions) in cases {
+        for &api in versions {
+            let seed = (0..versions.len() as u64).find(|seed| kind.api_version(*seed) == api);
+            let seed = seed.unwrap_or_else(|| panic!("no seed draws version {api}"));
+            let trace = EventTrace::default();
+            let check = |config: &mut SimConfig| assert_eq!(config.api, api);
+            let run = simulate(seed, kind, FAULT_TIME, &trace, check)
+                .unwrap_or_else(|it| panic!("seed {seed} of {}: {it}", kind.name()));
+            assert_eq!(run.verdict.ends_with("keyspace scans"), api == V2, "{}", run.verdict);
+        }
+    }
 }
 
 /// Covers INV-linearizable, INV-durable, INV-one-reply and INV-one-leader.

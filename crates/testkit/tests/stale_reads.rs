@@ -29,6 +29,8 @@ fn stale_reads_are_equal_and_final() {
             let mut config = SimConfig::random(&sim.rng);
             config.changes_members = kind == WorkloadKind::Membership;
             config.uses_transactions = true;
+            // These clients need a version with transactions, like those of a bank.
+            config.api = WorkloadKind::Bank.api_version(seed);
             let mut cluster = SimCluster::new(&mut sim, config);
             let profile = kind.fault_profile(seed, FAULT_TIME);
             let summary =

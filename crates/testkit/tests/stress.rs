@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kiva_testkit::sim::cluster::SimConfig;
+use kiva_testkit::sim::cluster::{SimConfig, WorkloadKind};
 use kiva_testkit::sim::faults::FaultTiming;
 use kiva_testkit::sim::runner::{catch_panics, run_workload};
 use kiva_testkit::sim::{
@@ -107,6 +107,7 @@ impl StressCase {
     ) -> Result<kiva_testkit::sim::RunSummary, RunFailure> {
         let mut sim = SimContext::new(seed, trace.clone());
         let mut config = SimConfig::random(&sim.rng);
+        config.api = WorkloadKind::Append.api_version(seed);
         config.stores = 5;
         config.changes_members = self.changes_members;
         if self.splits {

@@ -32,6 +32,7 @@ mod handle;
 mod invariants;
 mod journal_loss;
 mod key_coverage;
+mod keys;
 mod large_txn;
 mod machine;
 mod members;
@@ -179,7 +180,7 @@ impl SimCluster {
             spawner: sim.executor.spawner(Host::Simulator),
             replies: Replies::default(),
             running_commands: BTreeMap::new(),
-            invariants: InvariantChecker::new(config.options.expiry_filter),
+            invariants: InvariantChecker::new(config.garbage_filter()),
             last_stream: 0,
             crash_injector: CrashInjector::new(
                 sim.rng.stream("ambush"),
@@ -241,6 +242,7 @@ impl SimCluster {
     fn client_ports(&self, host: Host, number: u64) -> SimPorts {
         SimPorts {
             host,
+            api: self.config.api,
             calls: self.calls.clone(),
             handle: self.handle.clone(),
             clock: self.clock.clone(),
@@ -718,6 +720,7 @@ impl SystemUnderTest for SimCluster {
         let ports = self.client_ports(host, number);
         let client = SimClient {
             host,
+            api: self.config.api,
             txn_client: ports.connect(),
             directory: self.directory.clone(),
             calls: self.calls.clone(),

@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use kiva_backup::{
     BackupBase, BackupError, BackupJob, BackupLocation, BackupProgress, BackupRequest, BackupScope,
-    LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
+    DataSet, LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
 };
 use kiva_base::clock::with_timeout;
 use kiva_base::{Key, KeyRange, RangeSet, Timestamp};
 use kiva_client::{Client, FeedError, FeedEvent};
 
+use super::tenants::KEYSPACES;
 use super::{ClientTask, OpError, Workload, WorkloadClient};
 use crate::check::Value;
 use crate::sim::Probability;
@@ -293,7 +294,10 @@ impl BackupWorkload {
                 restored => restored?,
             },
         };
-        let inexact = report.inexact.into_iter().map(|set| set.range).collect();
+        // The range deletions of tenants say nothing about this workload's keys.
+        let is_own =
+            |set: &DataSet| set.keyspace.as_deref().is_none_or(|it| !KEYSPACES.contains(&it));
+        let inexact = report.inexact.into_iter().filter(is_own).map(|set| set.range).collect();
         Ok((read(client, &prefix).await.1, inexact))
     }
 

@@ -77,6 +77,20 @@ impl LargeTxnRequest {
         }
     }
 
+    /// Returns all keys, the primary of a part included.
+    pub fn keys_mut(&mut self) -> Vec<&mut Key> {
+        match self {
+            Self::Flush(Prewrite { mutations, primary, .. }) => {
+                mutations.iter_mut().map(|mutation| &mut mutation.key).chain([primary]).collect()
+            }
+            Self::ReadBack(request) => request.keys.iter_mut().collect(),
+            Self::Heartbeat(request) => vec![&mut request.primary],
+            Self::Commit(request) => request.keys.iter_mut().collect(),
+            Self::ResolveLocks(key, _) => vec![key],
+            Self::BroadcastStatus(..) => Vec::new(),
+        }
+    }
+
     /// Moves half of the keys into a second request, if there are several.
     pub fn split_off_half(&mut self) -> Option<Self> {
         fn half<T>(all: &mut Vec<T>) -> Option<Vec<T>> {

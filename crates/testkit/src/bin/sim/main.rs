@@ -48,7 +48,8 @@ fn main() -> ExitCode {
             Ok(_) if options.quiet => RunFailure("not deterministic: the replay passes".into()),
             Ok(summary) => {
                 println!("seed {seed} {} {hash}: {}", workload.name(), summary.verdict);
-                println!("    {}", fault_list(&summary.faults));
+                let api = workload.api_version(seed);
+                println!("    API version {api}, {}", fault_list(&summary.faults));
                 totals.add(&summary, cpu_time);
                 let second_trace = EventTrace::with_limit(options.lines);
                 if options.twice {

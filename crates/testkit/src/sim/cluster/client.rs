@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, Key, Peer, Region, RegionError};
+use kiva_base::{Clock, Key, Peer, Region, RegionError, codec};
 use kiva_client::Client;
 use kiva_client::rpc::RegionInfo;
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
-use kiva_kv::{CommandContext, Error};
+use kiva_kv::{ApiVersion, CommandContext, Error, KeyMode};
 
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::process::StoreServices;
 use super::scheduler_member::MemberScheduler;
-use super::{bulk, client_ports, large_txn};
+use super::{bulk, client_ports, keys, large_txn};
 use crate::check::Value;
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
@@ -36,6 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Every so many requests, one goes to another peer than the leader, so that a partitioned peer
 /// that believes it leads is tested too.
 const NON_LEADER_INTERVAL: usize = 4;
+/// TTL that outlasts a run, and all jumps of its clocks: a year.
+const ENDLESS_TTL_S: u64 = 365 * 24 * 3_600;
 
 /// Regions and leaders as the scheduler reports them to clients.
 #[derive(Clone, Default)]
@@ -92,6 +94,8 @@ impl ClientRegions {
 /// Client of the simulated cluster.
 pub(super) struct SimClient {
     pub(super) host: Host,
+    /// API version of the cluster.
+    pub(super) api: ApiVersion,
     pub(super) directory: RegionDirectory,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
     pub(super) clock: LocalClock,
@@ -132,6 +136,19 @@ impl SimClient {
         change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).regions);
     }
 
+    fn raw_key(&self, key: &Key) -> Key {
+        keys::wire(self.api, KeyMode::Raw, key)
+    }
+
+    /// Sends an import or a range deletion whose keys have their keyspace.
+    async fn send_bulk(&self, request: BulkRequest) -> Result<(), OpError> {
+        let bounds = match &request {
+            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
+            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
+        };
+        self.request(RequestBody::Bulk(bounds.map(Key::encode), Box::new(request))).await.map(drop)
+    }
+
     pub(super) async fn request(&self, body: RequestBody) -> Result<StoreReply, OpError> {
         self.request_region(body).await.map(|(reply, _)| reply)
     }
@@ -143,8 +160,9 @@ impl SimClient {
         let mut avoids_leader = number.is_multiple_of(NON_LEADER_INTERVAL);
         // Some reads go to followers.
         let replica_read = is_read && number.is_multiple_of(NON_LEADER_INTERVAL + 1);
+        let key = body.key(self.api);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(RegionEntry { region, leader }) = self.region_entry(body.key()) else {
+            let Some(RegionEntry { region, leader }) = self.region_entry(key.as_bytes()) else {
                 self.clock.sleep(RETRY_PAUSE).await;
                 continue;
             };
@@ -160,6 +178,7 @@ impl SimClient {
                 epoch: Some(region.epoch),
                 peer: peer.id.get(),
                 store: peer.store.get(),
+                api: keys::request_version(self.api),
                 replica_read,
                 ..CommandContext::default()
             };
@@ -203,7 +222,7 @@ impl SimClient {
 impl KvClient for SimClient {
     fn get(&self, key: Key) -> BoxFuture<'_, Result<Option<Value>, OpError>> {
         Box::pin(async move {
-            match self.request(RequestBody::Get(key)).await? {
+            match self.request(RequestBody::Get(self.raw_key(&key))).await? {
                 StoreReply::Got(value) => Ok(value),
                 reply => panic!("unexpected reply to a get: {reply:?}"),
             }
@@ -211,11 +230,15 @@ impl KvClient for SimClient {
     }
 
     fn put(&self, key: Key, value: Value) -> BoxFuture<'_, Result<(), OpError>> {
-        Box::pin(async move { self.request(RequestBody::Put(key, value)).await.map(drop) })
+        Box::pin(async move {
+            self.request(RequestBody::Put(self.raw_key(&key), value)).await.map(drop)
+        })
     }
 
     fn delete(&self, key: Key) -> BoxFuture<'_, Result<(), OpError>> {
-        Box::pin(async move { self.request(RequestBody::Delete(key)).await.map(drop) })
+        Box::pin(
+            async move { self.request(RequestBody::Delete(self.raw_key(&key))).await.map(drop) },
+        )
     }
 
     fn compare_and_swap(
@@ -225,6 +248,7 @@ impl KvClient for SimClient {
         new: Value,
     ) -> BoxFuture<'_, Result<CasResult, OpError>> {
         Box::pin(async move {
+            let key = self.raw_key(&key);
             match self.request(RequestBody::Swap { key, expected, new }).await? {
                 StoreReply::Swapped(swap) => Ok(swap),
                 reply => panic!("unexpected reply to a compare-and-swap: {reply:?}"),
@@ -238,7 +262,9 @@ impl KvClient for SimClient {
         limit: usize,
     ) -> BoxFuture<'_, Result<Vec<(Key, Value)>, OpError>> {
         Box::pin(async move {
-            let (mut start, end) = (range.start, range.end);
+            let mut start = self.raw_key(&range.start);
+            let end = self.raw_key(&range.end);
+            let stored_end = self.api.stored(KeyMode::Raw, &end);
             let mut found: Vec<_> = Vec::new();
             loop {
                 let limit = limit - found.len();
@@ -248,12 +274,17 @@ impl KvClient for SimClient {
                     panic!("unexpected reply to a scan: {reply:?}")
                 };
                 let is_full = pairs.len() >= limit;
-                found.extend(pairs);
+                for (key, value) in pairs {
+                    found.push((keys::user(self.api, KeyMode::Raw, &key), value));
+                }
                 let next = region.range.end();
-                if is_full || next.is_empty() || next >= &end.0 {
+                if is_full || next.is_empty() || *next >= stored_end.0 {
                     return Ok(found);
                 }
-                start = Key(next.clone());
+                start = Key(match self.api {
+                    ApiVersion::V1 | ApiVersion::V1Ttl => next.clone(),
+                    ApiVersion::V2 => codec::first_key_from(next).into(),
+                });
             }
         })
     }
@@ -270,12 +301,23 @@ impl KvClient for SimClient {
     }
 
     fn change_range(&self, request: BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
-        let bounds = match &request {
-            BulkRequest::Import(_, keys, _) => [&keys[0], &keys[keys.len() - 1]],
-            BulkRequest::Delete(keys) => [&keys.start, &keys.end],
-        };
-        let body = RequestBody::Bulk(bounds.map(Key::encode), Box::new(request));
-        Box::pin(async move { self.request(body).await.map(drop) })
+        let wire = |key: &Key| keys::wire(self.api, KeyMode::Txn, key);
+        Box::pin(self.send_bulk(match request {
+            BulkRequest::Import(ts, keys, value) => {
+                BulkRequest::Import(ts, keys.iter().map(wire).collect(), value)
+            }
+            BulkRequest::Delete(keys) => BulkRequest::Delete(wire(&keys.start)..wire(&keys.end)),
+        }))
+    }
+
+    fn delete_to_keyspace_end(
+        &self,
+        keyspace: u32,
+        start: Key,
+    ) -> BoxFuture<'_, Result<(), OpError>> {
+        let start = keys::in_keyspace(KeyMode::Txn, keyspace, &start);
+        let end = keys::in_keyspace(KeyMode::Txn, keyspace + 1, &Key::default());
+        Box::pin(self.send_bulk(BulkRequest::Delete(start..end)))
     }
 
     fn call_etcd(&self, member: u64, call: EtcdCall) -> BoxFuture<'_, EtcdResult<EtcdReply>> {
@@ -310,12 +352,14 @@ pub(super) async fn serve(
     }
     let StoreRequest { target, body } = request;
     let cf = String::new();
+    // Under version 2 the tenants write values that expire.
+    let ttl_s = if executor.api() == ApiVersion::V1Ttl { ENDLESS_TTL_S } else { 0 };
     let result = match body {
         RequestBody::Get(key) => {
             executor.read(&target, RawGet { cf, key }).await.map(StoreReply::Got)
         }
         RequestBody::Put(key, value) => {
-            let pairs = vec![PutPair { key, value, ttl_s: 0 }];
+            let pairs = vec![PutPair { key, value, ttl_s }];
             executor
                 .write(&target, RawBatchPut { cf, for_cas: false, pairs })
                 .await
@@ -326,7 +370,7 @@ pub(super) async fn serve(
             .await
             .map(|()| StoreReply::Done),
         RequestBody::Swap { key, expected, new } => {
-            let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s: 0 };
+            let command = RawCompareAndSwap { cf, key, expected, value: Some(new), ttl_s };
             let swap = executor.write(&target, command).await;
             swap.map(|swap| {
                 StoreReply::Swapped(CasResult { swapped: swap.succeeded, previous: swap.previous })

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use kiva_api::placement::{OperatorInfo, StoreDetail};
+use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
 use kiva_api::store::{
-    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawSnapshotCall,
-    RawSnapshotReply, ScanChanges, SerializablePrewrite,
+    ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawBatchDelete,
+    RawBatchPut, RawSnapshotCall, RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
@@ -22,6 +22,7 @@ use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 
 use super::SimCluster;
 use super::handle::ClusterHandle;
+use super::keys;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler::accepted;
 use crate::sim::calls::{CallId, RpcCalls};
@@ -43,6 +44,8 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_millis(400), Duration::
 #[derive(Clone)]
 pub(super) struct SimPorts {
     pub(super) host: Host,
+    /// API version of the cluster.
+    pub(super) api: ApiVersion,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
     pub(super) handle: ClusterHandle,
     pub(super) clock: LocalClock,
@@ -53,7 +56,13 @@ pub(super) struct SimPorts {
 impl SimPorts {
     /// Creates the product's client on these connections.
     pub(super) fn connect(self) -> Client {
-        let options = Options { seed: self.next_seed(), ..Options::default() };
+        let api_version = self.api;
+        self.connect_as(api_version)
+    }
+
+    /// Like [`Self::connect`], for a client of this API version.
+    pub(super) fn connect_as(self, api_version: ApiVersion) -> Client {
+        let options = Options { api_version, seed: self.next_seed(), ..Options::default() };
         let ports = Arc::new(self);
         let clock = Arc::new(ports.clock.clone());
         let ports =
@@ -275,7 +284,7 @@ fn target(context: &Context) -> CommandContext {
         epoch: Some(context.epoch),
         peer: context.peer.id.get(),
         store: context.peer.store.get(),
-        api: context.api_version,
+        api: keys::request_version(context.api_version),
         replica_read: context.read_from == ReadFrom::AnyReplica,
         stale_read: context.read_from == ReadFrom::StaleReplica,
         // The other replicas treat the client like an official one, which does not wait.
@@ -331,7 +340,17 @@ async fn execute(
             let wait = if it.is_forced { LOCK_WAIT_MAX } else { Duration::ZERO };
             KvReply::PessimisticLock(executor.lock(target, it, wait).await?)
         }
-        raw => panic!("{} is not a transactional command", raw.name()),
+        KvRequest::RawPut(it) => {
+            KvReply::RawWritten(Ok(executor.write(target, RawBatchPut::from(it)).await?))
+        }
+        KvRequest::RawDelete(it) => {
+            KvReply::RawWritten(Ok(executor.write(target, RawBatchDelete::from(it)).await?))
+        }
+        KvRequest::RawDeleteRange(it) => {
+            KvReply::RawWritten(Ok(executor.delete_range(target, it).await?))
+        }
+        KvRequest::RawScan(it) => KvReply::RawScan(Ok(executor.read(target, it).await?)),
+        other => panic!("no workload sends {} through the client", other.name()),
     })
 }
 
@@ -386,7 +405,7 @@ impl SchedulerPort for SimPorts {
     }
 
     fn api_version(&self) -> SchedulerFuture<ApiVersion> {
-        Box::pin(std::future::ready(Ok(ApiVersion::V1)))
+        Box::pin(std::future::ready(Ok(self.api)))
     }
 
     fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
@@ -402,8 +421,19 @@ impl SchedulerPort for SimPorts {
         self.call_scheduler(move |_| MemberList { cluster, members: Vec::new(), leader: None })
     }
 
-    fn keyspace(&self, _: String) -> SchedulerFuture<u32> {
-        self.call_scheduler(|_| 0)
+    fn keyspace(&self, name: String) -> SchedulerFuture<u32> {
+        // Every cluster has this one, and `connect` cannot wait.
+        if name == Options::default().keyspace {
+            return Box::pin(std::future::ready(Ok(keys::DEFAULT_KEYSPACE)));
+        }
+        self.call_scheduler(move |it| it.scheduler.leader.keyspace(&name).expect("it exists").id)
+    }
+
+    fn keyspaces(&self) -> SchedulerFuture<Vec<KeyspaceInfo>> {
+        let info = |it| KeyspaceInfo::decode(kiva_scheduler::wire::keyspace_to_wire(&it));
+        self.call_scheduler(move |it| {
+            it.scheduler.leader.keyspaces().into_iter().map(info).collect()
+        })
     }
 
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {

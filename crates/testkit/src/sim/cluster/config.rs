@@ -10,6 +10,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 
 use super::REGION;
+use super::invariants::GcFilterFn;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
@@ -20,7 +21,7 @@ pub struct SimConfig {
     pub stores: u64,
     /// API version of the cluster.
     pub api: ApiVersion,
-    /// Keys at which the key space is split initially.
+    /// Stored keys at which the key space is split initially.
     pub split_keys: Vec<Bytes>,
     /// Settings of all peers. Each start of a store draws its own seed.
     pub options: Options,
@@ -239,7 +240,13 @@ impl SimConfig {
     pub fn enable_gc(&mut self, rng: &SimRng) {
         let mut rng = rng.stream("collection");
         self.version_lifetime = Some(Duration::from_millis([100, 500, 3_000][rng.index(3)]));
-        self.options.expiry_filter = kiva_kv::digest_filter(ApiVersion::V1);
+    }
+
+    /// Returns the filter for data that some replicas may have dropped by themselves. Without such
+    /// data, replicas are compared in full.
+    pub(super) fn garbage_filter(&self) -> GcFilterFn {
+        let has_garbage = self.version_lifetime.is_some() || self.api == ApiVersion::V2;
+        if has_garbage { kiva_kv::digest_filter(self.api) } else { |_| None }
     }
 
     /// Enables splits, with a random limit on the keys of a region.

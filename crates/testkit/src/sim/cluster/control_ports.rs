@@ -303,8 +303,8 @@ impl GcPort for SimPorts {
         Ok(Timestamp::MAX)
     }
 
-    async fn connect(&self, _: ApiVersion, _: Duration) -> Result<Client, GcError> {
-        Ok(self.clone().connect())
+    async fn connect(&self, api: ApiVersion, _: Duration) -> Result<Client, GcError> {
+        Ok(self.clone().connect_as(api))
     }
 }
 

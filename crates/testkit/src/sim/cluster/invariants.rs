@@ -45,7 +45,7 @@ const AFTER_ANY_RUN_MS: u64 = 1 << 44;
 
 /// Creates a filter that skips data that a store may drop by itself, such as expired values; an
 /// option of `kiva_raftstore`.
-type GcFilterFn = fn(u64) -> Option<Box<dyn DigestFilter>>;
+pub(super) type GcFilterFn = fn(u64) -> Option<Box<dyn DigestFilter>>;
 
 /// History of the cluster, against which new states are checked.
 #[derive(Default)]

@@ -3,9 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use kiva_base::{KeyError, StoreId};
-use kiva_kv::{CommandContext, Error, Executor};
+use kiva_kv::{CommandContext, Error, Executor, KeyMode};
 
 use super::client::SimClient;
+use super::keys;
 use super::message::{self, RequestBody, StoreRequest};
 use crate::sim::Host;
 use crate::workload::OpError;
@@ -15,11 +16,14 @@ impl SimClient {
     /// Sends a request to every region that has keys of it, one after the other.
     pub(super) async fn send_large_txn(
         &self,
-        request: LargeTxnRequest,
+        mut request: LargeTxnRequest,
     ) -> Result<LargeTxnResult, OpError> {
         if let LargeTxnRequest::BroadcastStatus(..) = request {
             self.broadcast(&request);
             return Ok(Ok(LargeTxnReply::Done));
+        }
+        for key in request.keys_mut() {
+            *key = keys::wire(self.api, KeyMode::Txn, key);
         }
         let (mut requests, mut all) = (VecDeque::from([request]), LargeTxnReply::Done);
         while let Some(mut request) = requests.pop_front() {
@@ -44,6 +48,11 @@ impl SimClient {
                     requests.push_front(other);
                     requests.push_front(request);
                 }
+            }
+        }
+        if let LargeTxnReply::Writes(writes) = &mut all {
+            for (key, _) in writes {
+                *key = keys::user(self.api, KeyMode::Txn, key);
             }
         }
         Ok(Ok(all))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kiva_api::store::{ChangePage, KeyResult, RawSnapshotCall, RawSnapshotReply, ScanChanges};
 use kiva_base::{EncodedKey, Key, Peer, Region};
-use kiva_kv::CommandContext;
+use kiva_kv::{ApiVersion, CommandContext, KeyMode};
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 
 use crate::check::Value;
@@ -88,15 +88,21 @@ pub(super) enum RequestBody {
 
 impl RequestBody {
     /// Returns the stored key that determines the region.
-    pub(super) fn key(&self) -> &[u8] {
+    pub(super) fn key(&self, api: ApiVersion) -> EncodedKey {
         match self {
-            Self::Get(key) | Self::Put(key, _) | Self::Delete(key) => key.as_bytes(),
-            Self::Swap { key, .. } | Self::Scan { start: key, .. } => key.as_bytes(),
-            Self::LargeTxn(key, _) | Self::Bulk([key, _], _) => key.as_bytes(),
-            Self::ClientCommand(_) | Self::Scheduler(_) | Self::IsRunning(_) => &[],
-            Self::Etcd(_) | Self::Serializable(_) | Self::ScanChanges(_) | Self::RawSnapshot(_) => {
-                &[]
-            }
+            Self::Get(key)
+            | Self::Put(key, _)
+            | Self::Delete(key)
+            | Self::Swap { key, .. }
+            | Self::Scan { start: key, .. } => api.stored(KeyMode::Raw, key),
+            Self::LargeTxn(key, _) | Self::Bulk([key, _], _) => key.clone(),
+            Self::ClientCommand(_)
+            | Self::Scheduler(_)
+            | Self::IsRunning(_)
+            | Self::Etcd(_)
+            | Self::Serializable(_)
+            | Self::ScanChanges(_)
+            | Self::RawSnapshot(_) => EncodedKey::default(),
         }
     }
 

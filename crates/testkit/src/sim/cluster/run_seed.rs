@@ -4,21 +4,24 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use kiva_api::store::RangeChange;
+use kiva_base::Key;
 use kiva_client::IsolationLevel;
+use kiva_kv::{ApiVersion, KeyMode};
 use kiva_raftstore::options::Options;
 
 use super::members::MemberCluster;
-use super::{SimCluster, SimConfig};
+use super::{SimCluster, SimConfig, keys};
 use crate::sim::faults::FaultTiming;
 use crate::sim::runner::{catch_panics, run_workload};
 use crate::sim::{
     DiskFault, EventTrace, FaultProfile, LinkConditions, Probability, RunFailure, RunSummary,
-    SimContext, StopMode, SystemUnderTest,
+    SimContext, SimRng, StopMode, SystemUnderTest,
 };
 use crate::workload::bank::account;
 use crate::workload::follow::FollowWorkload;
 use crate::workload::long_reads::{self, LongReads};
 use crate::workload::raw_snapshots::{self, RawSnapshotWorkload};
+use crate::workload::tenants::WithTenants;
 use crate::workload::{self, Append, Bank, Lists, Register, SchedulerWorkload, Workload};
 
 /// Time that the cluster has to recover after the last fault.
@@ -95,6 +98,36 @@ impl WorkloadKind {
     /// Returns the command-line name.
     pub fn name(self) -> String {
         self.to_possible_value().expect("no workload is hidden").get_name().into()
+    }
+
+    /// Returns true if the clients use transactions.
+    fn uses_transactions(self) -> bool {
+        matches!(
+            self,
+            Self::Bank
+                | Self::LargeBank
+                | Self::Feed
+                | Self::Backup
+                | Self::LongReads
+                | Self::Lists
+                | Self::Serializable
+        )
+    }
+
+    /// Draws the API version of the cluster, among those that serve this workload.
+    pub fn api_version(self, seed: u64) -> ApiVersion {
+        let versions: &[ApiVersion] = match self {
+            // Their keys are not those of stores.
+            Self::Scheduler | Self::Etcd | Self::Follow | Self::Members => &[ApiVersion::V1],
+            _ if self.uses_transactions() => &[ApiVersion::V1, ApiVersion::V2],
+            _ => &[ApiVersion::V1, ApiVersion::V1Ttl, ApiVersion::V2],
+        };
+        // A few consecutive seeds have every version. Their order is random, or the version would
+        // be tied to other choices by the remainder of the seed.
+        let count = versions.len() as u64;
+        let mut order = versions.to_vec();
+        SimRng::from_seed(seed / count).stream("API version").shuffle(&mut order);
+        order[(seed % count) as usize]
     }
 
     /// Creates the clients.
@@ -260,16 +293,9 @@ pub fn simulate_clients(
     catch_panics(|| {
         let mut sim = SimContext::new(seed, trace.clone());
         let mut config = SimConfig::random(&sim.rng);
-        let uses_transactions = matches!(
-            kind,
-            WorkloadKind::Bank
-                | WorkloadKind::LargeBank
-                | WorkloadKind::Feed
-                | WorkloadKind::Backup
-                | WorkloadKind::LongReads
-                | WorkloadKind::Lists
-                | WorkloadKind::Serializable
-        );
+        let api = kind.api_version(seed);
+        config.api = api;
+        let uses_transactions = kind.uses_transactions();
         let changes_members =
             matches!(kind, WorkloadKind::Membership | WorkloadKind::Splits | WorkloadKind::Merges);
         config.changes_members = changes_members || uses_transactions;
@@ -287,7 +313,8 @@ pub fn simulate_clients(
             config.enable_gc(&sim.rng);
         }
         if kind == WorkloadKind::LargeBank {
-            config.split_keys = (1..20).map(|number| account(50 * number).encode().0).collect();
+            let boundary = |number: u64| keys::stored(api, KeyMode::Txn, &account(50 * number));
+            config.split_keys = (1..20).map(boundary).collect();
             // Only random placement changes split regions: a limit on the keys would create
             // hundreds of them.
             config.options.region_bounds = Options::new(0).region_bounds;
@@ -307,7 +334,9 @@ pub fn simulate_clients(
             (config.changes_members, config.spares_majority) = (true, true);
             config.enable_splits(&sim.rng);
             config.merge_probability = Probability::percent(30);
-            config.split_keys = (1..raw_snapshots::LANES).map(raw_snapshots::lane).collect();
+            let boundary =
+                |number| keys::stored(api, KeyMode::Raw, &Key(raw_snapshots::lane(number)));
+            config.split_keys = (1..raw_snapshots::LANES).map(boundary).collect();
             config.options.region_bounds = Options::new(0).region_bounds;
         }
         if kind == WorkloadKind::Scheduler {
@@ -344,6 +373,8 @@ pub fn simulate_clients(
             WorkloadKind::Operations | WorkloadKind::Members => INCIDENT_TIME_MAX,
             _ => Duration::ZERO,
         };
+        let with_tenants = WithTenants::new(workload);
+        let workload = if api == ApiVersion::V2 { &with_tenants } else { workload };
         run_workload(&mut *cluster, &mut sim, workload, &profile, RECOVERY_TIME + expiry)
     })
 }

@@ -21,13 +21,14 @@ use kiva_scheduler::config::Task;
 use kiva_scheduler::limits::MAINTENANCE_INTERVAL;
 use kiva_scheduler::operator::OperatorStatus;
 use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
+    ApiVersion, Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
 };
 
 use super::client_ports::SimPorts;
 use super::message::ClusterMsg;
 use super::{SCHEDULER, SimCluster, SimConfig};
 use crate::sim::{Host, LocalClock, SimContext};
+use crate::workload::tenants::KEYSPACES;
 
 /// Replicas of each region.
 pub(super) const REPLICAS: usize = 3;
@@ -92,7 +93,11 @@ impl SimScheduler {
     pub(super) fn new(cluster: u64, clock: LocalClock, config: &SimConfig) -> Self {
         let options = Options {
             cluster_id_if_new: ClusterId::new(cluster).expect("not zero"),
-            settings: RequestedSettings { replicas: Some(REPLICAS as u32), ..Default::default() },
+            settings: RequestedSettings {
+                api_version: Some(config.api),
+                replicas: Some(REPLICAS as u32),
+                ..Default::default()
+            },
             flaws: if config.scheduler_places || config.version_lifetime.is_some() {
                 config.scheduler_flaws
             } else {
@@ -110,6 +115,11 @@ impl SimScheduler {
             it.paused.extend(Task::ALL.into_iter().filter(|_| !config.scheduler_places));
         });
         accepted(configured);
+        if config.api == ApiVersion::V2 {
+            for name in KEYSPACES {
+                accepted(leader.create_keyspace(name));
+            }
+        }
         let streams = BTreeMap::new();
         Self {
             leader,

@@ -174,7 +174,9 @@ impl SimCluster {
         };
         self.run_replicas(&ports, parts);
         spawner.start("agent", async move {
-            agent.run(Box::new(move |_, _| Box::pin(ready(Ok(ports.clone().connect()))))).await;
+            agent
+                .run(Box::new(move |api, _| Box::pin(ready(Ok(ports.clone().connect_as(api))))))
+                .await;
             let position = Self::position(host);
             handle.run(move |it, sim| it.end_process(position, "fenced".into(), sim)).await;
         });
