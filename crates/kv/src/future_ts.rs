@@ -31,6 +31,7 @@ use futures_util::future::WeakShared;
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, Moment, RegionError, Timestamp};
 use kiva_txn::StoredTs;
+use kiva_txn::flaw::{self, TxnFlaw};
 
 use crate::error::{Error, Refusal};
 use crate::limits::{
@@ -174,6 +175,9 @@ impl FutureTsCheck {
             return if is_plausible() { Ok(()) } else { Err(unconfirmed(largest).into()) };
         }
         if !is_near(largest, self.newest().physical_ms()) {
+            if flaw::has(TxnFlaw::FutureTsAccepted) {
+                return Ok(());
+            }
             return Err(self.refusal(largest));
         }
         if rolled_back > self.newest() {

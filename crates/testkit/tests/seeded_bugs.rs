@@ -101,6 +101,7 @@ fn every_seeded_bug_of_transactions_is_found() {
         let workload = match flaw {
             TxnFlaw::FeedIgnoresElection | TxnFlaw::FeedIgnoresEviction => WorkloadKind::Feed,
             TxnFlaw::RawSnapshotWithoutPause => WorkloadKind::RawSnapshots,
+            TxnFlaw::DeletionEntersNextKeyspace => WorkloadKind::Register,
             TxnFlaw::ValidationIgnoresLocks
             | TxnFlaw::ValidationIgnoresInFlight
             | TxnFlaw::ValidationInTheFuture => WorkloadKind::Serializable,

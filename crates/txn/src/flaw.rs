@@ -63,6 +63,10 @@ pub enum TxnFlaw {
     ValidationInTheFuture,
     /// A store acknowledges a commit before the scheduler has reached its timestamp.
     NoCommitWait,
+    /// A store accepts a timestamp that is far ahead of the scheduler's answer.
+    FutureTsAccepted,
+    /// A deletion of raw keys up to the end of a keyspace also empties the next keyspace.
+    DeletionEntersNextKeyspace,
 }
 
 /// Returns true if this bug is set on the current thread.
@@ -91,7 +95,7 @@ pub fn plant(flaw: Option<TxnFlaw>) {
 #[cfg(feature = "seeded-bugs")]
 impl TxnFlaw {
     /// Every bug.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 27] = [
         Self::PrewriteAfterRollback,
         Self::PrewriteIgnoresConflict,
         Self::ReadIgnoresLock,
@@ -117,5 +121,7 @@ impl TxnFlaw {
         Self::ValidationIgnoresInFlight,
         Self::ValidationInTheFuture,
         Self::NoCommitWait,
+        Self::FutureTsAccepted,
+        Self::DeletionEntersNextKeyspace,
     ];
 }

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use kiva_api::store::RawDeleteRange;
-use kiva_base::KeyRange;
 use kiva_base::api_version::{ApiVersion, KeyMode};
+use kiva_base::key::prefix_end;
+use kiva_base::{Key, KeyRange};
 use kiva_engine::{Cf, EngineSnapshot, Order, WriteBatch};
 use kiva_txn::classify::PairClassifier;
+use kiva_txn::flaw::{self, TxnFlaw};
 
 use super::family::family;
 use super::layout::raw_family;
@@ -67,7 +69,9 @@ fn ranges_by_family(
     cf: Cf,
     view: &RegionView<'_>,
 ) -> Vec<(Cf, KeyRange)> {
-    let Some(range) = view.api.stored_range(KeyMode::Raw, &request.start, &request.end) else {
+    let overreaches = flaw::has(TxnFlaw::DeletionEntersNextKeyspace) && view.api == ApiVersion::V2;
+    let end = if overreaches { &Key(prefix_end(request.end.as_bytes())) } else { &request.end };
+    let Some(range) = view.api.stored_range(KeyMode::Raw, &request.start, end) else {
         return Vec::new();
     };
     let range = range.intersect(view.range);

@@ -12,6 +12,7 @@
 //! | an entry writes only keys of its region | before it is applied |
 //! | the applied index is stored atomically with its data | after entries are applied |
 //! | equal applied indexes, equal data | after entries are applied, at the end |
+//! | no store accepts a timestamp that is far ahead of all clocks | after every tick |
 //! | at most one leaseholder per key | after every iteration |
 //! | stale reads are equal on all replicas and final | when the safe ts advances, at the end |
 //! | regions cover all keys in every version, without gap or overlap | when a region changes |
@@ -71,6 +72,8 @@ pub(super) struct InvariantChecker {
     failure: Option<String>,
     /// Number of successful comparisons between two replicas.
     pub(super) comparisons: u64,
+    /// Largest lead over the true time that any clock has had, in milliseconds.
+    pub(super) clock_lead_ms: u64,
     /// Filter for data that may be missing on some replicas.
     gc_filter: Option<GcFilterFn>,
 }

@@ -2,8 +2,15 @@
 
 use std::sync::Arc;
 
+use kiva_base::Clock;
+use kiva_kv::limits::{HORIZON_AHEAD_MAX_MS, TIMESTAMP_AHEAD_MS};
+
 use super::{REGION, SimCluster, invariants};
 use crate::sim::SimContext;
+
+/// Largest lead of an accepted timestamp over all clocks: the product's two margins, and a second
+/// for the drift of a clock since the scheduler's last answer.
+const ACCEPTED_LEAD_MAX_MS: u64 = HORIZON_AHEAD_MAX_MS + TIMESTAMP_AHEAD_MS + 1_000;
 
 impl SimCluster {
     /// Checks the invariants of the peers that were stepped, and after a tick those of all peers.
@@ -46,6 +53,30 @@ impl SimCluster {
             self.invariants.check_stale_read(machine.dir.id, &process.router, REGION);
         }
         self.check_leases(position);
+        if has_ticked {
+            self.check_max_ts(position);
+        }
+    }
+
+    /// Checks that a store has accepted no timestamp from the far future: max-ts is the largest of
+    /// them. A store that cannot reach the scheduler goes by its own clock, and passes the
+    /// timestamps of follower reads on, so every clock counts.
+    fn check_max_ts(&mut self, position: usize) {
+        let now_ms = self.clock.wall_ms();
+        let clocks = self.machines.iter().map(|machine| machine.clock.wall_ms());
+        let latest_ms = clocks.fold(self.tso.newest().physical_ms(), u64::max);
+        let lead_ms = self.invariants.clock_lead_ms.max(latest_ms.saturating_sub(now_ms));
+        self.invariants.clock_lead_ms = lead_ms;
+        let machine = &self.machines[position];
+        let Some(services) = machine.process.as_ref().and_then(|it| it.services.as_ref()) else {
+            return;
+        };
+        let max_ts = services.executor.concurrency_manager().max_ts().get();
+        let ahead_ms = max_ts.physical_ms().saturating_sub(now_ms + lead_ms);
+        if ahead_ms > ACCEPTED_LEAD_MAX_MS {
+            let host = machine.host;
+            self.invariants.fail(format!("{host} has accepted a timestamp {ahead_ms} ms ahead"));
+        }
     }
 
     /// Checks that no two stores hold a lease for one key.
