@@ -614,7 +614,7 @@ impl SimCluster {
             }
             return;
         };
-        let services = process.services.clone().expect("only stores get requests");
+        let services = process.services.clone();
         let scheduler = process.scheduler.clone();
         let etcd = process.etcd.clone();
         if is_command {
@@ -623,16 +623,17 @@ impl SimCluster {
         let (replies, spawner) = (Arc::clone(&self.replies), sim.executor.spawner(host));
         let CommandContext { region, peer, replica_read, .. } = request.target;
         let work = async move {
+            let services = || services.as_ref().expect("members get only etcd's requests");
             let reply = match (request, etcd) {
                 (StoreRequest { body: RequestBody::Etcd(call), .. }, Some(etcd)) => {
                     StoreReply::Etcd(Box::new(etcd.serve(*call).await))
                 }
                 (StoreRequest { body: RequestBody::RawSnapshot(call), .. }, _) => {
                     let spawn = |expiry| spawner.start("snapshot expiry", expiry);
-                    let reply = services.executor.raw_snapshot(*call, spawn).await;
+                    let reply = services().executor.raw_snapshot(*call, spawn).await;
                     StoreReply::RawSnapshot(Box::new(reply.map_err(client_ports::call_error)))
                 }
-                (request, _) => serve(&services, &scheduler, request).await,
+                (request, _) => serve(services(), &scheduler, request).await,
             };
             let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
             replies.push_back((host, client, call, reply));
