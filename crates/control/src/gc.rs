@@ -31,11 +31,11 @@ pub type GcError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Surroundings of the rounds.
 #[async_trait]
-pub trait GcPort: Sync {
+pub trait GcPort: Send + Sync {
     /// Allocates a timestamp from the oracle of the clients.
-    async fn timestamp(&self) -> Result<Timestamp, GcError>;
+    async fn timestamp(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError>;
     /// Returns the highest safe point that the registered transactions of clients allow.
-    async fn safe_point_max(&self) -> Result<Timestamp, GcError>;
+    async fn safe_point_max(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError>;
     /// Connects a client with a request timeout to the cluster.
     async fn connect(&self, api: ApiVersion, timeout: Duration) -> Result<Client, GcError>;
 }
@@ -90,7 +90,7 @@ async fn advance_safe_point(
     idle: &mut GcIdleCheck,
     gc_life: Duration,
 ) -> Result<Option<GcObstacle>, GcError> {
-    let now = port.timestamp().await?.physical_ms();
+    let now = port.timestamp(scheduler).await?.physical_ms();
     // The life time counts from the last reports, so no read within it comes too late to be heard.
     let unreported = scheduler.hold_snapshots().await?;
     let life_ms = u64::try_from((gc_life + unreported).as_millis()).unwrap_or(u64::MAX);
@@ -106,7 +106,7 @@ async fn advance_safe_point(
     let allowed = barrier.as_ref().map_or(wanted, |barrier| barrier.safe_point);
     let mut target = allowed;
     if target > safe_point {
-        target = target.min(port.safe_point_max().await?);
+        target = target.min(port.safe_point_max(scheduler).await?);
     }
     if target > safe_point {
         if !flaw::has(TxnFlaw::SafePointIgnoresLocks) {

@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join, join5};
+use futures_util::future::{OptionFuture, join, join4};
 use kiva_control::limits::ETCD_LEADERLESS_MAX;
+use kiva_control::member::EtcdUpkeep;
 use kiva_engine::{Engine, EngineError};
 use kiva_etcd::limits::TICK;
 use kiva_server_rpc::runtime::blocking;
@@ -19,17 +20,17 @@ use crate::limits::{
 
 /// Runs until it is dropped.
 pub(super) async fn run(host: &EtcdHost, group: &EtcdGroup) {
-    let groups = host.groups();
-    let publish = async {
-        groups.publish(group.place.name.clone(), host.config.standalone_urls.clone()).await;
-        host.phase.send_modify(|phase| phase.is_ready = true);
+    let upkeep = EtcdUpkeep {
+        name: group.place.name.clone(),
+        client_urls: host.config.standalone_urls.clone(),
+        retention_ms: host.config.retention_ms,
+        retention_revisions: host.config.retention_revisions,
     };
-    let compact = groups.compact(host.config.retention_ms, host.config.retention_revisions);
+    let on_ready = async { host.phase.send_modify(|phase| phase.is_ready = true) };
     let sample = host.config.is_standalone().then(|| host.metrics.sample(group));
     let leader = join(track_leader(host, group), OptionFuture::from(sample));
     let engine = join(upgrade_format(group), reclaim_space(group));
-    let publish = join(publish, follow(host, group));
-    join5(publish, groups.follow_member_list(), leader, compact, engine).await;
+    join4(host.groups().keep_etcd(upkeep, on_ready), follow(host, group), leader, engine).await;
 }
 
 /// Follows another etcd until the takeover, if the cluster was created for that.

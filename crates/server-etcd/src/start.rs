@@ -23,7 +23,6 @@ use kiva_raftstore::open;
 use kiva_raftstore::options::{NEVER_TICKS, Options};
 use kiva_raftstore::placement::NoScheduler;
 use kiva_scheduler::SchedulerOpenError;
-use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::state::{load_cluster_meta, load_version};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::config::ConnectionConfig;
@@ -110,12 +109,11 @@ impl EtcdHost {
     /// if it has one from an earlier start.
     pub fn start(
         self: &Arc<Self>,
+        groups: Arc<MemberGroups>,
         place: EtcdPlace,
         log: Option<OpenedLog>,
     ) -> Result<RunningEtcd, EtcdStartError> {
-        let router = place.scheduler.clone();
-        self.groups
-            .get_or_init(|| MemberGroups::new(router, Arc::new(SystemClock), SchedulerFlaws::NONE));
+        self.groups.get_or_init(|| groups);
         let mut runtime = BackgroundRuntime::start("etcd")
             .map_err(io_error("start", "the thread of etcd's API"))?;
         let (alive, failure) = shutdown();

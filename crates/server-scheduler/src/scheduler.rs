@@ -186,12 +186,12 @@ pub fn run(
     start.monitor.set_starting("the member opens its data");
     let ident = bootstrapped.ident;
     let services = Arc::new(proxy.clone().into_port_service());
-    let (replicas, etcd) = start.start_replicas(bootstrapped, logs, &services)?;
+    let (replicas, agent, etcd) = start.start_replicas(bootstrapped, logs, &services)?;
     let port = start.member_port(ident, route, &replicas);
     let (peers, peer_route) = start.join_group(meeting, &replicas, proxy);
     let outcome = MemberEnd::default();
     let (background_end, ended) =
-        start.start_background(&mut background, ident, port.clone(), peer_route, outcome.clone());
+        start.start_background(&mut background, agent, port.clone(), peer_route, outcome.clone());
     let failures = [replicas.failure.clone(), ended, etcd.failure.clone()];
     etcd.handle.monitor.set_started();
     Ok(RunningScheduler {

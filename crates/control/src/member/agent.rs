@@ -1,6 +1,8 @@
-//! Background work of a member: leading, registration, and reports of its versions, clock and disk.
+//! Assembly and background work of a member: leading, garbage collection, registration, and reports
+//! of its versions, clock and disk.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use kiva_base::clock::BoxFuture;
 use kiva_base::{Clock, ClusterId, ClusterVersion, StoreId};
 use kiva_kv::BlockingPool;
 use kiva_raftstore::meta::StoreIdent;
+use kiva_raftstore::router::Router;
 use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
 use kiva_scheduler::limits::{SCHEDULER_RETRY_PAUSE, SCHEDULER_TIMEOUT, VERSION_REPORT_INTERVAL};
 use kiva_scheduler::machine_monitor::MachineMonitor;
@@ -21,8 +24,10 @@ use kiva_scheduler::{Error, Instruction, RequestError, ScheduleConfig, Scheduler
 use super::bootstrap::{MemberBootstrap, MemberError};
 use super::groups::MemberGroups;
 use super::port::EnrolError;
+use crate::answers::LeaderAnswers;
 use crate::cluster_version;
-use crate::limits::{FOUNDING_DOUBT_MAX, GENERATION_INTERVAL, MEMBER_CHECK_INTERVAL};
+use crate::gc::{GcPort, run_rounds};
+use crate::limits::{FOUNDING_DOUBT_MAX, GC_INTERVAL, GENERATION_INTERVAL, MEMBER_CHECK_INTERVAL};
 use crate::signal::Signal;
 
 /// Cluster-wide settings in the configuration file of this member.
@@ -36,44 +41,98 @@ pub struct FileSettings {
     pub upgrade_delay: Duration,
 }
 
-/// Background work of a member.
-pub struct MemberAgent {
-    /// Settings, engine and connections.
-    pub member: MemberBootstrap,
-    /// Cluster and member ids.
-    pub ident: StoreIdent,
-    /// Local replicas.
-    pub groups: Arc<MemberGroups>,
+/// Settings of a running member.
+pub struct MemberOptions {
     /// Settings to apply while this member leads.
     pub settings: FileSettings,
+    /// Shortest interval between rounds of garbage collection.
+    pub gc_interval: Duration,
+    /// False if the members never open etcd's group, which only a simulation leaves out.
+    pub has_etcd: bool,
+}
+
+impl Default for MemberOptions {
+    fn default() -> Self {
+        Self { settings: FileSettings::default(), gc_interval: GC_INTERVAL.start, has_etcd: true }
+    }
+}
+
+/// Parts of a member that its process provides.
+pub struct MemberPorts {
+    /// Replica of the scheduler's region, whose loops the process runs.
+    pub replica: Router,
     /// Disks and clock.
     pub machine: Arc<MachineMonitor>,
     /// Threads that may wait for the disk.
     pub pool: Arc<dyn BlockingPool>,
+    /// Services for garbage collection; `None` in a cluster without stores.
+    pub gc: Option<Arc<dyn GcPort>>,
+}
+
+/// Leader of the scheduler, as the services of a member need it.
+#[derive(Clone)]
+pub enum KnownLeader {
+    /// This member leads, and answers.
+    Local(LeaderAnswers),
+    /// Another member leads.
+    Remote(StoreId),
+    /// No leader is known.
+    Unknown,
+}
+
+/// Background work of a member.
+pub struct MemberAgent {
+    member: MemberBootstrap,
+    ident: StoreIdent,
+    groups: Arc<MemberGroups>,
+    ports: MemberPorts,
+    options: MemberOptions,
 }
 
 /// Current leader, with a signal for each task that waits for a change.
 struct LeaderWatch<'a> {
-    services: &'a dyn LeaderObserver,
+    tell_services: &'a (dyn Fn(KnownLeader) + Sync),
     groups: &'a MemberGroups,
-    leader: Mutex<SchedulerLeader>,
+    leader: Mutex<KnownLeader>,
     /// True once any leader was known.
     has_had_leader: AtomicBool,
     settings: Signal,
     reports: Signal,
+    rounds: Signal,
+}
+
+/// Assembles a member that has its identity. Nothing happens before [`MemberAgent::run`].
+pub fn open(
+    member: MemberBootstrap,
+    ident: StoreIdent,
+    ports: MemberPorts,
+    options: MemberOptions,
+) -> MemberAgent {
+    let groups = Arc::new(MemberGroups::new(ports.replica.clone(), &member, &options));
+    MemberAgent { member, ident, groups, ports, options }
 }
 
 impl MemberAgent {
-    /// Runs until the member is removed or has to stop, and tells `services` who leads. A removal
-    /// is an error only if it has happened before this start.
-    pub async fn run(&self, services: &dyn LeaderObserver) -> Result<(), MemberError> {
+    /// Returns the local replicas. That of etcd's group has yet to be
+    /// [attached](MemberGroups::attach).
+    pub fn groups(&self) -> &Arc<MemberGroups> {
+        &self.groups
+    }
+
+    /// Runs until the member is removed or has to stop. A removal is an error only if it has
+    /// happened before this start. `on_leader_change` must not block.
+    pub async fn run(
+        &self,
+        on_leader_change: &(dyn Fn(KnownLeader) + Sync),
+    ) -> Result<(), MemberError> {
         let watch = LeaderWatch {
-            services,
+            tell_services: on_leader_change,
             groups: &self.groups,
-            leader: Mutex::new(SchedulerLeader::Unknown),
+            leader: Mutex::new(KnownLeader::Unknown),
             has_had_leader: false.into(),
             settings: Signal::default(),
             reports: Signal::default(),
+            rounds: Signal::default(),
         };
         let leading = async {
             self.leader_loop().run(&watch).await?;
@@ -85,6 +144,7 @@ impl MemberAgent {
             failed = self.check_directory(&watch).fuse() => failed,
             failed = self.report(&watch).fuse() => failed,
             never = self.keep_file_settings(&watch).fuse() => Ok(never),
+            never = self.collect_garbage(&watch).fuse() => Ok(never),
         };
         match end {
             MemberError::Removed => {
@@ -123,7 +183,7 @@ impl MemberAgent {
         }
         let logs = self.groups.logs().await;
         loop {
-            self.member.directory.advance(logs.clone(), &*self.pool).await;
+            self.member.directory.advance(logs.clone(), &*self.ports.pool).await;
             self.register_once(watch).await?;
             clock.sleep(GENERATION_INTERVAL).await;
         }
@@ -137,10 +197,10 @@ impl MemberAgent {
     }
 
     /// Registers this member; false when no leader was reached.
-    async fn register_with(&self, leader: &SchedulerLeader) -> Result<bool, MemberError> {
+    async fn register_with(&self, leader: &KnownLeader) -> Result<bool, MemberError> {
         let me = self.member.join_request(Some(self.ident.store));
-        if let SchedulerLeader::Local(own) = leader {
-            return match own.join_member(me).await {
+        if let KnownLeader::Local(own) = leader {
+            return match own.scheduler.join_member(me).await {
                 Err(Error::Rejected(refusal @ RequestError::OlderCopy(_))) => {
                     Err(MemberError::OlderCopy(refusal))
                 }
@@ -177,7 +237,7 @@ impl MemberAgent {
     /// and no other node has joined that.
     fn rival(&self, watch: &LeaderWatch<'_>) -> Option<ClusterId> {
         let age = self.member.clock.now().since(*self.member.founded_alone.get()?);
-        let SchedulerLeader::Local(own) = watch.leader() else { return None };
+        let own = watch.own_scheduler()?;
         if age > FOUNDING_DOUBT_MAX || own.is_bootstrapped() || own.members().len() > 1 {
             return None;
         }
@@ -187,8 +247,8 @@ impl MemberAgent {
     /// Applies the settings of the file once per term: another leader may have applied others.
     async fn keep_file_settings(&self, watch: &LeaderWatch<'_>) -> Infallible {
         loop {
-            match watch.leader() {
-                SchedulerLeader::Local(own) if !self.apply_file_settings(&own).await => {
+            match watch.own_scheduler() {
+                Some(own) if !self.apply_file_settings(&own).await => {
                     self.member.clock.sleep(SCHEDULER_RETRY_PAUSE).await;
                 }
                 _ => watch.settings.notified().await,
@@ -200,12 +260,12 @@ impl MemberAgent {
     async fn apply_file_settings(&self, scheduler: &Scheduler) -> bool {
         // Settings that an administrator has changed take precedence over the file.
         let by_file = |policy: &mut ScheduleConfig| {
-            if let Some(ms) = self.settings.store_down_ms
+            if let Some(ms) = self.options.settings.store_down_ms
                 && policy.store_down == ScheduleConfig::default().store_down
             {
                 policy.store_down = Duration::from_millis(ms.into());
             }
-            if let Some(labels) = &self.settings.labels
+            if let Some(labels) = &self.options.settings.labels
                 && policy.location_labels.is_empty()
             {
                 policy.location_labels = labels.clone().into();
@@ -214,24 +274,41 @@ impl MemberAgent {
         scheduler.update_config(by_file).await.is_ok()
     }
 
+    /// Runs rounds of garbage collection whenever this member leads.
+    async fn collect_garbage(&self, watch: &LeaderWatch<'_>) -> Infallible {
+        let Some(port) = &self.ports.gc else { return pending().await };
+        loop {
+            let rounds = async {
+                let Some(own) = watch.own_scheduler() else { return pending().await };
+                run_rounds(&own, &**port, &*self.member.clock, self.options.gc_interval).await;
+            };
+            // The scheduler of a term that has ended can save nothing.
+            select_biased! {
+                () = watch.rounds.notified().fuse() => {}
+                () = rounds.fuse() => {}
+            }
+        }
+    }
+
     /// Follows the cluster version and time. The leader also finishes an upgrade that is due.
     async fn report(&self, watch: &LeaderWatch<'_>) -> Result<Infallible, MemberError> {
         let mut in_use = ClusterVersion::OLDEST;
         loop {
             in_use = self.save_version(in_use).await?;
             let versions = VersionReport { binary: ClusterVersion::CURRENT, in_use };
-            let machine = self.machine.report();
-            let sent = self.machine.clock.now();
-            let set_time =
-                |ms: Option<u64>| self.machine.clock.on_cluster_time(ms.unwrap_or(0), sent);
+            let machine = self.ports.machine.report();
+            let clock = &self.ports.machine.clock;
+            let sent = clock.now();
+            let set_time = |ms: Option<u64>| clock.on_cluster_time(ms.unwrap_or(0), sent);
             let receivers = match watch.leader() {
-                SchedulerLeader::Local(scheduler) => {
+                KnownLeader::Local(LeaderAnswers { scheduler, .. }) => {
                     let node = ClusterNode::Member(self.ident.store);
                     // Both fail only if the member is losing its leadership.
                     let _ = scheduler.on_version_report(node, versions);
                     let machine = NodeReport { is_leader: true, ..machine.clone() };
                     set_time(scheduler.on_node_report(node, machine));
-                    let _ = scheduler.finish_upgrade_after(self.settings.upgrade_delay).await;
+                    let delay = self.options.settings.upgrade_delay;
+                    let _ = scheduler.finish_upgrade_after(delay).await;
                     Vec::new()
                 }
                 leader => self.other_members(&leader)?,
@@ -257,36 +334,51 @@ impl MemberAgent {
         if version <= saved {
             return Ok(saved);
         }
-        Ok(cluster_version::raise(&*self.pool, engine, version).await.unwrap_or(Ok(saved))?)
+        Ok(cluster_version::raise(&*self.ports.pool, engine, version).await.unwrap_or(Ok(saved))?)
     }
 
     /// Returns the client addresses of the other members as applied here, the leader's first.
-    fn other_members(&self, leader: &SchedulerLeader) -> Result<Vec<String>, MemberError> {
+    fn other_members(&self, leader: &KnownLeader) -> Result<Vec<String>, MemberError> {
         let members = load_members(&*self.member.engine.snapshot())?;
         let mut others = Vec::from_iter(members.present().filter(|it| it.id != self.ident.store));
-        others.sort_by_key(|it| !matches!(leader, SchedulerLeader::Remote(id) if *id == it.id));
+        others.sort_by_key(|it| !matches!(leader, KnownLeader::Remote(id) if *id == it.id));
         Ok(others.iter().map(|it| it.client_address.clone()).collect())
     }
 }
 
 impl LeaderWatch<'_> {
-    fn leader(&self) -> SchedulerLeader {
+    fn leader(&self) -> KnownLeader {
         self.leader.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the scheduler while this member leads.
+    fn own_scheduler(&self) -> Option<Scheduler> {
+        match self.leader() {
+            KnownLeader::Local(answers) => Some(answers.scheduler),
+            KnownLeader::Remote(_) | KnownLeader::Unknown => None,
+        }
     }
 }
 
 impl LeaderObserver for LeaderWatch<'_> {
     fn on_leader_change(&self, leader: SchedulerLeader) {
-        self.services.on_leader_change(leader.clone());
-        self.has_had_leader
-            .fetch_or(!matches!(leader, SchedulerLeader::Unknown), Ordering::Relaxed);
+        let leader = match leader {
+            SchedulerLeader::Local(scheduler) => KnownLeader::Local(LeaderAnswers::new(scheduler)),
+            SchedulerLeader::Remote(member) => KnownLeader::Remote(member),
+            SchedulerLeader::Unknown => KnownLeader::Unknown,
+        };
+        (self.tell_services)(leader.clone());
+        self.has_had_leader.fetch_or(!matches!(leader, KnownLeader::Unknown), Ordering::Relaxed);
         *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
         self.settings.notify();
         self.reports.notify();
+        self.rounds.notify();
     }
 
     fn send_instruction(&self, instruction: Instruction) {
-        self.services.send_instruction(instruction);
+        if let KnownLeader::Local(answers) = self.leader() {
+            answers.send_instruction(instruction);
+        }
     }
 
     fn needs(&self, member: StoreId) -> BoxFuture<'_, bool> {

@@ -203,14 +203,14 @@ impl MemberBootstrap {
         }
     }
 
-    /// Returns the cluster to name when other members ask. It is set once this one has joined.
-    pub fn cluster(&self) -> Arc<OnceLock<ClusterId>> {
-        self.cluster.clone()
-    }
-
-    /// Returns the flag to set when another member asks, which shows that it reaches this process.
-    pub fn is_asked(&self) -> Arc<AtomicBool> {
-        self.is_asked.clone()
+    /// Handles the question of an initial member called `caller`. Returns the cluster of this one,
+    /// once it has joined.
+    pub fn on_introduce(&self, caller: &str) -> Option<ClusterId> {
+        // Only the call of another member shows that the others reach this process.
+        if caller != self.config.name {
+            self.is_asked.store(true, Ordering::Relaxed);
+        }
+        self.cluster.get().copied()
     }
 
     /// Loads the identity of this member, joins a cluster, or creates one with the id `new`. Safe

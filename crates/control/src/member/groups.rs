@@ -9,9 +9,11 @@
 //! restart while either group needs its vote.
 
 use std::collections::VecDeque;
+use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join3;
 use kiva_api::placement::ClusterNode;
 use kiva_base::clock::with_timeout;
 use kiva_base::{
@@ -33,6 +35,7 @@ use kiva_scheduler::state::{ETCD_FOUNDER, load_members, load_version};
 use kiva_scheduler::storage::RecordStorage;
 use kiva_scheduler::{Error, JoinRequest, LeadershipLost, Member, RequestError, Scheduler};
 
+use super::{MemberBootstrap, MemberOptions};
 use crate::limits::ETCD_LEADERLESS_MAX;
 
 /// Interval of compactions that keep a number of revisions, as in etcd.
@@ -47,14 +50,37 @@ pub struct MemberGroups {
     /// Replica of the scheduler's group.
     pub scheduler: Router,
     etcd: OnceLock<Arc<EtcdMember>>,
+    has_etcd: bool,
     clock: Arc<dyn Clock>,
     flaws: SchedulerFlaws,
 }
 
+/// Settings of a member's work on etcd's group.
+pub struct EtcdUpkeep {
+    /// Name of the member.
+    pub name: String,
+    /// URLs that it publishes for clients.
+    pub client_urls: Vec<String>,
+    /// Time for which history is kept; zero keeps a number of revisions instead.
+    pub retention_ms: u64,
+    /// Number of those revisions; zero keeps all.
+    pub retention_revisions: u64,
+}
+
 impl MemberGroups {
     /// Creates the groups of a member whose etcd replica is not open yet.
-    pub fn new(scheduler: Router, clock: Arc<dyn Clock>, flaws: SchedulerFlaws) -> Arc<Self> {
-        Arc::new(Self { scheduler, etcd: OnceLock::new(), clock, flaws })
+    pub(super) fn new(
+        scheduler: Router,
+        member: &MemberBootstrap,
+        options: &MemberOptions,
+    ) -> Self {
+        Self {
+            scheduler,
+            etcd: OnceLock::new(),
+            has_etcd: options.has_etcd,
+            clock: member.clock.clone(),
+            flaws: member.config.flaws,
+        }
     }
 
     /// Adds, announces or updates a member, as the scheduler's leader.
@@ -125,14 +151,14 @@ impl MemberGroups {
     pub(super) async fn etcd_needs(&self, member: StoreId) -> bool {
         match self.etcd.get() {
             Some(etcd) => has_peer(etcd.router(), member).await,
-            None => !self.awaits_upgrade(),
+            None => !self.lacks_etcd(),
         }
     }
 
     /// Lets a member vote in the scheduler's group once it does in etcd's. A learner of that group
     /// then neither counts as a successor, nor blocks the scheduler when it dies.
     pub(super) fn may_vote(&self, member: StoreId) -> bool {
-        self.awaits_upgrade() || self.etcd_voters().contains(&member)
+        self.lacks_etcd() || self.etcd_voters().contains(&member)
     }
 
     /// Waits until etcd's group has removed this member, which leaders of earlier versions do not.
@@ -185,21 +211,23 @@ impl MemberGroups {
 
     /// Waits until both replicas are open, and returns their logs.
     pub(super) async fn logs(&self) -> [Log; 2] {
-        loop {
+        while self.has_etcd {
             if let Some(etcd) = self.etcd.get() {
                 return [self.scheduler.log().clone(), etcd.router().log().clone()];
             }
             self.clock.sleep(TICK).await;
         }
+        pending().await
     }
 
     fn id(&self) -> StoreId {
         self.scheduler.store()
     }
 
-    fn awaits_upgrade(&self) -> bool {
+    /// Returns true if the cluster has no group for etcd's API, as before the upgrade that adds it.
+    fn lacks_etcd(&self) -> bool {
         let record = load_version(&*self.scheduler.engine().snapshot());
-        record.is_ok_and(|it| it.version.check(Feature::EtcdApi).is_err())
+        !self.has_etcd || record.is_ok_and(|it| it.version.check(Feature::EtcdApi).is_err())
     }
 
     fn etcd_voters(&self) -> Vec<StoreId> {
@@ -213,8 +241,20 @@ impl MemberGroups {
         self.etcd.get().expect("the etcd replica is attached")
     }
 
+    /// Makes the member a full part of the group, and then runs `on_ready`. All the while it keeps
+    /// the peers in line with the member list, and compacts the history. Never returns.
+    pub async fn keep_etcd(&self, upkeep: EtcdUpkeep, on_ready: impl Future<Output = ()>) {
+        let EtcdUpkeep { name, client_urls, retention_ms, retention_revisions } = upkeep;
+        let publish = async {
+            self.publish(name, client_urls).await;
+            on_ready.await;
+        };
+        let compact = self.compact(retention_ms, retention_revisions);
+        join3(publish, self.follow_member_list(), compact).await;
+    }
+
     /// Publishes the member's name and URLs, and waits until it votes, unless it stays a learner.
-    pub async fn publish(&self, name: String, urls: Vec<String>) {
+    async fn publish(&self, name: String, urls: Vec<String>) {
         let id = self.id();
         let me = pb::Member { id: id.get(), name, client_ur_ls: urls, ..Default::default() };
         // The read lets the member serve serializable ones later, also without a leader.
@@ -250,7 +290,7 @@ impl MemberGroups {
     }
 
     /// Makes the peers follow the member list whenever this member leads. Never returns.
-    pub async fn follow_member_list(&self) {
+    async fn follow_member_list(&self) {
         loop {
             let has_changed = self.update_peers().await.is_some();
             self.clock.sleep(if has_changed { RETRY_INTERVAL } else { TICK }).await;
@@ -281,7 +321,7 @@ impl MemberGroups {
     }
 
     /// Compacts by a retention. All members keep count, so that the next leader can go on.
-    pub async fn compact(&self, retention_ms: u64, retention_revisions: u64) {
+    async fn compact(&self, retention_ms: u64, retention_revisions: u64) {
         let kept = i64::try_from(retention_revisions).unwrap_or(i64::MAX);
         let (interval, delay) = match retention_ms {
             0 if kept == 0 => return,

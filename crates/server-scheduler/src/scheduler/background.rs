@@ -1,18 +1,16 @@
 //! Background work of a member: leading, registration, garbage collection.
 
-use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::select_all;
 use kiva_base::clock::BoxFuture;
 use kiva_control::member::{MemberAgent, MemberError};
-use kiva_net::Dialer;
 use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::{Shutdown, ShutdownTrigger};
 use tokio::sync::watch;
 
 use super::member_port::MemberPort;
-use super::{gc, migration};
+use super::migration;
 use crate::leader_proxy::LeaderRoute;
 
 /// Result of the member's agent, once that has ended by itself.
@@ -21,7 +19,6 @@ pub(super) type MemberEnd = Arc<OnceLock<Result<(), MemberError>>>;
 /// Background work of a member.
 pub(super) struct MemberTask {
     pub(super) agent: MemberAgent,
-    pub(super) dialer: Dialer,
     pub(super) port: MemberPort,
     pub(super) etcd: EtcdHandle,
     pub(super) outcome: MemberEnd,
@@ -34,7 +31,7 @@ impl MemberTask {
     pub(super) async fn run(self, mut stop: Shutdown, mut end: Shutdown, alive: ShutdownTrigger) {
         let _alive = alive;
         let leading = async {
-            let outcome = self.agent.run(&self.port).await;
+            let outcome = self.agent.run(&|leader| self.port.on_leader_change(leader)).await;
             match &outcome {
                 Ok(()) => tracing::warn!("{}", MemberError::Removed),
                 Err(error) => tracing::error!(%error, "the member stops"),
@@ -47,18 +44,9 @@ impl MemberTask {
             self.port.end_streams();
             end.requested().await;
         };
-        let collecting = async {
-            if self.etcd.config.is_standalone() {
-                pending().await
-            } else {
-                let address = self.agent.member.config.client_address.clone();
-                gc::run(self.port.scheduler(), &self.etcd, self.dialer, address).await
-            }
-        };
-        let ends: [BoxFuture<'_, ()>; 6] = [
+        let ends: [BoxFuture<'_, ()>; 5] = [
             Box::pin(migration::run(self.port.scheduler(), &self.etcd)),
             Box::pin(leading),
-            Box::pin(collecting),
             Box::pin(self.port.warn_without_leader()),
             Box::pin(self.port.refresh_users()),
             Box::pin(stopping),

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kiva_base::StoreId;
+use kiva_control::member::KnownLeader;
 use kiva_engine::Engine;
 use kiva_net::Dialer;
-use kiva_scheduler::leadership::{self, LeaderObserver};
-use kiva_scheduler::{Instruction, Scheduler, state};
+use kiva_scheduler::{Scheduler, state};
 use kiva_server_etcd::EtcdHandle;
 use kiva_server_rpc::runtime::{self, PortService, ShutdownTrigger};
 use tokio::sync::watch;
@@ -42,7 +42,6 @@ struct Shared {
 /// State that belongs to one term of leadership.
 #[derive(Default)]
 struct LeaderTerm {
-    service: Option<SchedulerService>,
     /// Ends the streams of this term's clients.
     streams: Option<ShutdownTrigger>,
     /// True during shutdown: new streams end at once.
@@ -80,6 +79,39 @@ impl MemberPort {
     /// Local scheduler while this member leads.
     pub(super) fn scheduler(&self) -> watch::Receiver<Option<Scheduler>> {
         self.shared.scheduler.subscribe()
+    }
+
+    /// Sends the clients to the new leader.
+    pub(super) fn on_leader_change(&self, leader: KnownLeader) {
+        let shared = &self.shared;
+        // After a crash the records have only now caught up with the log.
+        shared.users.iter().for_each(MemberUsers::refresh);
+        let mut term = self.term();
+        let (leads, route) = match leader {
+            KnownLeader::Local(answers) => {
+                let (trigger, shutdown) = runtime::shutdown();
+                let scheduler = answers.scheduler.clone();
+                let etcd = shared.etcd.clone();
+                let dialer = shared.dialer.clone();
+                let version = shared.reported_version.clone();
+                let service =
+                    SchedulerService::new(answers, shared.me, etcd, dialer, version, shutdown);
+                let routes = service.clone().into_routes();
+                let port_service = PortService::new(routes, http::routes(service));
+                term.streams = Some(trigger).filter(|_| !term.is_over);
+                (Some(scheduler), LeaderRoute::Local(port_service))
+            }
+            KnownLeader::Remote(leader) => {
+                (None, LeaderRoute::Remote(address_lookup(&shared.engine, leader)))
+            }
+            KnownLeader::Unknown => (None, no_leader(shared.me, &shared.engine)),
+        };
+        if leads.is_none() {
+            term.streams = None;
+        }
+        drop(term);
+        shared.route.send_replace(route);
+        shared.scheduler.send_replace(leads);
     }
 
     /// Logs a warning when there is no leader for longer than an election takes. Never returns.
@@ -149,50 +181,4 @@ fn address_lookup(engine: &Arc<dyn Engine>, member: StoreId) -> AddressLookup {
             None
         }
     })
-}
-
-impl LeaderObserver for MemberPort {
-    fn on_leader_change(&self, route: leadership::SchedulerLeader) {
-        let shared = &self.shared;
-        // After a crash the records have only now caught up with the log.
-        shared.users.iter().for_each(MemberUsers::refresh);
-        let mut term = self.term();
-        let (leads, route) = match route {
-            leadership::SchedulerLeader::Local(scheduler) => {
-                let (trigger, shutdown) = runtime::shutdown();
-                let etcd = shared.etcd.clone();
-                let dialer = shared.dialer.clone();
-                let version = shared.reported_version.clone();
-                let service = SchedulerService::new(
-                    scheduler.clone(),
-                    shared.me,
-                    etcd,
-                    dialer,
-                    version,
-                    shutdown,
-                );
-                let routes = service.clone().into_routes();
-                let port_service = PortService::new(routes, http::routes(service.clone()));
-                term.service = Some(service);
-                term.streams = Some(trigger).filter(|_| !term.is_over);
-                (Some(scheduler), LeaderRoute::Local(port_service))
-            }
-            leadership::SchedulerLeader::Remote(leader) => {
-                (None, LeaderRoute::Remote(address_lookup(&shared.engine, leader)))
-            }
-            leadership::SchedulerLeader::Unknown => (None, no_leader(shared.me, &shared.engine)),
-        };
-        if leads.is_none() {
-            (term.service, term.streams) = (None, None);
-        }
-        drop(term);
-        shared.route.send_replace(route);
-        shared.scheduler.send_replace(leads);
-    }
-
-    fn send_instruction(&self, instruction: Instruction) {
-        if let Some(service) = &self.term().service {
-            service.send_instruction(instruction);
-        }
-    }
 }

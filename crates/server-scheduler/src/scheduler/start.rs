@@ -9,9 +9,11 @@ use std::time::Duration;
 use axum::Router as HttpRouter;
 use futures_util::future::{Either, select};
 use kiva_base::{Clock, ClusterId};
+use kiva_control::gc::GcPort;
 use kiva_control::limits::MEMBER_TICK;
 use kiva_control::member::{
-    Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig, MemberLogFacts,
+    self, Bootstrapped, FileSettings, MemberAgent, MemberBootstrap, MemberConfig, MemberLogFacts,
+    MemberOptions, MemberPorts,
 };
 use kiva_engine::Engine;
 use kiva_engine::tree::{self, TreeEngine};
@@ -22,6 +24,7 @@ use kiva_raftstore::meta::{StoreIdent, load_cluster_version, load_ident, load_re
 use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::NoScheduler;
+use kiva_raftstore::router::Router;
 use kiva_scheduler::LeadershipLost;
 use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::replica::is_member_region;
@@ -46,6 +49,7 @@ use tonic::service::Routes;
 use super::SchedulerStartError;
 use super::addresses::MemberAddressResolver;
 use super::background::{MemberEnd, MemberTask};
+use super::gc::LeaderGc;
 use super::grpc::GrpcMemberCalls;
 use super::member_port::MemberPort;
 use super::status_page::StatusPage;
@@ -210,13 +214,14 @@ impl<'a> MemberStart<'a> {
         })
     }
 
-    /// Starts the replica of the scheduler's region, and that of etcd's group.
+    /// Starts the replica of the scheduler's region, opens the member on it, and starts the replica
+    /// of etcd's group.
     pub(super) fn start_replicas(
         &self,
         bootstrapped: Bootstrapped,
         logs: MemberLogs,
         services: &Arc<PortService>,
-    ) -> Result<(RunningReplicas, RunningEtcd), SchedulerStartError> {
+    ) -> Result<(RunningReplicas, MemberAgent, RunningEtcd), SchedulerStartError> {
         let Bootstrapped { ident, members } = bootstrapped;
         let (engine, clock): (Arc<dyn Engine>, _) = (self.engine.clone(), self.clock.clone());
         let quorum_reads = self.config.quorum_reads;
@@ -256,7 +261,31 @@ impl<'a> MemberStart<'a> {
             transport,
             quorum_reads,
         };
-        Ok((replicas, self.etcd.start(place, etcd_log)?))
+        let agent = self.open_member(ident, replicas.router.clone());
+        let etcd = self.etcd.start(agent.groups().clone(), place, etcd_log)?;
+        Ok((replicas, agent, etcd))
+    }
+
+    fn open_member(&self, ident: StoreIdent, replica: Router) -> MemberAgent {
+        let gc: Arc<dyn GcPort> = Arc::new(LeaderGc {
+            etcd: self.etcd.clone(),
+            dialer: self.dialer.clone(),
+            address: self.member.config.client_address.clone(),
+        });
+        let ports = MemberPorts {
+            replica,
+            machine: self.monitor.machine.clone(),
+            pool: Arc::new(RuntimePool),
+            gc: (!self.config.etcd.is_standalone()).then_some(gc),
+        };
+        let delay_ms = self.config.upgrade_delay_ms.unwrap_or(UPGRADE_DELAY_MS);
+        let settings = FileSettings {
+            store_down_ms: self.config.store_down_ms,
+            labels: self.config.location_labels.clone(),
+            upgrade_delay: Duration::from_millis(delay_ms.into()),
+        };
+        let options = MemberOptions { settings, ..MemberOptions::default() };
+        member::open(self.member.clone(), ident, ports, options)
     }
 
     /// Accepts Raft messages of the other members.
@@ -349,33 +378,14 @@ impl<'a> MemberStart<'a> {
     pub(super) fn start_background(
         self,
         background: &mut BackgroundRuntime,
-        ident: StoreIdent,
+        agent: MemberAgent,
         port: MemberPort,
         peer_route: watch::Sender<LeaderRoute>,
         outcome: MemberEnd,
     ) -> (ShutdownTrigger, Shutdown) {
         let (background_end, end) = shutdown();
         let (alive, ended) = shutdown();
-        let delay_ms = self.config.upgrade_delay_ms.unwrap_or(UPGRADE_DELAY_MS);
-        let task = MemberTask {
-            agent: MemberAgent {
-                member: self.member,
-                ident,
-                groups: self.etcd.groups().clone(),
-                settings: FileSettings {
-                    store_down_ms: self.config.store_down_ms,
-                    labels: self.config.location_labels.clone(),
-                    upgrade_delay: Duration::from_millis(delay_ms.into()),
-                },
-                machine: self.monitor.machine.clone(),
-                pool: Arc::new(RuntimePool),
-            },
-            dialer: self.dialer,
-            port,
-            peer_route,
-            etcd: self.etcd,
-            outcome,
-        };
+        let task = MemberTask { agent, port, peer_route, etcd: self.etcd, outcome };
         let work = task.run(self.stop, end, alive);
         background.spawn(self.monitor.supervisor().task("the background work of the member", work));
         (background_end, ended)

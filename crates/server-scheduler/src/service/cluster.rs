@@ -40,11 +40,8 @@ impl Cluster for SchedulerService {
         let ReportLogRequest { store_id, position, is_start, log_id, .. } = request;
         let report = LogReport { position, is_start, log_id };
         let binary = ClusterVersion::new(request.binary_version);
-        let reported = match self.scheduler.admit_store(store_id, binary, is_start).await {
-            Ok(()) => self.scheduler.on_log_report(store_id, report).await,
-            Err(refusal) => Err(refusal),
-        };
-        let (header, log) = self.respond(reported)?;
+        let (header, log) =
+            self.respond(self.answers.report_log(store_id, binary, report).await)?;
         let log = wire::log_to_wire(&log.unwrap_or_default());
         Ok(Response::new(ReportLogResponse {
             header,
@@ -364,8 +361,7 @@ impl Cluster for SchedulerService {
         self.check(&header)?;
         let change = change.and_then(|change| RangeChange::decode(change).ok());
         let change = change.ok_or_else(|| Status::invalid_argument("no valid range change"))?;
-        let now = self.scheduler.timestamps(1);
-        let recorded = self.scheduler.record_range_change(change, is_finished, now).await;
+        let recorded = self.answers.record_range_change(change, is_finished).await;
         let (header, begin_ts) = self.respond(recorded.map(|ts| ts.0))?;
         Ok(Response::new(RecordRangeChangeResponse { header, begin_ts: begin_ts.unwrap_or(0) }))
     }
@@ -375,8 +371,7 @@ impl Cluster for SchedulerService {
         request: Request<RecordJournalGapRequest>,
     ) -> Served<RecordJournalGapResponse> {
         self.check(&request.into_inner().header)?;
-        let now = self.scheduler.timestamps(1);
-        let (header, _) = self.respond(self.scheduler.record_journal_gap(now).await)?;
+        let (header, _) = self.respond(self.answers.record_journal_gap().await)?;
         Ok(Response::new(RecordJournalGapResponse { header }))
     }
 

@@ -1,10 +1,9 @@
 //! `kivapb.Meeting`: tells other members about this one, before and after it belongs to a cluster.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use kiva_base::{ClusterId, StoreId};
-use kiva_control::member::{MemberBootstrap, MemberClaim, MemberConfig, MemberDirectory};
+use kiva_control::member::{MemberBootstrap, MemberClaim};
 use kiva_proto::kivapb::meeting_server::{Meeting as Service, MeetingServer};
 use kiva_proto::kivapb::{
     self, CheckMemberRequest, CheckMemberResponse, EtcdOrigin, IntroduceRequest, IntroduceResponse,
@@ -14,20 +13,12 @@ use tonic::{Request, Response, Status};
 /// Description of this member for others. Clones share it.
 #[derive(Clone)]
 pub(crate) struct DiscoveryService {
-    member: Arc<MemberConfig>,
-    cluster: Arc<OnceLock<ClusterId>>,
-    is_asked: Arc<AtomicBool>,
-    directory: Arc<MemberDirectory>,
+    member: Arc<MemberBootstrap>,
 }
 
 impl DiscoveryService {
     pub(crate) fn new(member: &MemberBootstrap) -> Self {
-        Self {
-            member: member.config.clone().into(),
-            cluster: member.cluster(),
-            is_asked: member.is_asked(),
-            directory: member.directory.clone(),
-        }
+        Self { member: Arc::new(member.clone()) }
     }
 
     pub(crate) fn into_server(self) -> MeetingServer<Self> {
@@ -43,7 +34,7 @@ impl Service for DiscoveryService {
     ) -> Result<Response<CheckMemberResponse>, Status> {
         let claim = request.into_inner().claim.and_then(claim_from_wire);
         let claim = claim.ok_or_else(|| Status::invalid_argument("the claim lacks an id"))?;
-        let answer = self.directory.on_claim(&claim);
+        let answer = self.member.directory.on_claim(&claim);
         let answer = answer.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(CheckMemberResponse {
             claim: answer.claim.map(claim_to_wire),
@@ -56,15 +47,14 @@ impl Service for DiscoveryService {
         request: Request<IntroduceRequest>,
     ) -> Result<Response<IntroduceResponse>, Status> {
         tracing::debug!(name = request.get_ref().name, "discovery request from another member");
-        if request.get_ref().name != self.member.name {
-            self.is_asked.store(true, Ordering::Relaxed);
-        }
-        let origin = &self.member.origin;
+        let cluster = self.member.on_introduce(&request.get_ref().name);
+        let config = &self.member.config;
+        let origin = &config.origin;
         Ok(Response::new(IntroduceResponse {
-            name: self.member.name.clone(),
-            cluster_id: self.cluster.get().map_or(0, |cluster| cluster.get()),
-            client_address: self.member.client_address.clone(),
-            initial_revision: Some(self.member.initial_revision),
+            name: config.name.clone(),
+            cluster_id: cluster.map_or(0, ClusterId::get),
+            client_address: config.client_address.clone(),
+            initial_revision: Some(config.initial_revision),
             origin: Some(EtcdOrigin {
                 applied_index: origin.applied_index,
                 cluster_id: origin.cluster,

@@ -11,7 +11,7 @@
 //! | `errors` | conversion of refusals to protobuf |
 //! | `gc` | safe points and GC barriers |
 //! | `global_config` | shared settings of databases such as TiDB |
-//! | `leader_streams` | instructions to region leaders outside of heartbeat responses |
+//! | `leader_streams` | queues of heartbeat streams, and lookups that wait for a heartbeat |
 //! | `meta_storage` | shared key-value pairs of clients |
 //! | `query_region` | lookup of many regions at a time |
 //! | `regions` | regions in the form for each kind of client |
@@ -75,6 +75,7 @@ use bytes::Bytes;
 use kiva_api::wire::boundaries::{mode_of_key, mode_of_range};
 use kiva_base::api_version::KeyMode;
 use kiva_base::{StoreId, Timestamp};
+use kiva_control::answers::LeaderAnswers;
 use kiva_net::Dialer;
 use kiva_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use kiva_proto::kivapb::cluster_server::ClusterServer;
@@ -105,6 +106,7 @@ use regions::{covers, limit_from_wire, range_from_wire, report_for};
 #[derive(Clone)]
 pub struct SchedulerService {
     pub(super) scheduler: Scheduler,
+    pub(super) answers: LeaderAnswers,
     pub(crate) status: StatusSource,
     /// Version of the users and roles that each store enforces.
     pub(crate) policy_versions: watch::Sender<BTreeMap<StoreId, u64>>,
@@ -123,21 +125,23 @@ pub struct SchedulerService {
 pub(super) type HeaderedResult<T> = (Option<ResponseHeader>, Option<T>);
 
 impl SchedulerService {
-    /// Creates the services of `scheduler`, led by the member `leader_id`. Streams end when
+    /// Creates the services for one term of the member `leader_id`. Streams end when
     /// `shutdown` is requested.
     pub fn new(
-        scheduler: Scheduler,
+        answers: LeaderAnswers,
         leader_id: StoreId,
         etcd: EtcdHandle,
         dialer: Dialer,
         reported_version: Arc<str>,
         shutdown: Shutdown,
     ) -> Self {
-        let leader_streams = LeaderStreams::new(scheduler.clone());
+        let scheduler = answers.scheduler.clone();
+        let leader_streams = LeaderStreams::new(answers.clone());
         let status = StatusSource::new(scheduler.clone(), leader_id, dialer.clone());
         let policy_versions = watch::Sender::default();
         Self {
             scheduler,
+            answers,
             status,
             policy_versions,
             leader_id,
@@ -151,7 +155,7 @@ impl SchedulerService {
 
     /// Sends an instruction to a region leader. Dropped if the leader's store has no stream.
     pub fn send_instruction(&self, instruction: Instruction) {
-        self.leader_streams.send_instruction(instruction);
+        self.answers.send_instruction(instruction);
     }
 
     /// All gRPC services of the scheduler's port.

@@ -28,14 +28,15 @@ impl SchedulerService {
         let machine = wire::node_report_from_wire(&request);
         let node = ClusterNode::decode(request.node).map_err(malformed)?;
         let report = VersionReport::decode(request.versions.unwrap_or_default());
-        let (header, accepted) =
-            self.respond(self.scheduler.on_version_report(node, report.map_err(malformed)?))?;
-        let time_ms = accepted.and_then(|()| self.scheduler.on_node_report(node, machine));
+        let (header, verdict) =
+            self.respond(self.answers.report_node(node, report.map_err(malformed)?, machine))?;
+        let verdict = verdict.unwrap_or_default();
         Ok(ReportVersionResponse {
             header,
-            time_ms: time_ms.unwrap_or(0),
+            time_ms: verdict.time_ms,
+            // A refusal has the version too.
             cluster_version: self.scheduler.cluster_version().0,
-            is_draining: matches!(node, ClusterNode::Store(id) if self.scheduler.is_draining(id)),
+            is_draining: verdict.is_draining,
         })
     }
 

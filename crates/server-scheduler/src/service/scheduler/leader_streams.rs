@@ -1,18 +1,12 @@
-//! Heartbeat streams of the stores, for instructions to region leaders outside of heartbeat
-//! responses.
-//!
-//! A store has one stream for the heartbeats of all its leaders. Each heartbeat registers the
-//! stream for the leader's store, so a store that reconnects receives its instructions on the new
-//! stream from the first heartbeat on.
+//! Heartbeat streams of the stores: their queues of instructions, and region lookups that wait for
+//! a heartbeat.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::StoreId;
+use kiva_control::answers::{HeartbeatStream, LeaderAnswers};
 use kiva_scheduler::limits::LEADER_CHANGE_MAX;
-use kiva_scheduler::{Instruction, RegionHeartbeat, RequestError, Scheduler};
+use kiva_scheduler::{Instruction, RegionHeartbeat, RequestError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
@@ -24,32 +18,21 @@ pub(crate) type RegionLookup = Result<Option<Arc<RegionHeartbeat>>, RequestError
 /// Streams of all stores. Clones share them.
 #[derive(Clone)]
 pub(crate) struct LeaderStreams {
-    scheduler: Scheduler,
-    streams: Arc<Mutex<BTreeMap<StoreId, StreamSender>>>,
-    next_number: Arc<AtomicU64>,
+    answers: LeaderAnswers,
     /// Notified after each heartbeat of a leader.
     reported: watch::Sender<()>,
 }
 
-/// Sending end of one stream.
-#[derive(Clone)]
-struct StreamSender {
-    number: u64,
-    instructions: mpsc::Sender<Instruction>,
-}
-
 /// Registration of one stream. Dropping it removes the stream.
 pub(crate) struct StreamRegistration {
-    leaders: LeaderStreams,
-    stream: StreamSender,
+    stream: HeartbeatStream,
+    reported: watch::Sender<()>,
     instructions: mpsc::Receiver<Instruction>,
 }
 
 impl LeaderStreams {
-    pub(crate) fn new(scheduler: Scheduler) -> Self {
-        let streams = Arc::default();
-        let next_number = Arc::default();
-        Self { scheduler, streams, next_number, reported: watch::Sender::new(()) }
+    pub(crate) fn new(answers: LeaderAnswers) -> Self {
+        Self { answers, reported: watch::Sender::new(()) }
     }
 
     /// Finds the region that contains an encoded key. If its leader has just disconnected, or has
@@ -75,7 +58,7 @@ impl LeaderStreams {
         client_timeout: Option<Duration>,
     ) -> Result<Vec<Option<Arc<RegionHeartbeat>>>, RequestError> {
         let mut reported = self.reported.subscribe();
-        let find = |key: &_| self.scheduler.region_by_key(AsRef::as_ref(key));
+        let find = |key: &_| self.answers.scheduler.region_by_key(AsRef::as_ref(key));
         let mut found = keys.iter().map(find).collect::<Result<Vec<_>, _>>()?;
         let Some(client_timeout) = client_timeout else { return Ok(found) };
         let is_between = |found: &Option<_>| self.is_between_leaders(found.as_ref());
@@ -111,57 +94,34 @@ impl LeaderStreams {
         // heartbeat yet. The batch put of `tikv-client` 0.4 loses its keys when a lookup finds no
         // region.
         found.is_none_or(|report| {
-            report.leader.is_none() || self.scheduler.is_leader_change_likely(report)
+            report.leader.is_none() || self.answers.scheduler.is_leader_change_likely(report)
         })
     }
 
     /// Registers a new stream. It receives instructions after the first heartbeat from a store.
     pub(crate) fn register(&self) -> StreamRegistration {
         let (sender, instructions) = mpsc::channel(INSTRUCTIONS_MAX);
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let stream = StreamSender { number, instructions: sender };
-        StreamRegistration { leaders: self.clone(), stream, instructions }
-    }
-
-    /// Sends an instruction to the store of its leader. Returns false if the store has no stream or
-    /// does not read it. Callers repeat an instruction if no heartbeat shows its result.
-    pub(crate) fn send_instruction(&self, instruction: Instruction) -> bool {
-        let stream = self.streams().get(&instruction.leader.store).cloned();
-        stream.is_some_and(|stream| stream.instructions.try_send(instruction).is_ok())
-    }
-
-    fn streams(&self) -> MutexGuard<'_, BTreeMap<StoreId, StreamSender>> {
-        self.streams.lock().expect("no panic occurs while the lock is held")
+        let sink = Arc::new(move |instruction| sender.try_send(instruction).is_ok());
+        let stream = self.answers.open_stream(sink);
+        StreamRegistration { stream, reported: self.reported.clone(), instructions }
     }
 }
 
 impl StreamRegistration {
-    /// Records a heartbeat from a leader on this store.
-    pub(crate) fn on_report(&self, store: StoreId) {
-        let mut streams = self.leaders.streams();
-        let is_new = streams.get(&store).is_none_or(|stream| stream.number != self.stream.number);
-        if is_new {
-            streams.insert(store, self.stream.clone());
-        }
-        drop(streams);
-        self.leaders.reported.send_replace(());
+    /// Takes the heartbeat of a region, and wakes the lookups that wait for one.
+    pub(crate) fn on_heartbeat(
+        &self,
+        report: RegionHeartbeat,
+    ) -> Result<Option<Instruction>, RequestError> {
+        let instruction = self.stream.on_heartbeat(report)?;
+        self.reported.send_replace(());
+        Ok(instruction)
     }
 
     /// Waits for the next instruction on this stream.
     pub(crate) async fn next_instruction(&mut self) -> Instruction {
         let next_instruction = self.instructions.recv().await;
         next_instruction.expect("the registration holds a sender")
-    }
-}
-
-impl Drop for StreamRegistration {
-    fn drop(&mut self) {
-        let number = self.stream.number;
-        let is_own = |_: &StoreId, stream: &mut StreamSender| stream.number == number;
-        let ended: Vec<_> = self.leaders.streams().extract_if(.., is_own).collect();
-        for (store, _) in ended {
-            self.leaders.scheduler.on_heartbeat_stream_end(store);
-        }
     }
 }
 

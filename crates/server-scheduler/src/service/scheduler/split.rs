@@ -7,6 +7,7 @@ use kiva_base::{Epoch, Peer, RegionId};
 use kiva_proto::pdpb::{
     AskBatchSplitRequest, AskBatchSplitResponse, SplitId, SplitRegionsResponse,
 };
+use kiva_raftstore::split::NewRegionIds;
 use kiva_scheduler::operator::Action;
 use kiva_scheduler::{Instruction, RequestError, wire};
 use tokio::time::{sleep, timeout};
@@ -29,19 +30,13 @@ pub(super) async fn ids(
             return Ok(AskBatchSplitResponse { header, ids: Vec::new() });
         }
     };
-    let count = request.split_count;
-    let peers = region.peers.len();
-    let (header, first) = service.respond(service.scheduler.split_ids(&region, count).await)?;
-    let ids = first.map_or_else(Vec::new, |first| {
-        let mut ids = first..;
-        let mut next = || ids.next().expect("it has no end");
-        let new = |_| SplitId {
-            new_region_id: next(),
-            new_peer_ids: (0..peers).map(|_| next()).collect(),
-        };
-        (0..count).map(new).collect()
-    });
-    Ok(AskBatchSplitResponse { header, ids })
+    let allocated = service.answers.split_ids(&region, request.split_count).await;
+    let (header, ids) = service.respond(allocated)?;
+    let encode = |new: NewRegionIds| SplitId {
+        new_region_id: new.region.get(),
+        new_peer_ids: new.peers.iter().map(|peer| peer.get()).collect(),
+    };
+    Ok(AskBatchSplitResponse { header, ids: ids.into_iter().flatten().map(encode).collect() })
 }
 
 /// Splits regions at the given encoded keys through their leaders. Returns when all splits are
@@ -103,7 +98,7 @@ fn send_instructions(
     for (region, (epoch, leader, keys)) in splits {
         let instruction = Instruction { region, epoch, leader, action: Action::Split(keys) };
         if instructed.get(&region) != Some(&(epoch, leader))
-            && service.leader_streams.send_instruction(instruction)
+            && service.answers.send_instruction(instruction)
         {
             instructed.insert(region, (epoch, leader));
         }

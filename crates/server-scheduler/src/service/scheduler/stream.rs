@@ -160,16 +160,8 @@ fn handle_report(
     request: RegionHeartbeatRequest,
 ) -> Result<Option<RegionHeartbeatResponse>, Status> {
     service.check(&request.header)?;
-    let handled =
-        wire::heartbeat_from_wire(&request).map_err(RequestError::from).and_then(|report| {
-            let store = report.leader.map(|leader| leader.store);
-            let instruction = service.scheduler.on_region_heartbeat(report)?;
-            if let Some(store) = store {
-                registration.on_report(store);
-                service.scheduler.counters().region_heartbeats.count(store);
-            }
-            Ok(instruction)
-        });
+    let report = wire::heartbeat_from_wire(&request).map_err(RequestError::from);
+    let handled = report.and_then(|report| registration.on_heartbeat(report));
     if let Ok(instruction) = handled {
         return Ok(instruction.map(|instruction| instruction_to_response(service, &instruction)));
     }

@@ -294,11 +294,11 @@ impl SchedulerCalls for SimConnection {
 
 #[async_trait]
 impl GcPort for SimPorts {
-    async fn timestamp(&self) -> Result<Timestamp, GcError> {
+    async fn timestamp(&self, _: &Scheduler) -> Result<Timestamp, GcError> {
         Ok(self.timestamps(1).await?)
     }
 
-    async fn safe_point_max(&self) -> Result<Timestamp, GcError> {
+    async fn safe_point_max(&self, _: &Scheduler) -> Result<Timestamp, GcError> {
         Ok(Timestamp::MAX)
     }
 

@@ -3,42 +3,89 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
+use kiva_api::placement::VersionReport;
 use kiva_base::{
     Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId,
     Timestamp,
 };
+use kiva_control::answers::LeaderAnswers;
+use kiva_control::member::{
+    self, BootstrapMode, ClaimAnswer, EnrolError, Enrolled, Introduction, KnownLeader, MemberAgent,
+    MemberBootstrap, MemberCalls, MemberClaim, MemberConfig, MemberError, MemberLogFacts,
+    MemberOptions, MemberPorts,
+};
 use kiva_engine::WriteBatch;
+use kiva_kv::InlinePool;
 use kiva_raftstore::command::PeerChange;
+use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::router::Router;
-use kiva_scheduler::leadership::{LeaderLoop, LeaderObserver, SchedulerLeader};
+use kiva_scheduler::flaw::SchedulerFlaws;
+use kiva_scheduler::machine_monitor::MachineMonitor;
+use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::state::{ClusterMeta, StateCommand};
-use kiva_scheduler::{
-    ClusterSettings, Error, Instruction, Member, RegionHeartbeat, Scheduler, Store,
-};
+use kiva_scheduler::{ClusterSettings, Error, JoinRequest, Member, RegionHeartbeat, Store};
 
 use super::SimConfig;
 use super::message::StoreReply;
-use crate::sim::SimSpawner;
+use crate::sim::{Host, SimSpawner};
 use crate::workload::scheduler::{SchedulerCall, SchedulerReply};
 
+/// Cluster of the members.
+const CLUSTER: ClusterId = ClusterId::new(7).expect("not zero");
 /// Region in the clients' reports. No store has it.
 const REPORTED_REGION: RegionId = RegionId::new(1_000).expect("not zero");
 
 /// Scheduler of a member while it leads.
 #[derive(Clone, Default)]
-pub(super) struct MemberScheduler(Arc<Mutex<Option<Scheduler>>>);
+pub(super) struct MemberScheduler(Arc<Mutex<Option<LeaderAnswers>>>);
 
-impl LeaderObserver for MemberScheduler {
-    fn on_leader_change(&self, leader: SchedulerLeader) {
-        let scheduler = match leader {
-            SchedulerLeader::Local(scheduler) => Some(scheduler),
-            SchedulerLeader::Remote(_) | SchedulerLeader::Unknown => None,
-        };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = scheduler;
+/// Connections of a member that exchanges only Raft messages with the others.
+pub(super) struct UnreachableMembers;
+
+#[async_trait]
+impl MemberCalls for UnreachableMembers {
+    async fn introduce(&self, _: &str) -> Result<Introduction, EnrolError> {
+        Err(EnrolError::Failed("no answer".into()))
     }
 
-    fn send_instruction(&self, _: Instruction) {}
+    async fn check_member(&self, _: &str, _: MemberClaim) -> Option<ClaimAnswer> {
+        None
+    }
+
+    async fn enrol(
+        &self,
+        _: &str,
+        _: Option<ClusterId>,
+        _: JoinRequest,
+    ) -> Result<Enrolled, EnrolError> {
+        Err(EnrolError::Failed("no answer".into()))
+    }
+
+    async fn report(&self, _: &str, _: StoreIdent, _: VersionReport, _: NodeReport) -> Option<u64> {
+        None
+    }
+}
+
+/// Returns the name of the member on a host.
+pub(super) fn member_name(host: Host) -> String {
+    format!("member-{host}")
+}
+
+/// Returns the settings of a member without flags. Both its addresses are the name of its host.
+pub(super) fn member_config(host: Host, flaws: SchedulerFlaws) -> MemberConfig {
+    MemberConfig {
+        name: member_name(host),
+        peer_address: host.to_string(),
+        client_address: host.to_string(),
+        settings: Default::default(),
+        bootstrap_mode: BootstrapMode::NewCluster,
+        initial_revision: 0,
+        origin: Default::default(),
+        cluster_token: None,
+        flaws,
+    }
 }
 
 /// Starts a scheduler member that runs until its process ends.
@@ -48,29 +95,40 @@ pub(super) fn start_member(
     clock: Arc<dyn Clock>,
     config: &SimConfig,
 ) -> MemberScheduler {
-    let member_scheduler = MemberScheduler::default();
-    let (leader_loop, observer) =
-        (LeaderLoop::new(router.clone(), clock), member_scheduler.clone());
-    let leader_loop = leader_loop.with_flaws(config.scheduler_flaws);
-    spawner.start("scheduler member", async move {
-        let result = leader_loop.run(&observer).await;
-        panic!("the scheduler member stopped: {result:?}");
-    });
-    member_scheduler
+    let store = router.store();
+    let member = MemberBootstrap::new(
+        member_config(Host::Store(store), config.scheduler_flaws),
+        router.engine().clone(),
+        MemberLogFacts::default(),
+        clock.clone(),
+        Arc::new(UnreachableMembers),
+    );
+    let member = member.expect("the engine does not fail");
+    let ident = StoreIdent { cluster: CLUSTER, store, api: ClusterSettings::default().api_version };
+    let ports = MemberPorts {
+        replica: router.clone(),
+        machine: Arc::new(MachineMonitor::new(clock)),
+        pool: Arc::new(InlinePool),
+        gc: None,
+    };
+    let options = MemberOptions { has_etcd: false, ..MemberOptions::default() };
+    let scheduler = MemberScheduler::default();
+    let agent = member::open(member, ident, ports, options);
+    spawner.start("scheduler member", scheduler.clone().run_forever(agent));
+    scheduler
 }
 
 /// Adds the scheduler's initial records to `batch`: a cluster with one store and one region.
 pub(super) fn bootstrap_records(members: &[StoreId], batch: &mut WriteBatch) {
-    let cluster = ClusterId::new(7).expect("not zero");
-    let meta = ClusterMeta { cluster, settings: ClusterSettings::default(), created_ms: 0 };
+    let meta =
+        ClusterMeta { cluster: CLUSTER, settings: ClusterSettings::default(), created_ms: 0 };
     let store = StoreId::new(900).expect("not zero");
     let store = Store::new(store, "store:1".into());
     let first = StateCommand::Bootstrap { store, region: Box::new(region(1)) };
     let member = |id: &StoreId| {
-        StateCommand::PutMember(Member {
-            id: *id,
-            ..Member::founder(id.to_string(), String::new(), "here".to_owned())
-        })
+        let host = Host::Store(*id);
+        let member = Member::founder(member_name(host), host.to_string(), host.to_string());
+        StateCommand::PutMember(Member { id: *id, ..member })
     };
     for command in
         [StateCommand::CreateCluster(meta), first].into_iter().chain(members.iter().map(member))
@@ -97,21 +155,40 @@ pub(super) fn removed_member(command: &PlacementCommand) -> Option<StoreId> {
 }
 
 impl MemberScheduler {
-    pub(super) fn if_leader(&self) -> Option<Scheduler> {
+    /// Runs the agent of a member, and follows its leadership.
+    pub(super) async fn run(&self, agent: MemberAgent) -> Result<(), MemberError> {
+        let on_leader_change = |leader| {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = match leader {
+                KnownLeader::Local(answers) => Some(answers),
+                KnownLeader::Remote(_) | KnownLeader::Unknown => None,
+            };
+        };
+        agent.run(&on_leader_change).await
+    }
+
+    /// Like [`Self::run`], for a member that has no reason to stop.
+    pub(super) async fn run_forever(self, agent: MemberAgent) {
+        let result = self.run(agent).await;
+        panic!("the scheduler member stopped: {result:?}");
+    }
+
+    pub(super) fn if_leader(&self) -> Option<LeaderAnswers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Removes a member that lost its disk, as administrators are told to do. If only its peer were
     /// removed, the scheduler would add it again.
     pub(super) async fn remove_member(self, member: StoreId) {
-        let Some(scheduler) = self.if_leader() else { return };
+        let Some(LeaderAnswers { scheduler, .. }) = self.if_leader() else { return };
         // Repeated as long as the peer is listed.
         let _ = scheduler.remove_member(member.get()).await;
     }
 
     /// Executes a client's request if this member leads.
     pub(super) async fn serve(&self, request: SchedulerCall) -> StoreReply {
-        let Some(scheduler) = self.if_leader() else { return StoreReply::Refused };
+        let Some(LeaderAnswers { scheduler, .. }) = self.if_leader() else {
+            return StoreReply::Refused;
+        };
         let reply = match request {
             SchedulerCall::Timestamps(count) => match scheduler.try_timestamps(count) {
                 Ok(Some(last)) => Ok(SchedulerReply::Last(last.0)),

@@ -12,8 +12,9 @@ use kiva_etcd::pb::{Caller, PutRequest};
 use kiva_scheduler::members::MemberAttributes;
 use kiva_scheduler::{Error, JoinRequest, RequestError};
 
-use super::process::{MemberNetwork, name};
+use super::process::MemberNetwork;
 use super::{ETCD_GROUP, MACHINES, SCHEDULER_GROUP};
+use crate::sim::cluster::scheduler_member::member_name;
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
 /// Procedures in one run.
@@ -113,7 +114,7 @@ impl MemberOperator {
             self.begin("promotes a learner", host);
             let promotion = JoinRequest {
                 id: Some(id),
-                name: name(host),
+                name: member_name(host),
                 client_address: host.to_string(),
                 attributes: Some(MemberAttributes::default()),
                 ..request
@@ -122,8 +123,9 @@ impl MemberOperator {
                 .await;
         }
         let votes = async || {
-            let votes =
-                self.network.call_leader(&address, move |it, _| ready(Ok(it.is_voting_member(id))));
+            let votes = self
+                .network
+                .call_leader(&address, move |it, _| ready(Ok(it.scheduler.is_voting_member(id))));
             votes.await.ok().filter(|votes| *votes)
         };
         self.retry(votes).await;
@@ -155,7 +157,7 @@ impl MemberOperator {
     async fn try_remove(&self, id: StoreId) -> Option<()> {
         let address = self.voters[0].to_string();
         let removal = self.network.call_leader(&address, move |leader, groups| async move {
-            groups.remove(&leader, id.get()).await
+            groups.remove(&leader.scheduler, id.get()).await
         });
         matches!(removal.await, Ok(()) | Err(Error::Rejected(RequestError::MemberNotFound(_))))
             .then_some(())
@@ -262,7 +264,7 @@ impl MemberOperator {
             let address = host.to_string();
             let allocate = async || {
                 self.network
-                    .call_leader(&address, |it, _| async move { it.timestamps(1).await })
+                    .call_leader(&address, |it, _| async move { it.scheduler.timestamps(1).await })
                     .await
                     .ok()
             };
@@ -296,7 +298,7 @@ impl MemberOperator {
 
     fn initial_cluster(&self, host: Host) -> BootstrapMode {
         let others = self.voters.iter().filter(|it| **it != host);
-        BootstrapMode::InitialCluster(others.map(|it| (name(*it), it.to_string())).collect())
+        BootstrapMode::InitialCluster(others.map(|it| (member_name(*it), it.to_string())).collect())
     }
 
     async fn switch_on_with(&self, host: Host, mode: BootstrapMode) {

@@ -1,36 +1,34 @@
 //! Process of a member, and calls between members.
 
 use std::future::{pending, ready};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
-use futures_util::future::join3;
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::with_timeout;
 use kiva_base::{Clock, ClusterId, ClusterVersion};
+use kiva_control::answers::LeaderAnswers;
 use kiva_control::member::{
-    ClaimAnswer, EnrolError, Enrolled, FileSettings, Introduction, MemberAgent, MemberBootstrap,
-    MemberCalls, MemberClaim, MemberConfig, MemberDirectory, MemberError, MemberGroups,
-    MemberLogFacts,
+    self, ClaimAnswer, EnrolError, Enrolled, EtcdUpkeep, Introduction, MemberBootstrap,
+    MemberCalls, MemberClaim, MemberConfig, MemberError, MemberGroups, MemberLogFacts,
+    MemberOptions, MemberPorts,
 };
 use kiva_engine::WriteBatch;
 use kiva_etcd::EtcdMember;
-use kiva_etcd::backup::directory::DataOrigin;
 use kiva_kv::InlinePool;
 use kiva_raftstore::meta::{StoreIdent, load_ident, save_ident};
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 use kiva_scheduler::machine_monitor::MachineMonitor;
 use kiva_scheduler::node_report::NodeReport;
-use kiva_scheduler::{Error, JoinRequest, LeadershipLost, Scheduler};
+use kiva_scheduler::{Error, JoinRequest, LeadershipLost};
 
 use super::{ETCD_GROUP, MemberCluster, SCHEDULER_GROUP};
 use crate::sim::cluster::REGION;
 use crate::sim::cluster::handle::ClusterHandle;
-use crate::sim::cluster::scheduler_member::MemberScheduler;
+use crate::sim::cluster::scheduler_member::{MemberScheduler, member_config, member_name};
 use crate::sim::cluster::startup::StartError;
 use crate::sim::{Fault, Host, LocalClock, SimContext, StopMode, SystemUnderTest};
 
@@ -40,19 +38,11 @@ const RETENTION_MS: u64 = 5_000;
 /// Services of a process, which appear in the course of its start.
 #[derive(Clone)]
 pub(super) struct MemberProcess {
-    cluster: Arc<OnceLock<ClusterId>>,
-    is_asked: Arc<AtomicBool>,
-    /// Initial revision, and the origin of that data.
-    data: (i64, DataOrigin),
-    directory: Arc<MemberDirectory>,
+    member: Arc<MemberBootstrap>,
     pub(super) scheduler: MemberScheduler,
     pub(super) groups: Option<Arc<MemberGroups>>,
     /// etcd's API, once the member is ready.
     pub(super) etcd: Option<Arc<EtcdMember>>,
-}
-
-pub(super) fn name(host: Host) -> String {
-    format!("member-{host}")
 }
 
 fn host_at(address: &str) -> Option<Host> {
@@ -69,18 +59,13 @@ impl MemberCluster {
             self.groups.each_mut().map(|it| it.open_member_log(host).expect("no disk fails"));
         let facts = MemberLogFacts::read(&logs[SCHEDULER_GROUP], Some(&logs[ETCD_GROUP]));
         let group = &mut self.groups[SCHEDULER_GROUP];
-        let flaws = group.config.scheduler_flaws;
-        let data = self.etcd_data.of(host);
+        let (initial_revision, origin) = self.etcd_data.of(host);
         let config = MemberConfig {
-            name: name(host),
-            peer_address: host.to_string(),
-            client_address: host.to_string(),
-            settings: Default::default(),
             bootstrap_mode,
-            initial_revision: data.0,
-            origin: data.1.clone(),
+            initial_revision,
+            origin,
             cluster_token: Some("token".into()),
-            flaws,
+            ..member_config(host, group.config.scheduler_flaws)
         };
         let new = ClusterId::new(group.rng.number(1..u64::MAX)).expect("not zero");
         let delay = Duration::from_millis(group.rng.number(0..500));
@@ -90,10 +75,7 @@ impl MemberCluster {
             MemberBootstrap::new(config, engine, facts, clock.clone(), Arc::new(network.clone()))
                 .expect("the memory engine does not fail");
         let process = MemberProcess {
-            cluster: member.cluster(),
-            is_asked: member.is_asked(),
-            data,
-            directory: member.directory.clone(),
+            member: Arc::new(member.clone()),
             scheduler: Default::default(),
             groups: None,
             etcd: None,
@@ -107,23 +89,20 @@ impl MemberCluster {
             let open = move |it: &mut Self, _: &mut _| {
                 assert_eq!(*it.id.get_or_insert(ident.cluster), ident.cluster, "a second cluster");
                 let group = &mut it.groups[SCHEDULER_GROUP];
-                let router = group.open_member_replica(host, ident.store)?.router.clone();
-                let groups =
-                    MemberGroups::new(router, Arc::new(group.machine(host).clock.clone()), flaws);
-                it.process(host).groups = Some(groups.clone());
-                Ok::<_, StartError>(groups)
+                let ports = MemberPorts {
+                    replica: group.open_member_replica(host, ident.store)?.router.clone(),
+                    machine: Arc::new(MachineMonitor::new(clock)),
+                    pool: Arc::new(InlinePool),
+                    gc: None,
+                };
+                let agent = member::open(member, ident, ports, MemberOptions::default());
+                it.process(host).groups = Some(agent.groups().clone());
+                Ok::<_, StartError>(agent)
             };
-            let groups = network.handle.run(open).await?;
-            let agent = MemberAgent {
-                member,
-                ident,
-                groups: groups.clone(),
-                settings: FileSettings::default(),
-                machine: Arc::new(MachineMonitor::new(clock)),
-                pool: Arc::new(InlinePool),
-            };
+            let agent = network.handle.run(open).await?;
+            let groups = agent.groups().clone();
             futures_util::select_biased! {
-                ended = agent.run(&process.scheduler).fuse() => Ok(ended?),
+                ended = process.scheduler.run(agent).fuse() => Ok(ended?),
                 failed = network.run_etcd(groups, ident).fuse() => failed,
             }
         };
@@ -185,11 +164,14 @@ impl MemberNetwork {
         };
         let etcd = self.handle.run(open).await?.expect("the group hosts etcd").member;
         groups.attach(etcd.clone());
-        let publish = async {
-            groups.publish(name(host), Vec::new()).await;
-            self.handle.run(move |it, _| it.process(host).etcd = Some(etcd)).await;
+        let upkeep = EtcdUpkeep {
+            name: member_name(host),
+            client_urls: Vec::new(),
+            retention_ms: RETENTION_MS,
+            retention_revisions: 0,
         };
-        join3(publish, groups.follow_member_list(), groups.compact(RETENTION_MS, 0)).await;
+        let on_ready = self.handle.run(move |it, _| it.process(host).etcd = Some(etcd));
+        groups.keep_etcd(upkeep, on_ready).await;
         Ok(())
     }
 
@@ -228,7 +210,7 @@ impl MemberNetwork {
     >(
         &self,
         address: &str,
-        serve: impl FnOnce(Scheduler, Arc<MemberGroups>) -> F + Send + 'static,
+        serve: impl FnOnce(LeaderAnswers, Arc<MemberGroups>) -> F + Send + 'static,
     ) -> Result<T, Error> {
         let call = async {
             let find = |it: MemberProcess| async {
@@ -250,19 +232,20 @@ impl MemberNetwork {
 impl MemberCalls for MemberNetwork {
     async fn introduce(&self, address: &str) -> Result<Introduction, EnrolError> {
         let host = host_at(address).expect("initial members have addresses");
-        let answer = self.call(host, move |it| {
-            it.is_asked.store(true, Ordering::Relaxed);
+        let caller = member_name(self.from);
+        let answer = self.call(host, move |MemberProcess { member, .. }| {
             ready(Some(Introduction {
-                client_address: it.cluster.get().map(|_| host.to_string()),
-                initial_revision: Some(it.data.0),
-                origin: Some(it.data.1),
+                client_address: member.on_introduce(&caller).map(|_| host.to_string()),
+                initial_revision: Some(member.config.initial_revision),
+                origin: Some(member.config.origin.clone()),
             }))
         });
         answer.await.ok_or_else(|| EnrolError::Failed("no answer".into()))
     }
 
     async fn check_member(&self, address: &str, claim: MemberClaim) -> Option<ClaimAnswer> {
-        self.call(host_at(address)?, move |it| ready(it.directory.on_claim(&claim).ok())).await
+        self.call(host_at(address)?, move |it| ready(it.member.directory.on_claim(&claim).ok()))
+            .await
     }
 
     async fn enrol(
@@ -271,7 +254,8 @@ impl MemberCalls for MemberNetwork {
         _: Option<ClusterId>,
         request: JoinRequest,
     ) -> Result<Enrolled, EnrolError> {
-        let answer = self.call_leader(address, |leader, groups| async move {
+        let answer = self.call_leader(address, |answers, groups| async move {
+            let leader = answers.scheduler;
             let member = groups.enrol(&leader, request, Some(ClusterVersion::CURRENT)).await?.id;
             let cluster = leader.cluster_id();
             Ok(Enrolled { cluster, member, settings: leader.settings(), members: leader.members() })
@@ -291,9 +275,8 @@ impl MemberCalls for MemberNetwork {
     ) -> Option<u64> {
         let node = ClusterNode::Member(sender.store);
         let answer = self.call_leader(address, move |leader, _| async move {
-            leader.on_version_report(node, versions)?;
-            Ok(leader.on_node_report(node, machine))
+            Ok(leader.report_node(node, versions, machine)?.time_ms)
         });
-        answer.await.ok()?
+        answer.await.ok()
     }
 }
