@@ -32,8 +32,6 @@ pub type GcError = Box<dyn std::error::Error + Send + Sync>;
 /// Surroundings of the rounds.
 #[async_trait]
 pub trait GcPort: Send + Sync {
-    /// Allocates a timestamp from the oracle of the clients.
-    async fn timestamp(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError>;
     /// Returns the highest safe point that the registered transactions of clients allow.
     async fn safe_point_max(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError>;
     /// Connects a client with a request timeout to the cluster.
@@ -41,7 +39,7 @@ pub trait GcPort: Send + Sync {
 }
 
 /// Runs rounds, at least `interval_min` apart, during one term of the scheduler. Never returns.
-pub async fn run_rounds(
+pub(crate) async fn run_rounds(
     scheduler: &Scheduler,
     port: &dyn GcPort,
     clock: &dyn Clock,
@@ -90,7 +88,7 @@ async fn advance_safe_point(
     idle: &mut GcIdleCheck,
     gc_life: Duration,
 ) -> Result<Option<GcObstacle>, GcError> {
-    let now = port.timestamp(scheduler).await?.physical_ms();
+    let now = scheduler.timestamps(1).await?.physical_ms();
     // The life time counts from the last reports, so no read within it comes too late to be heard.
     let unreported = scheduler.hold_snapshots().await?;
     let life_ms = u64::try_from((gc_life + unreported).as_millis()).unwrap_or(u64::MAX);

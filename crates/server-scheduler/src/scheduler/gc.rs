@@ -21,10 +21,6 @@ pub(super) struct LeaderGc {
 
 #[tonic::async_trait]
 impl GcPort for LeaderGc {
-    async fn timestamp(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError> {
-        Ok(scheduler.timestamps(1).await?)
-    }
-
     async fn safe_point_max(&self, scheduler: &Scheduler) -> Result<Timestamp, GcError> {
         let oldest = TidbTxn::oldest(&self.etcd, scheduler).await?;
         Ok(oldest.map_or(Timestamp::MAX, |txn| txn.safe_point_max()))

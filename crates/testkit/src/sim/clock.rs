@@ -54,6 +54,8 @@ struct ClockState {
     /// True while the clock all but stands still.
     is_stopped: bool,
     wall_offset_ms: i64,
+    /// Step in which the readings advance, in milliseconds; zero if they are exact.
+    step_ms: u64,
     /// Wakers of sleeping futures, by the reading they wait for, then by timer id.
     timers: BTreeMap<(Moment, u64), Waker>,
     /// True time of the first timer, which every step of a simulation asks for.
@@ -81,6 +83,7 @@ impl SimTime {
             drift: 0,
             is_stopped: false,
             wall_offset_ms: 0,
+            step_ms: 0,
             timers: BTreeMap::new(),
             due: None,
         });
@@ -127,6 +130,16 @@ impl ClockState {
     /// Returns the reading at a true time that is not before `base_time`.
     fn reading_at(&self, now: Moment) -> Moment {
         self.base_reading + scale(now.since(self.base_time), self.rate(), 0, MILLION)
+    }
+
+    /// Returns the reading as its host sees it: that of the last step.
+    fn shown_at(&self, now: Moment) -> Moment {
+        let reading = self.reading_at(now);
+        if self.step_ms == 0 {
+            return reading;
+        }
+        let reading_ms = reading.elapsed().as_millis() as u64;
+        Moment::after_start(Duration::from_millis(reading_ms - reading_ms % self.step_ms))
     }
 
     /// Returns the first true time at which the clock shows `reading`.
@@ -201,6 +214,12 @@ impl LocalClock {
         }
     }
 
+    /// Makes the monotonic and the wall time advance in steps of this many whole milliseconds.
+    /// Sleeps keep their length.
+    pub fn make_coarse(&self, step: Duration) {
+        self.change(|clock| clock.step_ms = step.as_millis() as u64);
+    }
+
     /// Changes the wall time by this many milliseconds, as an administrator would.
     pub fn jump_wall(&self, by_ms: i64) {
         self.change(|clock| clock.wall_offset_ms = clock.wall_offset_ms.saturating_add(by_ms));
@@ -231,18 +250,19 @@ impl LocalClock {
 impl Clock for LocalClock {
     fn now(&self) -> Moment {
         let state = lock(&self.shared);
-        state.clocks[self.number].reading_at(state.now)
+        state.clocks[self.number].shown_at(state.now)
     }
 
     fn wall_ms(&self) -> u64 {
         let state = lock(&self.shared);
         let clock = &state.clocks[self.number];
-        let elapsed = clock.reading_at(state.now).elapsed().as_millis() as u64;
+        let elapsed = clock.shown_at(state.now).elapsed().as_millis() as u64;
         (WALL_START_MS + elapsed).saturating_add_signed(clock.wall_offset_ms)
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        let deadline = self.now() + duration;
+        let state = lock(&self.shared);
+        let deadline = state.clocks[self.number].reading_at(state.now) + duration;
         Box::pin(SimSleep { clock: self.clone(), deadline, timer: None })
     }
 }
@@ -329,6 +349,18 @@ mod tests {
         assert_eq!(clock.now(), after(1));
         clock.jump_wall(7_000);
         assert_eq!(clock.wall_ms(), WALL_START_MS + 3_000);
+    }
+
+    #[test]
+    fn a_coarse_clock_advances_in_steps_and_sleeps_exactly() {
+        let time = SimTime::new();
+        let clock = time.clock();
+        clock.make_coarse(10 * SECOND);
+        time.advance(after(19));
+        assert_eq!((clock.now(), clock.wall_ms()), (after(10), WALL_START_MS + 10_000));
+        let mut sleep = clock.sleep(2 * SECOND);
+        assert!(!is_ready(&mut sleep));
+        assert_eq!(time.next_at(), Some(after(21)));
     }
 
     #[test]

@@ -33,6 +33,7 @@ mod invariants;
 mod journal_loss;
 mod key_coverage;
 mod large_txn;
+mod lone_member;
 mod machine;
 mod members;
 mod message;
@@ -45,7 +46,6 @@ mod scheduler_member;
 mod single_key_txn;
 mod startup;
 mod store_checks;
-mod tso;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,7 +59,7 @@ use kiva_raftstore::wire;
 pub use self::config::SimConfig;
 pub use self::run_seed::{WorkloadKind, simulate, simulate_clients};
 
-use self::client::{RegionDirectory, SimClient, serve};
+use self::client::{SimClient, serve};
 use self::client_ports::SimPorts;
 use self::crash_injection::CrashInjector;
 use self::handle::ClusterHandle;
@@ -68,9 +68,8 @@ use self::machine::Machine;
 use self::message::{ClusterMsg, RequestBody, SnapshotPacket, StoreReply, StoreRequest};
 use self::process::ProcessOutput;
 use self::random_placement::RandomPlacement;
-use self::scheduler::{REPLICAS, SimScheduler, accepted};
+use self::scheduler::{REPLICAS, SimScheduler};
 use self::single_key_txn::SingleKeyTxnClient;
-use self::tso::SimTso;
 use super::calls::{CallId, RpcCall, RpcCalls};
 use super::executor::stall;
 use super::network::MessageCounts;
@@ -106,13 +105,11 @@ pub struct SimCluster {
     rpc_net: SimNetwork<ClusterMsg>,
     scheduler: SimScheduler,
     placement: RandomPlacement,
-    tso: SimTso,
     handle: ClusterHandle,
     /// Accurate clock of the clients.
     clock: LocalClock,
     /// True once the schedule of faults has ended.
     have_faults_ended: bool,
-    directory: RegionDirectory,
     calls: RpcCalls<StoreRequest, StoreReply>,
     spawner: SimSpawner,
     replies: Replies,
@@ -153,7 +150,7 @@ impl SimCluster {
             let rng = sim.rng.numbered_stream("machine", id);
             Machine::new(Host::store(id), sim.time.clock(), rng, &config)
         };
-        let directory = RegionDirectory::default();
+        let handle = ClusterHandle::new();
         // Without a spare store a peer that has lost its log goes before its successor comes.
         let keeps_voters = config.scheduler_places && !config.has_administrator;
         Self {
@@ -163,16 +160,11 @@ impl SimCluster {
             raft_net: SimNetwork::new(sim.rng.stream("frames"), LinkConditions::GOOD),
             snapshot_net: SimNetwork::new(sim.rng.stream("streams"), LinkConditions::GOOD),
             rpc_net: SimNetwork::new(sim.rng.stream("door"), LinkConditions::GOOD),
-            scheduler: SimScheduler::new(7, sim.time.clock(), &config),
-            placement: RandomPlacement::new(
-                directory.clone(),
-                if keeps_voters { REPLICAS } else { 0 },
-            ),
-            tso: SimTso::new(config.tso_clock_step),
-            handle: ClusterHandle::new(),
+            scheduler: SimScheduler::start(sim, &config, handle.clone()),
+            placement: RandomPlacement::new(if keeps_voters { REPLICAS } else { 0 }),
+            handle,
             clock: sim.time.clock(),
             have_faults_ended: false,
-            directory,
             calls: RpcCalls::default(),
             spawner: sim.executor.spawner(Host::Simulator),
             replies: Replies::default(),
@@ -207,17 +199,17 @@ impl SimCluster {
                 administrator::run(ports.clone(), cluster.hosts(), sim.rng.stream("administrator"));
             sim.executor.start(SCHEDULER, "administrator", work);
         } else {
-            accepted(cluster.scheduler.adopt(&regions[0]));
-            regions.into_iter().for_each(|region| cluster.directory.set(region, None));
+            cluster.scheduler.adopt(regions);
         }
         cluster.hosts().into_iter().for_each(|host| cluster.start_process(host, sim));
-        cluster.start_patrol();
+        cluster.start_stream_checks();
         if cluster.config.loses_range_journal {
             let losses = journal_loss::run(ports.clone(), sim.rng.stream("journal losses"));
             sim.executor.start(SCHEDULER, "journal losses", losses);
         }
-        let rounds = scheduler::collect_garbage(ports, cluster.config.scheduler_term);
-        sim.executor.start(SCHEDULER, "GC rounds", rounds);
+        if let Some(term) = cluster.config.scheduler_term {
+            sim.executor.start(SCHEDULER, "elections", scheduler::elect_after_each(ports, term));
+        }
         cluster
     }
 
@@ -714,8 +706,8 @@ impl SystemUnderTest for SimCluster {
         let ports = self.client_ports(host, number);
         let client = SimClient {
             host,
-            txn_client: ports.connect(),
-            directory: self.directory.clone(),
+            txn_client: ports.clone().connect(),
+            ports,
             calls: self.calls.clone(),
             clock: clock.clone(),
             state: Mutex::default(),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use kiva_base::{Key, Timestamp};
-use kiva_client::TxnReadError;
+use kiva_client::{Client, TxnReadError};
 
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
 
@@ -29,7 +29,7 @@ const PAUSE: Range<Duration> = Duration::ZERO..Duration::from_secs(2);
 /// Longest time between two reads that must not lose a snapshot. The rest of the lifetime covers
 /// reads whose stores crash before their next report.
 const GAP_MAX: Duration = Duration::from_secs(4);
-/// Lag of the simulated timestamps behind the clocks.
+/// Lag of the timestamps behind the clocks: one step of the scheduler's coarse clock.
 const TIMESTAMP_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Workload of long reads.
@@ -65,12 +65,7 @@ impl LongReads {
     ) -> Timestamp {
         let cluster = client.kv.txn_client().expect("the cluster has the real client");
         let began = client.clock.now();
-        let ts = loop {
-            match cluster.timestamp().await {
-                Ok(ts) => break ts,
-                Err(_) => client.clock.sleep(RETRY_PAUSE).await,
-            }
-        };
+        let ts = timestamp(client, &cluster).await;
         let snapshot = cluster.snapshot(ts);
         let mut first_values = BTreeMap::new();
         let mut last_read = began;
@@ -91,8 +86,12 @@ impl LongReads {
                     last_read = sent;
                 }
                 Err(TxnReadError::TooOld { .. }) => {
+                    // The lifetime counts in timestamps, which a new leader begins up to a window
+                    // ahead of the clocks.
+                    let now = timestamp(client, &cluster).await;
+                    let age = Duration::from_millis(now.physical_ms() - ts.physical_ms());
                     let mut history = self.history();
-                    if is_steady && age + TIMESTAMP_LAG_MAX < SNAPSHOT_LIFETIME {
+                    if is_steady && age < SNAPSHOT_LIFETIME {
                         history.violation = Some(format!("snapshot {ts} is lost after {age:?}"));
                     }
                     history.expired += u64::from(is_steady);
@@ -120,6 +119,16 @@ impl LongReads {
         let held = client.clock.now().since(began);
         if held + TIMESTAMP_LAG_MAX >= SNAPSHOT_LIFETIME {
             self.history().violation = Some(format!("unused snapshot {ts} was kept for {held:?}"));
+        }
+    }
+}
+
+/// Asks for a timestamp until the scheduler answers.
+async fn timestamp(client: &WorkloadClient, cluster: &Client) -> Timestamp {
+    loop {
+        match cluster.timestamp().await {
+            Ok(ts) => return ts,
+            Err(_) => client.clock.sleep(RETRY_PAUSE).await,
         }
     }
 }

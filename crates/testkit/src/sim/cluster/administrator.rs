@@ -15,7 +15,7 @@ use kiva_scheduler::StoreState;
 use super::SimCluster;
 use super::client_ports::SimPorts;
 use super::machine::{Directory, Machine};
-use super::scheduler::{CutOff, MEMBERS, REPLICAS, SimScheduler, accepted};
+use super::scheduler::{CutOff, MEMBERS, REPLICAS};
 use crate::sim::{DiskFault, Fault, Host, SimRng, StopMode, SystemUnderTest};
 
 /// Interval at which the administrator looks at the cluster.
@@ -90,7 +90,7 @@ impl Administrator {
         self.sleep(2_000..15_000).await;
         self.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
         // A copy is detected only if it is older than the last heartbeat.
-        let scheduler = self.ports.leader().await;
+        let scheduler = self.with(|it| it.scheduler.leader.clone()).await;
         let is_older = |copy: &mut Directory| {
             let opened = Log::open(
                 Arc::new(copy.copy().log_disk),
@@ -145,18 +145,15 @@ impl Administrator {
     async fn new_cluster(&mut self) {
         let hosts = self.one_or_most();
         self.begin("new clusters", &hosts);
-        let replace = |cluster: &mut SimCluster, scheduler| {
-            cluster.scheduler.elect();
-            std::mem::replace(&mut cluster.scheduler, scheduler)
-        };
-        let new = self.with(|it| SimScheduler::new(8, it.clock.clone(), &it.config)).await;
-        let mut old = self.with(move |it| replace(it, new)).await;
+        let old = self.with(|it| it.scheduler.replace(it.scheduler.host.found(8))).await;
         self.stop(&hosts).await;
         self.start(&hosts).await;
         self.sleep(0..10_000).await;
-        old.elect();
-        let new = self.with(move |it| replace(it, old)).await;
-        assert!(new.leader.stores().is_empty(), "a store has joined another cluster");
+        self.with(move |it| {
+            assert!(it.scheduler.leader.stores().is_empty(), "a store has joined another cluster");
+            it.scheduler.replace(old);
+        })
+        .await;
     }
 
     /// Two machines lose their disks, at a moment when the others have all committed entries.
@@ -285,7 +282,11 @@ impl Administrator {
     }
 
     async fn set_replicas(&self, replicas: usize) {
-        accepted(self.ports.leader().await.set_setting("replicas", &replicas.to_string()));
+        let value = replicas.to_string();
+        self.with(move |it| {
+            it.scheduler.accepted(it.scheduler.leader.set_setting("replicas", &value))
+        })
+        .await;
     }
 
     async fn stop(&self, hosts: &[Host]) {

@@ -5,15 +5,17 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, Key, Peer, Region, RegionError};
+use kiva_base::{Clock, Key, Region, RegionError};
 use kiva_client::Client;
-use kiva_client::rpc::RegionInfo;
+use kiva_client::rpc::{RegionInfo, SchedulerPort};
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
 use kiva_kv::{CommandContext, Error, Executor};
 
+use super::client_ports::SimPorts;
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler_member::MemberScheduler;
@@ -36,48 +38,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// that believes it leads is tested too.
 const NON_LEADER_INTERVAL: usize = 4;
 
-/// Regions and leaders as the scheduler reports them to clients.
-#[derive(Clone, Default)]
-pub(super) struct RegionDirectory {
-    shared: Arc<Mutex<ClientRegions>>,
-}
-
 /// Regions, none of which overlap.
 #[derive(Default)]
-struct ClientRegions(Vec<RegionEntry>);
-
-#[derive(Clone)]
-struct RegionEntry {
-    region: Region,
-    leader: Option<Peer>,
-}
-
-impl RegionDirectory {
-    pub(super) fn set(&self, region: Region, leader: Option<Peer>) {
-        let entry = RegionEntry { region, leader };
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).insert(entry);
-    }
-
-    /// Returns all regions with their leaders.
-    pub(super) fn all(&self) -> Vec<RegionInfo> {
-        let regions = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let info =
-            |entry: &RegionEntry| RegionInfo { region: entry.region.clone(), leader: entry.leader };
-        regions.0.iter().map(info).collect()
-    }
-
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).get(key)
-    }
-}
+struct ClientRegions(Vec<RegionInfo>);
 
 impl ClientRegions {
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
+    fn get(&self, key: &[u8]) -> Option<RegionInfo> {
         self.0.iter().find(|entry| entry.region.range.contains(key)).cloned()
     }
 
     /// Inserts a region in place of all that overlap it.
-    fn insert(&mut self, entry: RegionEntry) {
+    fn insert(&mut self, entry: RegionInfo) {
         let Region { id, range, .. } = &entry.region;
         self.0.retain(|other| other.region.id != *id && !other.region.range.overlaps(range));
         self.0.push(entry);
@@ -91,7 +62,7 @@ impl ClientRegions {
 /// Client of the simulated cluster.
 pub(super) struct SimClient {
     pub(super) host: Host,
-    pub(super) directory: RegionDirectory,
+    pub(super) ports: SimPorts,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
     pub(super) clock: LocalClock,
     pub(super) state: Mutex<State>,
@@ -108,17 +79,15 @@ pub(super) struct State {
 }
 
 impl SimClient {
-    /// Returns the cached region of a key.
-    pub(super) fn region(&self, key: &[u8]) -> Option<Region> {
-        self.region_entry(key).map(|entry| entry.region)
-    }
-
-    fn region_entry(&self, key: &[u8]) -> Option<RegionEntry> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.regions.get(key).is_none() {
-            state.regions.insert(self.directory.get(key)?);
+    /// Returns the region of a key from the cache, or else from the scheduler.
+    pub(super) async fn region(&self, key: &[u8]) -> Option<RegionInfo> {
+        let cached = self.state.lock().unwrap_or_else(PoisonError::into_inner).regions.get(key);
+        if cached.is_some() {
+            return cached;
         }
-        state.regions.get(key)
+        let found = self.ports.region_by_key(Bytes::copy_from_slice(key)).await.ok()??;
+        self.update_regions(|regions| regions.insert(found.clone()));
+        Some(found)
     }
 
     fn next_request_number(&self) -> usize {
@@ -143,7 +112,7 @@ impl SimClient {
         // Some reads go to followers.
         let replica_read = is_read && number.is_multiple_of(NON_LEADER_INTERVAL + 1);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(RegionEntry { region, leader }) = self.region_entry(body.key()) else {
+            let Some(RegionInfo { region, leader }) = self.region(body.key()).await else {
                 self.clock.sleep(RETRY_PAUSE).await;
                 continue;
             };
@@ -167,14 +136,14 @@ impl SimClient {
             match with_timeout(&self.clock, REQUEST_TIMEOUT, answer).await {
                 Some(StoreReply::NotLeader(Some(hint))) if hint.id != peer.id => {
                     self.update_regions(|regions| {
-                        regions.insert(RegionEntry { region, leader: Some(hint) })
+                        regions.insert(RegionInfo { region, leader: Some(hint) })
                     });
                 }
                 Some(StoreReply::StaleEpoch(current)) if !current.is_empty() => self
                     .update_regions(|regions| {
                         regions.remove(&region);
                         for region in current {
-                            regions.insert(RegionEntry { region, leader: None });
+                            regions.insert(RegionInfo { region, leader: None });
                         }
                     }),
                 Some(

@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use kiva_api::placement::{OperatorInfo, StoreDetail};
+use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
 use kiva_api::store::{
     ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawSnapshotCall,
     RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, KeyRange, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
-    CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
-    StorePort, StoreStatus,
+    CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
+    Spawn, StoreInfo, StorePort, StoreStatus,
 };
 use kiva_client::{ApiVersion, Client, Options, Ports, ReadFrom};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{CommandContext, Dispatch, Error, Executor};
+use kiva_scheduler::{Error as SchedulerError, Keyspace, RegionHeartbeat, Scheduler, wire};
 
-use super::SimCluster;
 use super::handle::ClusterHandle;
 use super::message::{RequestBody, StoreReply, StoreRequest};
-use super::scheduler::accepted;
+use super::scheduler::SimLeader;
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::workload::manual_large_txn::LargeTxnRequest;
@@ -68,17 +68,30 @@ impl SimPorts {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
     }
 
-    fn call_scheduler<T: Send + 'static>(
+    /// Runs a call on the scheduler's leader, without the delays of a network.
+    pub(super) async fn call_leader<F: Future>(
         &self,
-        answer: impl FnOnce(&mut SimCluster) -> T + Send + 'static,
+        call: impl FnOnce(SimLeader) -> F,
+    ) -> F::Output {
+        self.handle.run(|cluster, _| cluster.scheduler.current()).await.serve(call).await
+    }
+
+    fn call_scheduler<T: Send + 'static, F: Future<Output = Result<T, SchedulerError>> + Send>(
+        &self,
+        call: impl FnOnce(SimLeader) -> F + Send + 'static,
     ) -> SchedulerFuture<T> {
         let ports = self.clone();
         let mut rng = SimRng::from_seed(self.next_seed());
         Box::pin(async move {
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
-            let answer = ports.handle.run(|cluster, _| answer(cluster)).await;
+            let answer = ports.call_leader(call).await;
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
-            Ok(answer)
+            answer.map_err(|error| match error {
+                SchedulerError::Rejected(_) => SchedulerCallError::Refused(error.to_string()),
+                SchedulerError::LeadershipLost(_) => {
+                    SchedulerCallError::Unreachable(error.to_string())
+                }
+            })
         })
     }
 }
@@ -133,7 +146,7 @@ impl SimPorts {
             KvReply::Commit(Ok(commit_ts)) => *commit_ts,
             _ => return,
         };
-        let newest = self.handle.run(|cluster, _| cluster.tso.newest()).await;
+        let newest = self.handle.run(|cluster, _| cluster.scheduler.newest_ts()).await;
         assert!(commit_ts.prev() <= newest, "a commit at {commit_ts} is acknowledged at {newest}");
     }
 
@@ -346,18 +359,16 @@ pub(super) fn call_error(error: Error) -> CallError {
 
 impl SchedulerPort for SimPorts {
     fn timestamps(&self, count: u32) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(move |cluster| cluster.tso.draw(cluster.time.now(), count))
+        self.call_scheduler(move |it| it.timestamps(count))
     }
 
     fn region_by_key(&self, key: Bytes) -> SchedulerFuture<Option<RegionInfo>> {
-        self.call_scheduler(move |cluster| {
-            cluster.directory.all().into_iter().find(|it| it.region.contains(&key))
-        })
+        self.call_scheduler(async move |it| Ok(it.scheduler.region_by_key(&key)?.map(region_info)))
     }
 
     fn region_by_id(&self, id: RegionId) -> SchedulerFuture<Option<RegionInfo>> {
-        self.call_scheduler(move |cluster| {
-            cluster.directory.all().into_iter().find(|it| it.region.id == id)
+        self.call_scheduler(async move |it| {
+            Ok(it.scheduler.region_by_id(id.get())?.map(region_info))
         })
     }
 
@@ -367,22 +378,18 @@ impl SchedulerPort for SimPorts {
         end: Bytes,
         limit: u32,
     ) -> SchedulerFuture<Vec<RegionInfo>> {
-        let range = kiva_base::KeyRange::new(start, end).expect("start and end are in order");
-        self.call_scheduler(move |cluster| {
-            let mut found = cluster.directory.all();
-            found.retain(|it| it.region.range.overlaps(&range));
-            found.sort_by(|a, b| a.region.range.start().cmp(b.region.range.start()));
-            found.truncate(limit as usize);
-            found
+        let range = KeyRange::new(start, end).expect("start and end are in order");
+        self.call_scheduler(async move |it| {
+            Ok(it.scheduler.regions(&range, limit as usize)?.into_iter().map(region_info).collect())
         })
     }
 
     fn store(&self, id: StoreId) -> SchedulerFuture<Option<StoreInfo>> {
-        self.call_scheduler(move |cluster| Some(describe(cluster, id)?.store))
+        self.call_scheduler(async move |it| Ok(describe(&it.scheduler, id).map(|it| it.store)))
     }
 
     fn describe_store(&self, id: StoreId) -> SchedulerFuture<Option<StoreDetail>> {
-        self.call_scheduler(move |cluster| describe(cluster, id))
+        self.call_scheduler(async move |it| Ok(describe(&it.scheduler, id)))
     }
 
     fn api_version(&self) -> SchedulerFuture<ApiVersion> {
@@ -390,37 +397,50 @@ impl SchedulerPort for SimPorts {
     }
 
     fn stores(&self) -> SchedulerFuture<Vec<StoreInfo>> {
-        self.call_scheduler(|cluster| {
-            let all = cluster.scheduler.leader.stores().into_iter();
-            let all = all.filter_map(|view| Some(describe(cluster, view.store.id)?.store));
-            all.filter(|store| store.state != StoreStatus::Tombstone).collect()
+        self.call_scheduler(async |it| {
+            let all = it.scheduler.stores().into_iter();
+            let all = all.filter_map(|view| Some(describe(&it.scheduler, view.store.id)?.store));
+            Ok(all.filter(|store| store.state != StoreStatus::Tombstone).collect())
         })
     }
 
     fn members(&self) -> SchedulerFuture<MemberList> {
-        let cluster = ClusterId::new(1).expect("not zero");
-        self.call_scheduler(move |_| MemberList { cluster, members: Vec::new(), leader: None })
+        self.call_scheduler(async |it| {
+            Ok(MemberList { cluster: it.scheduler.cluster_id(), members: Vec::new(), leader: None })
+        })
     }
 
-    fn keyspace(&self, _: String) -> SchedulerFuture<u32> {
-        self.call_scheduler(|_| 0)
+    fn keyspace(&self, name: String) -> SchedulerFuture<u32> {
+        self.call_scheduler(async move |it| Ok(it.scheduler.keyspace(&name)?.id))
+    }
+
+    fn keyspaces(&self) -> SchedulerFuture<Vec<KeyspaceInfo>> {
+        self.call_scheduler(async |it| {
+            Ok(it.scheduler.keyspaces().iter().map(keyspace_info).collect())
+        })
+    }
+
+    fn add_keyspace(&self, name: String) -> SchedulerFuture<KeyspaceInfo> {
+        self.call_scheduler(async move |it| {
+            Ok(keyspace_info(&it.scheduler.create_keyspace(&name).await?))
+        })
     }
 
     fn safe_point(&self) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(|cluster| accepted(cluster.scheduler.leader.safe_point()))
+        self.call_scheduler(async |it| Ok(it.scheduler.safe_point().await?))
     }
 
     fn advance_safe_point(&self, to: Timestamp) -> SchedulerFuture<Timestamp> {
-        self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.collect_up_to(to)))
+        self.call_scheduler(async move |it| it.scheduler.collect_up_to(to).await)
     }
 
     fn range_changes(&self, since: Timestamp) -> SchedulerFuture<Option<RangeChanges>> {
-        self.call_scheduler(move |cluster| accepted(cluster.scheduler.leader.range_changes(since)))
+        self.call_scheduler(async move |it| it.scheduler.range_changes(since).await)
     }
 
     fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {
         let key = format!("{path}/{name}").into();
-        self.call_scheduler(|it| accepted(it.scheduler.leader.update_tool_record(key, |old| old)))
+        self.call_scheduler(async move |it| it.scheduler.update_tool_record(key, |old| old).await)
     }
 
     fn set_global_config(
@@ -430,13 +450,13 @@ impl SchedulerPort for SimPorts {
         value: Option<Bytes>,
     ) -> SchedulerFuture<()> {
         let key = format!("{path}/{name}").into();
-        self.call_scheduler(|it| {
-            _ = accepted(it.scheduler.leader.update_tool_record(key, |_| value))
+        self.call_scheduler(async move |it| {
+            it.scheduler.update_tool_record(key, |_| value).await.map(drop)
         })
     }
 
     fn operators(&self, _: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
-        self.call_scheduler(|_| Vec::new())
+        self.call_scheduler(async |_| Ok(Vec::new()))
     }
 
     /// Sets a barrier that never expires, so that its owner can rely on it under all faults.
@@ -447,16 +467,23 @@ impl SchedulerPort for SimPorts {
         ttl_s: i64,
     ) -> SchedulerFuture<Timestamp> {
         let ttl_s = if ttl_s == 0 { 0 } else { i64::MAX };
-        self.call_scheduler(move |cluster| {
-            let leader = &cluster.scheduler.leader;
-            accepted(leader.update_service_safe_point(name.into(), ttl_s, ts)).0.safe_point
+        self.call_scheduler(async move |it| {
+            Ok(it.scheduler.update_service_safe_point(name.into(), ttl_s, ts).await?.0.safe_point)
         })
     }
 }
 
-fn describe(cluster: &SimCluster, store: StoreId) -> Option<StoreDetail> {
-    let found = cluster.scheduler.leader.describe_store(store.get()).ok()?;
-    StoreDetail::decode(kiva_scheduler::wire::describe_store_to_wire(&found)).ok()
+fn region_info(report: Arc<RegionHeartbeat>) -> RegionInfo {
+    RegionInfo { region: report.region.clone(), leader: report.leader }
+}
+
+fn keyspace_info(keyspace: &Keyspace) -> KeyspaceInfo {
+    KeyspaceInfo::decode(wire::keyspace_to_wire(keyspace))
+}
+
+fn describe(scheduler: &Scheduler, store: StoreId) -> Option<StoreDetail> {
+    let found = scheduler.describe_store(store.get()).ok()?;
+    StoreDetail::decode(wire::describe_store_to_wire(&found)).ok()
 }
 
 impl Spawn for SimPorts {

@@ -88,8 +88,9 @@ pub struct SimConfig {
     pub spares_majority: bool,
     /// Stop modes of injected crashes.
     pub injected_crash_modes: Vec<StopMode>,
-    /// Step of the TSO's clock; timestamps within one step are consecutive.
-    pub tso_clock_step: Duration,
+    /// Step of the scheduler's clock. Timestamps within one step are consecutive, as under load, so
+    /// a calculated commit timestamp may equal the start timestamp of the next transaction.
+    pub scheduler_clock_step: Duration,
 }
 
 impl SimConfig {
@@ -151,7 +152,7 @@ impl SimConfig {
             injected_crashes: Probability::NEVER,
             spares_majority: false,
             injected_crash_modes: Vec::new(),
-            tso_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
+            scheduler_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
             task_stalls: Probability::percent([0, 0, 2][rng.index(3)]),
         }
     }

@@ -7,15 +7,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_channel::mpsc;
+use futures_util::FutureExt;
 use futures_util::stream::{BoxStream, StreamExt};
 use kiva_api::placement::{ClusterNode, StoreInfo, VersionReport};
 use kiva_api::store::RangeChange;
-use kiva_base::clock::with_timeout;
+use kiva_base::clock::{BoxFuture, with_timeout};
 use kiva_base::error::WaitFor;
-use kiva_base::{
-    Clock, ClusterId, ClusterVersion, KeyRange, PeerId, Region, RegionId, StoreId, Timestamp,
-};
-use kiva_client::rpc::SchedulerPort;
+use kiva_base::{Clock, ClusterId, ClusterVersion, KeyRange, Region, RegionId, StoreId, Timestamp};
 use kiva_client::{ApiVersion, Client};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::failover::{MemberFailover, MemberLookup, MemberUrls};
@@ -32,8 +30,9 @@ use kiva_scheduler::node_report::NodeReport;
 use kiva_scheduler::{Error, RegionHeartbeat, RequestError, Scheduler, Store, StoreStats};
 
 use super::client_ports::SimPorts;
+use super::handle::ClusterHandle;
 use super::message::ClusterMsg;
-use super::scheduler::{CutOff, MEMBERS, SimHeartbeatStream, at_once};
+use super::scheduler::{CutOff, MEMBERS, SimLeader};
 use super::{SCHEDULER, SimCluster};
 
 const CALL: &str = "a call";
@@ -55,32 +54,41 @@ impl SimConnection {
     /// Runs `serve` with the id of the member in use.
     async fn call_member<T: Send + 'static>(
         &self,
-        serve: impl FnOnce(&mut SimCluster, u64) -> Result<T, Error> + Send + 'static,
+        serve: impl FnOnce(&mut SimCluster, u64) -> BoxFuture<'static, Result<T, Error>>
+        + Send
+        + 'static,
     ) -> SchedulerCallResult<T> {
         let own = self.members.cluster();
         let serve = move |cluster: &mut SimCluster, member| {
             if cluster.scheduler.leader.cluster_id() != own {
-                return Err(SchedulerClientError::refused(CALL, "mismatch cluster id"));
+                let mismatch = SchedulerClientError::refused(CALL, "mismatch cluster id");
+                return ready(Err(mismatch)).boxed();
             }
-            serve(cluster, member).map_err(|error| match error {
-                Error::Rejected(RequestError::StoreTombstone(_)) => SchedulerClientError::Tombstone,
-                error => SchedulerClientError::refused(CALL, error),
-            })
+            serve(cluster, member).map(|answer| answer.map_err(refusal)).boxed()
         };
         let is_failure =
             |answer: &SchedulerCallResult<T>| answer.as_ref().is_err_and(|it| it.is_temporary());
         self.members.call(|url| self.ports.call_member(url, Box::new(serve)), is_failure).await
     }
 
-    async fn call<T: Send + 'static>(
+    async fn call<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
         &self,
-        serve: impl FnOnce(&Scheduler) -> Result<T, Error> + Send + 'static,
+        call: impl FnOnce(SimLeader) -> F + Send + 'static,
     ) -> SchedulerCallResult<T> {
-        self.call_member(|cluster, _| serve(&cluster.scheduler.leader)).await
+        self.call_member(|cluster, _| cluster.scheduler.current().serve(call).boxed()).await
     }
 }
 
-type MemberCall<T> = Box<dyn FnOnce(&mut SimCluster, u64) -> SchedulerCallResult<T> + Send>;
+fn refusal(error: Error) -> SchedulerClientError {
+    match error {
+        Error::Rejected(RequestError::StoreTombstone(_)) => SchedulerClientError::Tombstone,
+        error => SchedulerClientError::refused(CALL, error),
+    }
+}
+
+/// Call that has arrived at the member with an id.
+type MemberCall<T> =
+    Box<dyn FnOnce(&mut SimCluster, u64) -> BoxFuture<'static, SchedulerCallResult<T>> + Send>;
 
 impl SimPorts {
     /// Sends a call over a connection with the current delays of the network.
@@ -96,7 +104,7 @@ impl SimPorts {
                 let answer = match cluster.scheduler.cut_off.filter(|(it, _)| *it == member) {
                     Some((_, CutOff::Silent)) => return None,
                     Some((_, CutOff::Refusing)) => {
-                        Err(SchedulerClientError::unanswered(CALL, "not leader"))
+                        ready(Err(SchedulerClientError::unanswered(CALL, "not leader"))).boxed()
                     }
                     None => serve(cluster, member),
                 };
@@ -105,16 +113,12 @@ impl SimPorts {
             let Some((answer, delay)) = self.handle.run(arrival).await else {
                 return pending().await;
             };
+            let answer = answer.await;
             self.clock.sleep(delay).await;
             answer
         };
         let answer = with_timeout(&self.clock, SCHEDULER_TIMEOUT, call).await;
         answer.ok_or_else(|| SchedulerClientError::unanswered(CALL, "no answer in time"))?
-    }
-
-    /// Returns the scheduler of the current term.
-    pub(super) async fn leader(&self) -> Scheduler {
-        self.handle.run(|cluster, _| cluster.scheduler.leader.clone()).await
     }
 
     async fn router(&self, store: StoreId) -> Result<Router, RecoveryCallError> {
@@ -132,7 +136,8 @@ impl MemberLookup for SimPorts {
     async fn members_at(&self, url: &str) -> SchedulerCallResult<MemberUrls> {
         let list = |it: &mut SimCluster, _| {
             let cluster = it.scheduler.leader.cluster_id().get();
-            Ok(MemberUrls { cluster, leader: it.scheduler.leader_id, urls: member_urls() })
+            let leader = it.scheduler.leader_id;
+            ready(Ok(MemberUrls { cluster, leader, urls: member_urls() })).boxed()
         };
         self.call_member(url.into(), Box::new(list)).await
     }
@@ -145,58 +150,54 @@ impl SchedulerCalls for SimConnection {
     }
 
     async fn alloc_id(&self) -> SchedulerCallResult<u64> {
-        self.call(|it| at_once(it.ids(1))).await
+        self.call(async |it| it.scheduler.ids(1).await).await
     }
 
     async fn is_bootstrapped(&self) -> SchedulerCallResult<bool> {
-        self.call(|it| Ok(it.is_bootstrapped())).await
+        self.call(async |it| Ok(it.scheduler.is_bootstrapped())).await
     }
 
     async fn bootstrap(&self, store: Store, region: Region) -> SchedulerCallResult<()> {
-        self.call(|it| match at_once(it.bootstrap(store, RegionHeartbeat::new(region))) {
-            Err(Error::Rejected(RequestError::AlreadyBootstrapped)) => Ok(()),
-            result => result,
+        self.call(async move |it| {
+            match it.scheduler.bootstrap(store, RegionHeartbeat::new(region)).await {
+                Err(Error::Rejected(RequestError::AlreadyBootstrapped)) => Ok(()),
+                result => result,
+            }
         })
         .await
     }
 
     async fn put_store(&self, store: Store) -> SchedulerCallResult<()> {
-        self.call(|it| at_once(it.put_store(store))).await
+        self.call(async move |it| it.scheduler.put_store(store).await).await
     }
 
     async fn region(&self, id: RegionId) -> SchedulerCallResult<Option<Region>> {
-        self.call(move |it| Ok(it.region_by_id(id.get())?.map(|it| it.region.clone()))).await
-    }
-
-    async fn region_with(&self, key: Bytes) -> SchedulerCallResult<Option<Region>> {
-        self.call(move |it| Ok(it.region_by_key(&key)?.map(|it| it.region.clone()))).await
-    }
-
-    async fn is_range_served(&self, range: KeyRange) -> SchedulerCallResult<bool> {
-        self.call(move |it| Ok(it.is_range_served(&range))).await
-    }
-
-    async fn split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<Vec<NewRegionIds>> {
-        self.call(move |it| {
-            let region = &request.record.region;
-            let mut ids = at_once(it.split_ids(region, request.count as u32))?..;
-            let new = |_| {
-                let id = RegionId::new(ids.next()?)?;
-                let peers = ids.by_ref().take(region.peers.len()).filter_map(PeerId::new).collect();
-                Some(NewRegionIds { region: id, peers })
-            };
-            Ok((0..request.count).filter_map(new).collect())
+        self.call(async move |it| {
+            Ok(it.scheduler.region_by_id(id.get())?.map(|it| it.region.clone()))
         })
         .await
     }
 
+    async fn region_with(&self, key: Bytes) -> SchedulerCallResult<Option<Region>> {
+        self.call(async move |it| Ok(it.scheduler.region_by_key(&key)?.map(|it| it.region.clone())))
+            .await
+    }
+
+    async fn is_range_served(&self, range: KeyRange) -> SchedulerCallResult<bool> {
+        self.call(async move |it| Ok(it.scheduler.is_range_served(&range))).await
+    }
+
+    async fn split_ids(&self, request: SplitIdRequest) -> SchedulerCallResult<Vec<NewRegionIds>> {
+        let count = request.count as u32;
+        self.call(async move |it| it.answers.split_ids(&request.record.region, count).await).await
+    }
+
     async fn timestamp(&self) -> SchedulerCallResult<Timestamp> {
-        // Clients draw timestamps from the same TSO.
-        self.call_member(|cluster, _| Ok(cluster.tso.draw(cluster.time.now(), 1))).await
+        self.call(|it| it.timestamps(1)).await
     }
 
     async fn safe_point(&self) -> SchedulerCallResult<Timestamp> {
-        self.call(|it| Ok(at_once(it.safe_point())?)).await
+        self.call(async |it| Ok(it.scheduler.safe_point().await?)).await
     }
 
     async fn record_range_change(
@@ -204,11 +205,7 @@ impl SchedulerCalls for SimConnection {
         change: RangeChange,
         is_finished: bool,
     ) -> SchedulerCallResult<Timestamp> {
-        self.call_member(move |cluster, _| {
-            let now = ready(Ok(cluster.tso.draw(cluster.time.now(), 1)));
-            at_once(cluster.scheduler.leader.record_range_change(change, is_finished, now))
-        })
-        .await
+        self.call(async move |it| it.answers.record_range_change(change, is_finished).await).await
     }
 
     async fn open_stream(
@@ -218,12 +215,8 @@ impl SchedulerCalls for SimConnection {
         let SimPorts { host, handle, clock, .. } = self.ports.clone();
         let (commands, received) = mpsc::unbounded();
         let open = move |cluster: &mut SimCluster, member| {
-            cluster.scheduler.end_streams(|other, _| other == host);
-            cluster
-                .scheduler
-                .streams
-                .insert(host, SimHeartbeatStream { member, commands, store: None });
-            Ok(())
+            cluster.open_stream(host, member, commands);
+            ready(Ok(())).boxed()
         };
         self.call_member(open).await?;
         let sending = reports.for_each(move |report| {
@@ -244,7 +237,7 @@ impl SchedulerCalls for SimConnection {
 
     async fn store_heartbeat(&self, store: &Store, stats: StoreStats) -> SchedulerCallResult<()> {
         let id = store.id.get();
-        self.call(move |it| Ok(it.on_store_heartbeat(id, stats)?)).await
+        self.call(async move |it| Ok(it.scheduler.on_store_heartbeat(id, stats)?)).await
     }
 
     async fn report_log(
@@ -252,10 +245,11 @@ impl SchedulerCalls for SimConnection {
         store: StoreId,
         report: LogReport,
     ) -> SchedulerCallResult<LogVerdict> {
-        self.call(move |it| {
-            at_once(it.admit_store(store.get(), Some(ClusterVersion::CURRENT), report.is_start))?;
-            let log = at_once(it.on_log_report(store.get(), report))?;
-            Ok(LogVerdict { lost_peers: log.lost_peers, log_id: log.id, cluster_version: None })
+        self.call(async move |it| {
+            let log =
+                it.answers.report_log(store.get(), Some(ClusterVersion::CURRENT), report).await?;
+            let cluster_version = Some(it.scheduler.cluster_version());
+            Ok(LogVerdict { lost_peers: log.lost_peers, log_id: log.id, cluster_version })
         })
         .await
     }
@@ -266,7 +260,8 @@ impl SchedulerCalls for SimConnection {
         ts: Timestamp,
         complete_ts: Timestamp,
     ) -> SchedulerCallResult<()> {
-        self.call(move |it| Ok(it.on_resolved_ts(store.get(), ts, complete_ts)?)).await
+        self.call(async move |it| Ok(it.scheduler.on_resolved_ts(store.get(), ts, complete_ts)?))
+            .await
     }
 
     async fn report_waits(
@@ -274,7 +269,7 @@ impl SchedulerCalls for SimConnection {
         store: StoreId,
         waits: Vec<WaitFor>,
     ) -> SchedulerCallResult<Vec<Vec<WaitFor>>> {
-        self.call(move |it| Ok(it.report_waits(store, waits))).await
+        self.call(async move |it| Ok(it.scheduler.report_waits(store, waits))).await
     }
 
     async fn report_node(
@@ -283,27 +278,24 @@ impl SchedulerCalls for SimConnection {
         versions: VersionReport,
         machine: NodeReport,
     ) -> SchedulerCallResult<NodeVerdict> {
-        self.call(move |it| {
-            it.on_version_report(ClusterNode::Store(store), versions)?;
-            let time_ms = it.on_node_report(ClusterNode::Store(store), machine).unwrap_or(0);
-            Ok(NodeVerdict { time_ms, ..NodeVerdict::default() })
-        })
-        .await
+        let node = ClusterNode::Store(store);
+        self.call(async move |it| Ok(it.answers.report_node(node, versions, machine)?)).await
     }
 }
 
-#[async_trait]
-impl GcPort for SimPorts {
-    async fn timestamp(&self, _: &Scheduler) -> Result<Timestamp, GcError> {
-        Ok(self.timestamps(1).await?)
-    }
+/// Connections of the GC rounds, in a cluster without TiDB.
+pub(super) struct SimGcPort(pub(super) ClusterHandle);
 
+#[async_trait]
+impl GcPort for SimGcPort {
     async fn safe_point_max(&self, _: &Scheduler) -> Result<Timestamp, GcError> {
         Ok(Timestamp::MAX)
     }
 
     async fn connect(&self, _: ApiVersion, _: Duration) -> Result<Client, GcError> {
-        Ok(self.clone().connect())
+        let ports =
+            self.0.run(|cluster, _| cluster.client_ports(SCHEDULER, cluster.scheduler.term));
+        Ok(ports.await.connect())
     }
 }
 
@@ -325,24 +317,28 @@ impl RecoveryPort for SimPorts {
     }
 
     async fn complete_ts(&self, store: StoreId) -> Result<Timestamp, RecoveryCallError> {
-        Ok(self.leader().await.describe_store(store.get()).map_err(precondition)?.log.complete_ts)
+        let found =
+            self.call_leader(async move |it| it.scheduler.describe_store(store.get())).await;
+        Ok(found.map_err(precondition)?.log.complete_ts)
     }
 
     async fn allocate_id(&self) -> Result<u64, RecoveryCallError> {
-        self.leader().await.ids(1).await.map_err(precondition)
+        self.call_leader(async |it| it.scheduler.ids(1).await).await.map_err(precondition)
     }
 
     async fn fence(&self, store: StoreId) -> Result<(), RecoveryCallError> {
-        self.leader().await.fence_store(store.get()).await.map_err(precondition)
+        let fenced = self.call_leader(async move |it| it.scheduler.fence_store(store.get()).await);
+        fenced.await.map_err(precondition)
     }
 
     async fn fence_log(&self, store: StoreId) -> Result<(), RecoveryCallError> {
-        self.leader().await.fence_log(store.get()).await.map_err(precondition)
+        let fenced = self.call_leader(async move |it| it.scheduler.fence_log(store.get()).await);
+        fenced.await.map_err(precondition)
     }
 
     async fn record_journal_gap(&self) -> Result<(), RecoveryCallError> {
-        self.handle.run(|cluster, _| cluster.record_journal_gap()).await;
-        Ok(())
+        let recorded = self.call_leader(async |it| it.answers.record_journal_gap().await);
+        recorded.await.map_err(precondition)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::SimCluster;
 use super::machine::Machine;
-use super::scheduler::accepted;
 use crate::sim::{Fault, Host, SimContext, StopMode, SystemUnderTest};
 
 impl SimCluster {
@@ -24,7 +23,7 @@ impl SimCluster {
     }
 
     pub(super) fn lose_disk(&mut self, host: Host, sim: &mut SimContext) {
-        let below = accepted(self.scheduler.leader.ids(1));
+        let below = self.scheduler.accepted(self.scheduler.leader.ids(1));
         let machine = self.machine(host);
         let id = machine.dir.id;
         machine.lose_disk(below);

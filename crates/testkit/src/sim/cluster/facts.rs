@@ -110,7 +110,7 @@ impl SimCluster {
     }
 
     fn status(&self) -> StatusDocument {
-        let leader = StoreId::new(self.scheduler.leader_id).expect("ids start at one");
+        let leader = self.scheduler.leader.members()[0].id;
         let view = LeaderView { scheduler: self.scheduler.leader.clone(), leader };
         diagnose(view.facts(), &Default::default(), &Default::default())
     }

@@ -48,10 +48,10 @@ impl SimCluster {
             })
         };
         // Tasks that never end: on each store its agent, and a member of the scheduler or of etcd;
-        // on the scheduler the patrol and the GC rounds.
+        // on the scheduler its member, the checks of its streams, and perhaps its elections.
         let has_members = self.config.hosts_scheduler || self.config.etcd.is_some();
         let members = if has_members { self.machines.len() } else { 0 };
-        let others = self.machines.len() + 2;
+        let others = self.machines.len() + 2 + usize::from(self.config.scheduler_term.is_some());
         self.placement.records().all(is_applied_everywhere)
             && sim.executor.count_of(|host| !host.is_client()) == members + others
     }

@@ -3,12 +3,12 @@
 use std::future::ready;
 use std::time::Duration;
 
+use kiva_api::store::RangeChange;
 use kiva_base::{Clock, Timestamp};
-use kiva_engine::Engine;
+use kiva_scheduler::Error;
 use kiva_scheduler::state::StateCommand;
 
 use super::client_ports::SimPorts;
-use super::scheduler::accepted;
 use super::{SCHEDULER, SimCluster};
 use crate::sim::{SimContext, SimRng};
 
@@ -22,27 +22,28 @@ pub(super) async fn run(ports: SimPorts, mut rng: SimRng) {
         if ports.handle.run(|cluster, _| cluster.have_faults_ended).await {
             return;
         }
-        ports.handle.run(|cluster, sim| cluster.lose_range_journal(sim)).await;
+        let read = ports.call_leader(async |it| {
+            let now = it.scheduler.timestamps(1).await?;
+            Ok::<_, Error>((now, it.scheduler.range_changes(Timestamp::ZERO).await?))
+        });
+        let (now, journal) = read.await.expect("only this task changes the leader");
+        let changes = journal.map(|it| it.changes).unwrap_or_default();
+        ports.handle.run(move |cluster, sim| cluster.lose_range_journal(changes, now, sim)).await;
     }
 }
 
 impl SimCluster {
-    /// Makes the range journal incomplete up to now.
-    pub(super) fn record_journal_gap(&mut self) {
-        let now = self.tso.draw(self.time.now(), 1);
-        accepted(self.scheduler.leader.record_journal_gap(ready(Ok(now))));
-    }
-
-    fn lose_range_journal(&mut self, sim: &SimContext) {
-        let now = self.tso.draw(self.time.now(), 1);
-        let journal = accepted(self.scheduler.leader.range_changes(Timestamp::ZERO));
+    /// Loses the `changes` that had ended at the timestamp `now`.
+    fn lose_range_journal(&mut self, changes: Vec<RangeChange>, now: Timestamp, sim: &SimContext) {
         // A real recovery takes longer than the lease of a running change.
-        let ended = journal.into_iter().flat_map(|it| it.changes).filter(|it| it.end_ts < now);
+        let ended = changes.into_iter().filter(|it| it.end_ts < now);
         let removals = ended.map(|change| (change.begin_ts, None)).collect();
         let records = StateCommand::PatchRangeJournal(removals).records();
-        self.scheduler.engine.write(&records).expect("this engine never fails");
+        let engine = self.scheduler.member.replica.router.engine();
+        engine.write(&records).expect("this engine never fails");
         self.scheduler.elect();
-        self.record_journal_gap();
+        // In the same step, so that no reader finds the journal without its gap.
+        self.scheduler.accepted(self.scheduler.leader.record_journal_gap(ready(Ok(now))));
         self.count("journal losses", 1);
         self.trace(sim, SCHEDULER, format_args!("loses its range journal"));
     }

@@ -1,8 +1,8 @@
 //! Requests of large transactions: routing to the regions of their keys, and execution on a store.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
-use kiva_base::{KeyError, StoreId};
+use kiva_base::KeyError;
 use kiva_kv::{CommandContext, Error, Executor};
 
 use super::client::SimClient;
@@ -36,8 +36,8 @@ impl SimClient {
                 Ok(message::StoreReply::LargeTxn(Err(errors))) => return Ok(Err(errors)),
                 Ok(reply) => panic!("unexpected reply to a large transaction: {reply:?}"),
                 Err(error) => {
-                    let region = self.region(first.as_bytes());
-                    let is_split = region.is_some_and(|region| !body.fits_region(&region));
+                    let region = self.region(first.as_bytes()).await;
+                    let is_split = region.is_some_and(|it| !body.fits_region(&it.region));
                     let Some(other) = request.split_off_half().filter(|_| is_split) else {
                         return Err(error);
                     };
@@ -51,12 +51,10 @@ impl SimClient {
 
     /// Sends a request to every store without waiting for replies.
     fn broadcast(&self, request: &LargeTxnRequest) {
-        let regions = self.directory.all();
-        let stores = regions.iter().flat_map(|entry| &entry.region.peers).map(|peer| peer.store);
-        for store in stores.collect::<BTreeSet<StoreId>>() {
+        for store in 1..=self.stores {
             let body = RequestBody::LargeTxn(Default::default(), Box::new(request.clone()));
             let request = StoreRequest { target: CommandContext::default(), body };
-            drop(self.calls.call(self.host, Host::Store(store), request));
+            drop(self.calls.call(self.host, Host::store(store), request));
         }
     }
 }

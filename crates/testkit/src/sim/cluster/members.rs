@@ -73,6 +73,8 @@ impl MemberCluster {
             };
             let mut group = SimCluster::switched_off(sim, config);
             group.machines.iter_mut().for_each(|machine| machine.is_held = true);
+            // No store reports to it, and no client asks it.
+            group.scheduler.agent.end();
             group
         };
         let scheduler = group(MEMBER_TICK, None);

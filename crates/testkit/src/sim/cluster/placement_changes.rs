@@ -26,7 +26,7 @@ impl SimCluster {
                 region,
                 rng.next_u64(),
                 self.config.changes_members,
-                &self.scheduler.leader,
+                &self.scheduler,
             );
         }
     }

@@ -11,10 +11,8 @@ use kiva_base::{Epoch, Moment, Peer, PeerId, PeerRole, RaftTerm, Region, RegionI
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::meta::{MergeState, RegionRecord};
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
-use kiva_scheduler::Scheduler;
 
-use super::client::RegionDirectory;
-use super::scheduler::accepted;
+use super::scheduler::SimScheduler;
 use crate::sim::SimRng;
 
 /// Time after which an unfinished placement goal is abandoned.
@@ -26,7 +24,6 @@ pub(super) struct RandomPlacement {
     known: BTreeMap<RegionId, KnownRegion>,
     /// Peers of each reported region in each configuration version.
     versions: BTreeMap<(RegionId, u64), BTreeSet<Peer>>,
-    directory: RegionDirectory,
     /// Stores that lost their disk, with the id below which their peers are lost.
     lost_disks: BTreeMap<StoreId, u64>,
     goals: BTreeMap<RegionId, RegionGoals>,
@@ -61,8 +58,8 @@ pub(super) enum PlacementGoal {
 }
 
 impl RandomPlacement {
-    pub(super) fn new(directory: RegionDirectory, voters_min: usize) -> Self {
-        Self { directory, voters_min, ..Self::default() }
+    pub(super) fn new(voters_min: usize) -> Self {
+        Self { voters_min, ..Self::default() }
     }
 
     pub(super) fn has_goals(&self) -> bool {
@@ -139,7 +136,7 @@ impl RandomPlacement {
         region: RegionId,
         seed: u64,
         changes_members: bool,
-        scheduler: &Scheduler,
+        scheduler: &SimScheduler,
     ) {
         let Some(known) = self.known.get(&region) else { return };
         let mut rng = SimRng::from_seed(seed);
@@ -153,8 +150,11 @@ impl RandomPlacement {
             self.goals.entry(region).or_default().queue.extend(goals);
             return;
         }
-        let Some(store) = rng.choose(&scheduler.stores()).map(|it| it.store.id) else { return };
-        let id = PeerId::new(accepted(scheduler.ids(1))).expect("ids start at one");
+        let Some(store) = rng.choose(&scheduler.leader.stores()).map(|it| it.store.id) else {
+            return;
+        };
+        let id =
+            PeerId::new(scheduler.accepted(scheduler.leader.ids(1))).expect("ids start at one");
         let existing = peers.iter().find(|peer| peer.store == store).copied();
         let choice = rng.number(0..4);
         match existing {
@@ -228,8 +228,6 @@ impl RandomPlacement {
         if is_before_split {
             return Ok(None);
         }
-        let is_leader_listed = record.region.peers.iter().any(|peer| peer.id == leader.id);
-        self.directory.set(record.region.clone(), Some(leader).filter(|_| is_leader_listed));
         if let Some(MergeState::From { source, .. }) = &record.merge {
             self.merged.insert(source.id);
         }

@@ -200,7 +200,7 @@ impl WorkloadKind {
             | Self::LongReads
             | Self::Lists
             | Self::Serializable => {
-                // Wrong clocks would outvote the scheduler's, and simulated timestamps ignore that.
+                // Wrong clocks would outvote the scheduler's, and change the speed of timestamps.
                 profile.clock_jumps.take_if(|_| self == Self::LongReads);
                 profile.placement_changes = Some(FaultTiming::ms(100..1_500, 0..1));
                 if !profile.stop_modes.is_empty() {

@@ -1,54 +1,68 @@
 //! The product's scheduler in a simulated cluster.
 //!
-//! Its records are on one engine that never fails; the workload `schedule` tests their
-//! replication. Stores see three members, one of which may be cut off. A new leader loads the
-//! records again, and knows nothing else.
+//! It is a [lone member](super::lone_member); the workloads `schedule` and `members` test groups of
+//! several. Stores reach it at the addresses of three members, one of which may be cut off. An
+//! election restarts its agent: the new leader loads the records again, and knows nothing else.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_channel::mpsc::UnboundedSender;
 use futures_util::FutureExt;
-use kiva_base::clock::with_timeout;
-use kiva_base::{Clock, ClusterId, Epoch, KeyRange, Region, StoreId};
+use kiva_base::{Clock, Epoch, KeyRange, Region, Timestamp};
+use kiva_control::answers::{HeartbeatStream, LeaderAnswers};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
-use kiva_control::gc::run_rounds;
+use kiva_control::member::MemberConfig;
 use kiva_control::wire::{report_to_wire, step_from_wire};
-use kiva_engine::memory::MemoryEngine;
 use kiva_raftstore::placement::{PlacementCommand, RegionReport};
 use kiva_scheduler::config::Task;
-use kiva_scheduler::limits::MAINTENANCE_INTERVAL;
+use kiva_scheduler::flaw::SchedulerFlaws;
 use kiva_scheduler::operator::OperatorStatus;
 use kiva_scheduler::{
-    Instruction, Options, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
+    Error, Instruction, RegionHeartbeat, RequestedSettings, Scheduler, Store, wire,
 };
 
 use super::client_ports::SimPorts;
+use super::control_ports::SimGcPort;
+use super::handle::ClusterHandle;
+use super::lone_member::{InstantReplica, LoneMember, LoneMemberHost, LoneTerm};
 use super::message::ClusterMsg;
+use super::scheduler_member::member_config;
 use super::{SCHEDULER, SimCluster, SimConfig};
-use crate::sim::{Host, LocalClock, SimContext};
+use crate::sim::{Host, SimContext};
 
 /// Replicas of each region.
 pub(super) const REPLICAS: usize = 3;
-/// Number of members. Their ids, from one, are also their URLs.
+/// Number of members that the stores see. Their ids, from one, are also their URLs.
 pub(super) const MEMBERS: u64 = 3;
-/// Shortest interval of GC rounds.
-const GC_INTERVAL: Duration = Duration::from_millis(300);
+/// Longest time until the scheduler notices that a store has closed its stream.
+const STREAM_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Scheduler with the connections of the stores.
 pub(super) struct SimScheduler {
-    /// Scheduler of the current term.
+    /// Scheduler of the current term. Calls that save go through [`Self::accepted`].
     pub(super) leader: Scheduler,
     pub(super) leader_id: u64,
     /// Member without a majority. Its streams stay open, and carry nothing.
     pub(super) cut_off: Option<(u64, CutOff)>,
-    pub(super) streams: BTreeMap<Host, SimHeartbeatStream>,
+    streams: BTreeMap<Host, SimHeartbeatStream>,
     /// Number that changes with the leader; messages of other terms are lost.
     pub(super) term: u64,
-    pub(super) engine: Arc<MemoryEngine>,
-    clock: Arc<LocalClock>,
-    options: Options,
+    pub(super) host: LoneMemberHost,
+    pub(super) member: LoneMember,
+    pub(super) agent: LoneTerm,
+    newest_ts: Arc<AtomicU64>,
+}
+
+/// Scheduler of one term, for calls that may take time.
+#[derive(Clone)]
+pub(super) struct SimLeader {
+    pub(super) scheduler: Scheduler,
+    pub(super) answers: LeaderAnswers,
+    replica: InstantReplica,
+    newest_ts: Arc<AtomicU64>,
 }
 
 /// Reaction of a member without a majority to calls.
@@ -62,101 +76,142 @@ pub(super) enum CutOff {
 pub(super) struct SimHeartbeatStream {
     pub(super) member: u64,
     pub(super) commands: UnboundedSender<SchedulerCallResult<PlacementCommand>>,
-    /// Store whose leaders have reported on it.
-    pub(super) store: Option<StoreId>,
+    heartbeats: HeartbeatStream,
 }
 
-/// Returns the result of a call to the scheduler, which never waits for its engine.
-pub(super) fn at_once<T>(call: impl Future<Output = T>) -> T {
-    call.now_or_never().expect("a single member waits for no other")
-}
-
-/// Like [`at_once`], for a call that cannot be refused.
-pub(super) fn accepted<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {
-    at_once(call).expect("the scheduler accepts the call")
-}
-
-/// Runs the rounds of garbage collection, and elects another leader after each `term`.
-pub(super) async fn collect_garbage(ports: SimPorts, term: Option<Duration>) {
+/// Elects another leader after each `term`.
+pub(super) async fn elect_after_each(ports: SimPorts, term: Duration) {
     loop {
-        let leader = ports.leader().await;
-        let rounds = run_rounds(&leader, &ports, &ports.clock, GC_INTERVAL);
-        let Some(term) = term else { return rounds.await };
-        with_timeout(&ports.clock, term, rounds).await;
+        ports.clock.sleep(term).await;
         ports.handle.run(|cluster, _| cluster.scheduler.elect()).await;
     }
 }
 
+impl SimLeader {
+    /// Runs a call on this scheduler.
+    pub(super) fn serve<F: Future>(
+        self,
+        call: impl FnOnce(Self) -> F,
+    ) -> impl Future<Output = F::Output> {
+        self.replica.clone().drive(call(self))
+    }
+
+    /// Allocates timestamps for a store or a client, and returns the last one.
+    pub(super) async fn timestamps(self, count: u32) -> Result<Timestamp, Error> {
+        let last = self.scheduler.timestamps(count).await?;
+        self.newest_ts.fetch_max(last.0, Ordering::Relaxed);
+        Ok(last)
+    }
+}
+
 impl SimScheduler {
-    /// Creates the scheduler of an empty cluster.
-    pub(super) fn new(cluster: u64, clock: LocalClock, config: &SimConfig) -> Self {
-        let options = Options {
-            cluster_id_if_new: ClusterId::new(cluster).expect("not zero"),
-            settings: RequestedSettings { replicas: Some(REPLICAS as u32), ..Default::default() },
-            flaws: if config.scheduler_places || config.version_lifetime.is_some() {
-                config.scheduler_flaws
-            } else {
-                Default::default()
+    /// Starts the scheduler of an empty cluster.
+    pub(super) fn start(sim: &SimContext, config: &SimConfig, handle: ClusterHandle) -> Self {
+        let clock = sim.time.clock();
+        clock.make_coarse(config.scheduler_clock_step);
+        // In the other workloads the bugs are meant for the members on the stores.
+        let has_flaws = config.scheduler_places || config.version_lifetime.is_some();
+        let flaws = if has_flaws { config.scheduler_flaws } else { SchedulerFlaws::NONE };
+        let settings = RequestedSettings { replicas: Some(REPLICAS as u32), ..Default::default() };
+        let host = LoneMemberHost {
+            config: MemberConfig {
+                // At another address it would wait for the members of an earlier cluster.
+                peer_address: "localhost:1".into(),
+                settings,
+                ..member_config(SCHEDULER, flaws)
             },
+            clock: Arc::new(clock),
+            gc: Arc::new(SimGcPort(handle)),
+            spawner: sim.executor.spawner(SCHEDULER),
         };
-        let engine = Arc::new(MemoryEngine::new());
-        let clock = Arc::new(clock);
-        let leader = Scheduler::open_single(engine.clone(), clock.clone(), options);
-        let leader = leader.expect("an empty engine opens");
-        let configured = leader.update_config(|it| {
+        let member = host.found(7);
+        let agent = host.lead(&member);
+        let scheduler = Self {
+            leader: agent.answers.scheduler.clone(),
+            leader_id: 1,
+            cut_off: None,
+            streams: BTreeMap::new(),
+            term: 0,
+            host,
+            member,
+            agent,
+            newest_ts: Arc::default(),
+        };
+        scheduler.accepted(scheduler.leader.update_config(|it| {
             it.store_down = config.store_down;
             it.gc_life = config.version_lifetime.unwrap_or(Duration::ZERO);
             it.gc_snapshot_life = config.snapshot_lifetime;
             it.paused.extend(Task::ALL.into_iter().filter(|_| !config.scheduler_places));
-        });
-        accepted(configured);
-        let streams = BTreeMap::new();
-        Self {
-            leader,
-            leader_id: 1,
-            cut_off: None,
-            streams,
-            term: cluster << 32,
-            engine,
-            clock,
-            options,
+        }));
+        scheduler
+    }
+
+    /// Registers regions that exist from the start and their stores, with ids below a thousand.
+    pub(super) fn adopt(&self, regions: Vec<Region>) {
+        let store = |id| Store::new(id, Host::Store(id).to_string());
+        self.accepted(self.leader.ids(1_000));
+        let first = Region {
+            id: regions[0].id,
+            range: KeyRange::ALL,
+            epoch: Epoch { conf_ver: 0, version: 0 },
+            peers: regions[0].peers[..1].to_vec(),
+        };
+        let founder = store(first.peers[0].store);
+        self.accepted(self.leader.bootstrap(founder, RegionHeartbeat::new(first)));
+        for peer in &regions[0].peers {
+            self.accepted(self.leader.put_store(store(peer.store)));
+        }
+        // Clients find the regions before their first elections.
+        for region in regions {
+            let report = RegionHeartbeat::new(region);
+            self.leader.on_region_heartbeat(report).expect("the region is newer than the first");
         }
     }
 
-    /// Registers the stores of a region that exists from the start, with ids below a thousand.
-    pub(super) async fn adopt(&self, region: &Region) -> Result<(), kiva_scheduler::Error> {
-        let store = |id| Store::new(id, Host::Store(id).to_string());
-        self.leader.ids(1_000).await?;
-        let first = Region {
-            id: region.id,
-            range: KeyRange::ALL,
-            epoch: Epoch { conf_ver: 0, version: 0 },
-            peers: region.peers[..1].to_vec(),
-        };
-        self.leader.bootstrap(store(first.peers[0].store), RegionHeartbeat::new(first)).await?;
-        for peer in &region.peers {
-            self.leader.put_store(store(peer.store)).await?;
+    /// Returns the result of a call that cannot be refused. It must not need a timestamp, for which
+    /// a new leader may have to wait.
+    pub(super) fn accepted<T>(&self, call: impl Future<Output = Result<T, Error>>) -> T {
+        let result = self.member.replica.clone().drive(call).now_or_never();
+        result.expect("a lone member waits for no other").expect("the scheduler accepts the call")
+    }
+
+    /// Returns the scheduler of the current term.
+    pub(super) fn current(&self) -> SimLeader {
+        SimLeader {
+            scheduler: self.leader.clone(),
+            answers: self.agent.answers.clone(),
+            replica: self.member.replica.clone(),
+            newest_ts: self.newest_ts.clone(),
         }
-        Ok(())
+    }
+
+    /// Returns the newest timestamp that a store or a client has been given.
+    pub(super) fn newest_ts(&self) -> Timestamp {
+        Timestamp(self.newest_ts.load(Ordering::Relaxed))
     }
 
     /// Makes the next member lead, which ends the streams of all members that know of it.
     pub(super) fn elect(&mut self) {
-        self.leader.close();
-        let opened = Scheduler::open_single(self.engine.clone(), self.clock.clone(), self.options);
-        self.leader = opened.expect("the records are valid");
+        self.agent.end();
+        self.agent = self.host.lead(&self.member);
+        self.leader = self.agent.answers.scheduler.clone();
         self.leader_id = self.leader_id % MEMBERS + 1;
         self.term += 1;
-        self.streams.values_mut().for_each(|stream| stream.store = None);
         let cut_off = self.cut_off.map(|(member, _)| member);
         self.end_streams(|_, stream| Some(stream.member) != cut_off);
+    }
+
+    /// Puts another member, with its records, at the scheduler's addresses. Returns the old one.
+    pub(super) fn replace(&mut self, member: LoneMember) -> LoneMember {
+        let old = std::mem::replace(&mut self.member, member);
+        self.elect();
+        old
     }
 
     pub(super) fn end_streams(&mut self, ends: impl Fn(Host, &SimHeartbeatStream) -> bool) {
         for (_, stream) in self.streams.extract_if(.., |host, stream| ends(*host, stream)) {
             let reset = SchedulerClientError::unanswered("RegionHeartbeat", "connection reset");
             let _ = stream.commands.unbounded_send(Err(reset));
-            stream.store.inspect(|store| self.leader.on_heartbeat_stream_end(*store));
         }
     }
 
@@ -177,33 +232,44 @@ impl SimScheduler {
 }
 
 impl SimCluster {
-    /// Starts the periodic work of the leader.
-    pub(super) fn start_patrol(&self) {
+    /// Starts to end the streams whose stores have dropped them.
+    pub(super) fn start_stream_checks(&self) {
         let clock = self.time.clock();
         let handle = self.handle.clone();
-        self.spawner.for_host(SCHEDULER).start("patrol", async move {
+        self.spawner.for_host(SCHEDULER).start("stream checks", async move {
             loop {
-                clock.sleep(MAINTENANCE_INTERVAL).await;
-                handle.post(|cluster, sim| {
+                clock.sleep(STREAM_CHECK_INTERVAL).await;
+                handle.post(|cluster, _| {
                     cluster.scheduler.end_streams(|_, stream| stream.commands.is_closed());
-                    let leader = &cluster.scheduler.leader;
-                    accepted(leader.maintain());
-                    leader.patrol().iter().for_each(|it| cluster.send_instruction(it, sim));
                 });
             }
         });
     }
 
+    /// Opens a heartbeat stream from a host to a member, in place of its last one.
+    pub(super) fn open_stream(
+        &mut self,
+        host: Host,
+        member: u64,
+        commands: UnboundedSender<SchedulerCallResult<PlacementCommand>>,
+    ) {
+        self.scheduler.end_streams(|other, _| other == host);
+        let handle = self.handle.clone();
+        let heartbeats = self.scheduler.agent.answers.open_stream(Arc::new(move |instruction| {
+            handle.post(move |cluster, sim| cluster.send_instruction(host, &instruction, sim));
+            true
+        }));
+        self.scheduler.streams.insert(host, SimHeartbeatStream { member, commands, heartbeats });
+    }
+
     /// Passes a report to the scheduler and to the random placement, one of which may answer.
     pub(super) fn on_report(&mut self, from: Host, report: RegionReport, sim: &SimContext) {
-        let heartbeat = wire::heartbeat_from_wire(&report_to_wire(&report));
-        if let Ok(Ok(instruction)) =
-            heartbeat.map(|it| self.scheduler.leader.on_region_heartbeat(it))
+        // A store acts on no refusal: that of an outdated report is routine.
+        if let Ok(heartbeat) = wire::heartbeat_from_wire(&report_to_wire(&report))
+            && let Some(stream) = self.scheduler.stream(from)
+            && let Ok(Some(instruction)) = stream.heartbeats.on_heartbeat(heartbeat)
         {
-            if let Some(stream) = self.scheduler.stream(from) {
-                stream.store = Some(report.leader.store);
-            }
-            instruction.inspect(|it| self.send_instruction(it, sim));
+            self.send_instruction(from, &instruction, sim);
         }
         match self.placement.on_report(report, self.time.now()) {
             Ok(step) => step.into_iter().for_each(|step| self.send_step(from, step, sim)),
@@ -211,17 +277,41 @@ impl SimCluster {
         }
     }
 
-    fn send_instruction(&mut self, instruction: &Instruction, sim: &SimContext) {
+    fn send_instruction(&mut self, to: Host, instruction: &Instruction, sim: &SimContext) {
         let step = step_from_wire(&wire::instruction_to_wire(instruction));
-        let mut streams = self.scheduler.streams.iter();
-        if let Some((host, _)) = streams.find(|(_, it)| it.store == Some(instruction.leader.store))
-        {
-            self.send_step(*host, step.ok().flatten().expect("the step is valid"), sim);
-        }
+        self.send_step(to, step.ok().flatten().expect("the step is valid"), sim);
     }
 
     fn send_step(&mut self, to: Host, step: PlacementCommand, sim: &SimContext) {
         self.trace(sim, SCHEDULER, format_args!("sends {step:?}"));
         self.rpc_net.send(self.time.now(), SCHEDULER, to, ClusterMsg::SchedulerStep(step));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kiva_base::Moment;
+
+    use super::*;
+    use crate::sim::EventTrace;
+    use crate::sim::clock::WALL_START_MS;
+
+    #[test]
+    fn timestamps_of_one_clock_step_are_consecutive_and_rise_across_an_election() {
+        let sim = SimContext::new(0, EventTrace::default());
+        let scheduler_clock_step = Duration::from_millis(50);
+        let config = SimConfig { scheduler_clock_step, ..SimConfig::random(&sim.rng) };
+        let mut scheduler = SimScheduler::start(&sim, &config, ClusterHandle::new());
+        let draw = |scheduler: &SimScheduler, ms, count| {
+            sim.time.advance(Moment::after_start(Duration::from_millis(ms)));
+            scheduler.accepted(scheduler.current().timestamps(count))
+        };
+        let first = draw(&scheduler, 100, 1);
+        assert_eq!(first, Timestamp::new(WALL_START_MS + 100, 0));
+        assert_eq!(draw(&scheduler, 149, 1), first.next());
+        let last = draw(&scheduler, 150, 2);
+        assert_eq!(last, Timestamp::new(WALL_START_MS + 150, 1));
+        scheduler.elect();
+        assert!(draw(&scheduler, 150, 1) > last, "never backwards");
     }
 }
