@@ -5,15 +5,17 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, Key, Peer, Region, RegionError, codec};
+use kiva_base::{Clock, Key, Region, RegionError, codec};
 use kiva_client::Client;
-use kiva_client::rpc::RegionInfo;
+use kiva_client::rpc::{RegionInfo, SchedulerPort};
 use kiva_engine::Order;
 use kiva_etcd::EtcdResult;
 use kiva_kv::{ApiVersion, CommandContext, Error, KeyMode};
 
+use super::client_ports::SimPorts;
 use super::etcd_member::EtcdConnection;
 use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::process::StoreServices;
@@ -39,48 +41,17 @@ const NON_LEADER_INTERVAL: usize = 4;
 /// TTL that outlasts a run, and all jumps of its clocks: a year.
 const ENDLESS_TTL_S: u64 = 365 * 24 * 3_600;
 
-/// Regions and leaders as the scheduler reports them to clients.
-#[derive(Clone, Default)]
-pub(super) struct RegionDirectory {
-    shared: Arc<Mutex<ClientRegions>>,
-}
-
 /// Regions, none of which overlap.
 #[derive(Default)]
-struct ClientRegions(Vec<RegionEntry>);
-
-#[derive(Clone)]
-struct RegionEntry {
-    region: Region,
-    leader: Option<Peer>,
-}
-
-impl RegionDirectory {
-    pub(super) fn set(&self, region: Region, leader: Option<Peer>) {
-        let entry = RegionEntry { region, leader };
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).insert(entry);
-    }
-
-    /// Returns all regions with their leaders.
-    pub(super) fn all(&self) -> Vec<RegionInfo> {
-        let regions = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let info =
-            |entry: &RegionEntry| RegionInfo { region: entry.region.clone(), leader: entry.leader };
-        regions.0.iter().map(info).collect()
-    }
-
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).get(key)
-    }
-}
+struct ClientRegions(Vec<RegionInfo>);
 
 impl ClientRegions {
-    fn get(&self, key: &[u8]) -> Option<RegionEntry> {
+    fn get(&self, key: &[u8]) -> Option<RegionInfo> {
         self.0.iter().find(|entry| entry.region.range.contains(key)).cloned()
     }
 
     /// Inserts a region in place of all that overlap it.
-    fn insert(&mut self, entry: RegionEntry) {
+    fn insert(&mut self, entry: RegionInfo) {
         let Region { id, range, .. } = &entry.region;
         self.0.retain(|other| other.region.id != *id && !other.region.range.overlaps(range));
         self.0.push(entry);
@@ -94,9 +65,7 @@ impl ClientRegions {
 /// Client of the simulated cluster.
 pub(super) struct SimClient {
     pub(super) host: Host,
-    /// API version of the cluster.
-    pub(super) api: ApiVersion,
-    pub(super) directory: RegionDirectory,
+    pub(super) ports: SimPorts,
     pub(super) calls: RpcCalls<StoreRequest, StoreReply>,
     pub(super) clock: LocalClock,
     pub(super) state: Mutex<State>,
@@ -113,17 +82,15 @@ pub(super) struct State {
 }
 
 impl SimClient {
-    /// Returns the cached region of a key.
-    pub(super) fn region(&self, key: &[u8]) -> Option<Region> {
-        self.region_entry(key).map(|entry| entry.region)
-    }
-
-    fn region_entry(&self, key: &[u8]) -> Option<RegionEntry> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.regions.get(key).is_none() {
-            state.regions.insert(self.directory.get(key)?);
+    /// Returns the region of a key from the cache, or else from the scheduler.
+    pub(super) async fn region(&self, key: &[u8]) -> Option<RegionInfo> {
+        let cached = self.state.lock().unwrap_or_else(PoisonError::into_inner).regions.get(key);
+        if cached.is_some() {
+            return cached;
         }
-        state.regions.get(key)
+        let found = self.ports.region_by_key(Bytes::copy_from_slice(key)).await.ok()??;
+        self.update_regions(|regions| regions.insert(found.clone()));
+        Some(found)
     }
 
     fn next_request_number(&self) -> usize {
@@ -137,7 +104,7 @@ impl SimClient {
     }
 
     fn raw_key(&self, key: &Key) -> Key {
-        keys::wire(self.api, KeyMode::Raw, key)
+        keys::wire(self.ports.api, KeyMode::Raw, key)
     }
 
     /// Sends an import or a range deletion whose keys have their keyspace.
@@ -160,9 +127,9 @@ impl SimClient {
         let mut avoids_leader = number.is_multiple_of(NON_LEADER_INTERVAL);
         // Some reads go to followers.
         let replica_read = is_read && number.is_multiple_of(NON_LEADER_INTERVAL + 1);
-        let key = body.key(self.api);
+        let key = body.key(self.ports.api);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(RegionEntry { region, leader }) = self.region_entry(key.as_bytes()) else {
+            let Some(RegionInfo { region, leader }) = self.region(key.as_bytes()).await else {
                 self.clock.sleep(RETRY_PAUSE).await;
                 continue;
             };
@@ -178,7 +145,7 @@ impl SimClient {
                 epoch: Some(region.epoch),
                 peer: peer.id.get(),
                 store: peer.store.get(),
-                api: keys::request_version(self.api),
+                api: keys::request_version(self.ports.api),
                 replica_read,
                 ..CommandContext::default()
             };
@@ -187,14 +154,14 @@ impl SimClient {
             match with_timeout(&self.clock, REQUEST_TIMEOUT, answer).await {
                 Some(StoreReply::NotLeader(Some(hint))) if hint.id != peer.id => {
                     self.update_regions(|regions| {
-                        regions.insert(RegionEntry { region, leader: Some(hint) })
+                        regions.insert(RegionInfo { region, leader: Some(hint) })
                     });
                 }
                 Some(StoreReply::StaleEpoch(current)) if !current.is_empty() => self
                     .update_regions(|regions| {
                         regions.remove(&region);
                         for region in current {
-                            regions.insert(RegionEntry { region, leader: None });
+                            regions.insert(RegionInfo { region, leader: None });
                         }
                     }),
                 Some(
@@ -264,7 +231,7 @@ impl KvClient for SimClient {
         Box::pin(async move {
             let mut start = self.raw_key(&range.start);
             let end = self.raw_key(&range.end);
-            let stored_end = self.api.stored(KeyMode::Raw, &end);
+            let stored_end = self.ports.api.stored(KeyMode::Raw, &end);
             let mut found: Vec<_> = Vec::new();
             loop {
                 let limit = limit - found.len();
@@ -275,13 +242,13 @@ impl KvClient for SimClient {
                 };
                 let is_full = pairs.len() >= limit;
                 for (key, value) in pairs {
-                    found.push((keys::user(self.api, KeyMode::Raw, &key), value));
+                    found.push((keys::user(self.ports.api, KeyMode::Raw, &key), value));
                 }
                 let next = region.range.end();
                 if is_full || next.is_empty() || *next >= stored_end.0 {
                     return Ok(found);
                 }
-                start = Key(match self.api {
+                start = Key(match self.ports.api {
                     ApiVersion::V1 | ApiVersion::V1Ttl => next.clone(),
                     ApiVersion::V2 => codec::first_key_from(next).into(),
                 });
@@ -301,7 +268,7 @@ impl KvClient for SimClient {
     }
 
     fn change_range(&self, request: BulkRequest) -> BoxFuture<'_, Result<(), OpError>> {
-        let wire = |key: &Key| keys::wire(self.api, KeyMode::Txn, key);
+        let wire = |key: &Key| keys::wire(self.ports.api, KeyMode::Txn, key);
         Box::pin(self.send_bulk(match request {
             BulkRequest::Import(ts, keys, value) => {
                 BulkRequest::Import(ts, keys.iter().map(wire).collect(), value)

@@ -64,7 +64,7 @@ impl SimCluster {
     fn check_max_ts(&mut self, position: usize) {
         let now_ms = self.clock.wall_ms();
         let clocks = self.machines.iter().map(|machine| machine.clock.wall_ms());
-        let latest_ms = clocks.fold(self.tso.newest().physical_ms(), u64::max);
+        let latest_ms = clocks.fold(self.scheduler.newest_ts().physical_ms(), u64::max);
         let lead_ms = self.invariants.clock_lead_ms.max(latest_ms.saturating_sub(now_ms));
         self.invariants.clock_lead_ms = lead_ms;
         let machine = &self.machines[position];
