@@ -21,6 +21,8 @@
 //! injects a fault. When no step is possible, the true time advances to the first moment at which
 //! one is. A cluster implements [`SystemUnderTest`]; [`runner::run_workload`] steps it.
 
+#[cfg(feature = "stepped")]
+pub(crate) mod backlog;
 pub mod calls;
 pub mod clock;
 #[cfg(feature = "cluster")]

@@ -5,28 +5,42 @@
 //! timestamp *n*, so a stale read must see at least its timestamp. Threads switch at each operation
 //! of [`crate::sync`], around engine snapshots, and before engine writes.
 
-#[path = "../../tests/stores/cluster/mod.rs"]
-#[allow(dead_code, reason = "the integration tests use the rest")]
-mod cluster;
+// The testkit links the build of this crate without shuttle, so its parts are compiled again here.
+#[path = "../../../testkit/src/engine.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the testkit exports more")]
+mod engine;
+#[path = "../../../testkit/src/stepped/fixtures.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the testkit exports more")]
+mod fixtures;
+#[path = "../../../testkit/src/stepped/ports.rs"]
+#[allow(unreachable_pub, reason = "the testkit exports them")]
+mod ports;
 mod scheduler;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use cluster::machine::{EngineCall, ObservedEngine};
-use cluster::ports::{Lockless, start_threads};
-use cluster::{REGION, TestCluster, context, full_region, put_batch, region_id, transfer_snapshot};
-use kiva_base::{Clock, ManualClock, PeerRole, StoreId, Timestamp};
-use kiva_engine::{Cf, EngineSnapshot};
+use engine::{EngineCall, TestEngine};
+use fixtures::{
+    REGION, bootstrap_region, context, find_peer, full_region, put_batch, region_id, store_id,
+};
+use kiva_base::{Clock, ManualClock, PeerRole, Region, StoreId, Timestamp};
+use kiva_engine::{Cf, Engine, EngineSnapshot};
+use kiva_raftlog::Log;
+use kiva_raftlog::disk::MemoryDisk;
+use ports::{Lockless, start_threads, transfer_snapshot};
 use scheduler::{PausingScheduler, READER};
 use shuttle::future::block_on;
 use shuttle::thread;
 
 use super::{StoreThreads, ThreadEnd, ThreadGuard};
 use crate::command::PeerChange;
+use crate::lost_peers::LostPeers;
 use crate::mailbox::Inbox;
 use crate::message::PeerStatus;
+use crate::observer::RegionObserver;
+use crate::open::{self, OpenedStore};
 use crate::options::Options;
 use crate::placement::PlacementCommand;
 use crate::read_delegate::PeerInfo;
@@ -163,30 +177,50 @@ struct World {
     is_over: AtomicBool,
 }
 
+/// Opens a new store with its peer of the region. Its engine lets threads switch.
+fn open_store(number: u64, region: &Region, clock: &ManualClock) -> OpenedStore {
+    let engine = TestEngine::default();
+    bootstrap_region(&engine, region.clone()).expect("memory");
+    let switch = |call: EngineCall<'_>| {
+        use EngineCall::{AfterSnapshot, BeforeSnapshot, BeforeWrite};
+        if matches!(call, BeforeSnapshot | AfterSnapshot | BeforeWrite(_)) {
+            thread::yield_now();
+        }
+    };
+    let engine: Arc<dyn Engine> = Arc::new(engine.watched(switch));
+    let log_options = kiva_raftlog::Options { segment_size: 64 * 1024 };
+    let log = Log::open(Arc::new(MemoryDisk::new()), log_options).expect("memory");
+    let clock = Arc::new(clock.clone());
+    let mut opened =
+        open::open(store_id(number), &OPTIONS, &engine, log, clock, 1, &LostPeers::NONE)
+            .expect("memory");
+    let observer: Arc<dyn RegionObserver> = Arc::new(Lockless);
+    opened.set_observer(&observer);
+    opened
+}
+
 impl World {
     fn start(role: PeerRole) -> (Arc<Self>, Vec<StoreThreads>) {
         let mut region = full_region(2);
         region.peers[1].role = role;
-        let mut cluster = TestCluster::with_regions(OPTIONS, 2, &[region]);
-        let watch = |_: EngineCall<'_>| thread::yield_now();
-        cluster.wrap_engine = Box::new(move |engine| Arc::new(ObservedEngine { engine, watch }));
-        cluster.observer = Some(Arc::new(Lockless));
-        (1..=2).for_each(|number| cluster.crash(number));
+        let clock = ManualClock::default();
+        let opened = [1, 2].map(|number| open_store(number, &region, &clock));
         let world = Arc::new(Self {
-            stores: [1, 2].map(|number| Store {
-                router: cluster.router(number),
-                inbox: cluster.store(number).opened.inbox.clone(),
-                snapshot_dir: cluster.store(number).snapshot_dir.clone(),
+            stores: opened.each_ref().map(|it| Store {
+                router: it.router.clone(),
+                inbox: it.inbox.clone(),
+                snapshot_dir: SnapshotDir::open(Arc::new(MemoryDisk::new()), clock.now())
+                    .expect("memory"),
             }),
-            clock: cluster.clock,
+            clock,
             acknowledged: Arc::default(),
             last_connected: AtomicU64::new(u64::MAX),
             is_over: AtomicBool::new(false),
         });
-        let threads = cluster.stores.into_values().map(|store| {
+        let threads = opened.into_iter().map(|store| {
             let network = Box::new(world.clone());
             let timestamp = world.acknowledged.clone();
-            start_threads(store.opened, &world.clock, network, timestamp, Arc::default())
+            start_threads(store, &world.clock, network, Some(timestamp), Arc::default())
         });
         (world.clone(), threads.collect())
     }
@@ -278,7 +312,7 @@ struct Store {
 impl Store {
     /// Returns the peer with the key.
     fn peer(&self) -> Option<Arc<PeerInfo>> {
-        cluster::find_peer(&self.router, KEY)
+        find_peer(&self.router, KEY)
     }
 
     /// Returns the status of the first region's peer.
@@ -287,7 +321,7 @@ impl Store {
     }
 
     fn replica(&self, key: &str) -> Option<Replica> {
-        let peer = cluster::find_peer(&self.router, key)?;
+        let peer = find_peer(&self.router, key)?;
         self.router.replica(&RequestContext { replica_read: true, ..context(&peer) }).ok()
     }
 

@@ -11,9 +11,8 @@ use kiva_raftstore::limits::APPLY_BATCH_MAX;
 use kiva_raftstore::message::{AdminCommand, AdminRequest, StoreMsg};
 use kiva_raftstore::meta;
 use kiva_raftstore::proposal::{Guard, ProposalError};
-
-use crate::cluster::machine::CountingEngine;
-use crate::cluster::{
+use kiva_testkit::engine::TestEngine;
+use kiva_testkit::stepped::{
     Answer, REGION, TestCluster, learner, peer, proposal, put_batch, region_id, removal,
 };
 
@@ -150,7 +149,7 @@ fn after_any_crash_the_applied_index_matches_the_data() {
         cluster.run(replica.propose(term, batch, Box::new(()))).unwrap();
         counted + 1
     };
-    let marks = |engine: &CountingEngine| {
+    let marks = |engine: &TestEngine| {
         let view = engine.snapshot();
         let mut pairs = view.iter(Cf::Default, &kiva_base::KeyRange::ALL, Order::Forward);
         let pairs = std::iter::from_fn(|| pairs.next().unwrap());
@@ -187,7 +186,7 @@ fn after_any_crash_the_applied_index_matches_the_data() {
 
 /// Checks the data at the moment at which the write is reported as done.
 struct Witness {
-    engine: CountingEngine,
+    engine: TestEngine,
     keys: [String; 2],
     observed: Arc<Mutex<Vec<[bool; 2]>>>,
 }

@@ -7,8 +7,7 @@ use kiva_raftlog::disk::{Disk, OpenMode};
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::digest::DigestFilter;
 use kiva_raftstore::options::Options;
-
-use crate::cluster::{TestCluster, peer, put_batch};
+use kiva_testkit::stepped::{TestCluster, peer, put_batch};
 
 /// Creates one region on this many stores, with frequent consistency checks. The first store leads,
 /// and all have a key.

@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kiva_base::{Clock, KeyRange, Peer, Region};
+use kiva_base::{KeyRange, Peer, Region};
 use kiva_engine::{Cf, Engine, Order};
 use kiva_raft::{Body, Index, NodeId, Term};
 use kiva_raftlog::disk::Disk;
@@ -27,10 +27,9 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::meta;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
-
-use crate::cluster::machine::{Machine, MachinePart};
-use crate::cluster::{
-    REGION, TestCluster, bootstrap_region, full_region, peer, peer_id, put, region_id, store_id,
+use kiva_testkit::stepped::{
+    MachinePart, REGION, TestCluster, TestMachine, bootstrap_region, full_region, peer, peer_id,
+    put, region_id, store_id,
 };
 
 /// Store that crashes.
@@ -106,7 +105,7 @@ impl StoreLifecycle {
     }
 
     /// Runs the whole lifecycle. Returns the machine.
-    fn run(&mut self) -> Machine {
+    fn run(&mut self) -> TestMachine {
         self.begin();
         for _ in 0..4 {
             self.write(6);
@@ -154,7 +153,7 @@ impl StoreLifecycle {
     /// Creates the first region on an empty machine.
     fn begin(&mut self) {
         drop(self.cluster.stores.remove(&STORE));
-        let machine = Machine::default();
+        let machine = TestMachine::default();
         self.arm(&machine);
         self.cluster.dead_machines.insert(STORE, machine);
         let region = full_region(1);
@@ -163,7 +162,7 @@ impl StoreLifecycle {
             let born = meta::load_region(&*machine.engine.snapshot(), region.id).expect("memory");
             let outcome = match born {
                 Some(_) => Ok(()),
-                None => bootstrap_region(&machine, region.clone()),
+                None => bootstrap_region(&machine.engine, region.clone()),
             };
             match outcome {
                 Ok(()) => self.open(machine),
@@ -172,21 +171,21 @@ impl StoreLifecycle {
         }
     }
 
-    fn arm(&mut self, machine: &Machine) {
+    fn arm(&mut self, machine: &TestMachine) {
         if let Some((part, count)) = self.crash_points.pop_front() {
             machine.crash_after(part, count);
         }
     }
 
     /// Recovers a crashed machine.
-    fn recover(&mut self, machine: &Machine) -> Machine {
+    fn recover(&mut self, machine: &TestMachine) -> TestMachine {
         self.crash_count += 1;
         let found = machine.crash(&mut |count| self.survivors.draw(count));
         self.arm(&found);
         found
     }
 
-    fn open(&mut self, machine: Machine) {
+    fn open(&mut self, machine: TestMachine) {
         if let Err(error) = self.cluster.start(STORE, machine) {
             assert!(
                 self.cluster.dead_machines[&STORE].is_dead(),
@@ -439,7 +438,7 @@ fn a_store_that_crashes_in_every_snapshot_catches_up_and_keeps_no_files() {
             lifecycle.is_caught_up()
         });
         let store = &lifecycle.cluster.stores[&STORE];
-        store.snapshot_dir.gc(lifecycle.cluster.clock.now()).expect("memory");
+        store.snapshot_dir.gc(lifecycle.cluster.time.now()).expect("memory");
         let kept = store.machine.snapshots.list().expect("memory");
         assert!(kept.len() <= 1, "{kept:?} in round {round}");
     }
@@ -449,7 +448,7 @@ fn a_store_that_crashes_in_every_snapshot_catches_up_and_keeps_no_files() {
     lifecycle.until("catching up", StoreLifecycle::is_caught_up);
     assert_eq!(lifecycle.contents(STORE), lifecycle.contents(2));
     let store = &lifecycle.cluster.stores[&STORE];
-    store.snapshot_dir.gc(lifecycle.cluster.clock.now()).expect("memory");
+    store.snapshot_dir.gc(lifecycle.cluster.time.now()).expect("memory");
     assert_eq!(store.machine.snapshots.list().expect("memory"), []);
 }
 

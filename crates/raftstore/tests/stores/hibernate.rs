@@ -6,9 +6,7 @@ use kiva_raftstore::limits::CONCURRENT_ELECTIONS_MAX;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
-
-use crate::cluster::machine::Machine;
-use crate::cluster::{self, TestCluster, full_region, peer};
+use kiva_testkit::stepped::{self, TestCluster, TestMachine, full_region, peer};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -57,7 +55,7 @@ fn the_first_request_wakes_a_hibernating_region() {
         cluster.replica(1, "b").map(|it| it.region().id),
         Ok(cluster.peer_for_key(2, "b").region.id)
     );
-    cluster::put(&mut cluster, 1, "b").unwrap();
+    stepped::put(&mut cluster, 1, "b").unwrap();
     assert_eq!(
         cluster.stored_value(3, "b").as_deref(),
         None,
@@ -191,7 +189,7 @@ fn a_hibernating_leader_creates_a_missing_peer() {
     cluster.elect(1);
     cluster.tick(100);
     assert_eq!(awake(&cluster), 0, "the others hibernate without it");
-    cluster.start(3, Machine::default()).unwrap();
+    cluster.start(3, TestMachine::default()).unwrap();
     cluster.tick(100);
     assert_eq!(cluster.regions(3), cluster.regions(1));
 }
@@ -224,11 +222,11 @@ fn peers_of_a_starting_store_wake_gradually() {
 fn regions_hibernate_on_overloaded_stores() {
     let mut cluster = hibernating(5);
     for key in ["A", "a", "b", "c", "d"] {
-        cluster::put(&mut cluster, 1, key).unwrap();
+        stepped::put(&mut cluster, 1, key).unwrap();
     }
     assert_eq!(awake(&cluster), 15);
     for _ in 0..8 {
-        cluster.clock.advance(cluster.options.tick * 20);
+        cluster.advance(cluster.options.tick * 20);
         cluster.run_until_idle();
     }
     assert_eq!(awake(&cluster), 0);
@@ -281,7 +279,7 @@ fn a_requested_region_elects_its_leader_first() {
     cluster.heal();
     assert_eq!(leaderless(&cluster), 400);
     for key in &keys {
-        cluster::put(&mut cluster, 1, key).expect_err("the store leads no region yet");
+        stepped::put(&mut cluster, 1, key).expect_err("the store leads no region yet");
     }
     cluster.tick(2);
     // A peer that lost its election waits for another timeout.
@@ -293,5 +291,5 @@ fn a_requested_region_elects_its_leader_first() {
 #[test]
 fn an_unnoticed_store_failure_is_detected() {
     let test = hibernating_regions_of_a_dead_store_elect_new_leaders_in_time;
-    assert!(cluster::detects(kiva_raftstore::flaw::StoreFlaw::DeadStoreIgnored, test));
+    assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::DeadStoreIgnored, test));
 }

@@ -4,8 +4,7 @@ use kiva_engine::{Cf, Engine, WriteBatch};
 use kiva_raftstore::limits::{INGEST_BYTES_MIN, INGEST_PAIRS_MIN};
 use kiva_raftstore::message::BackgroundTask;
 use kiva_raftstore::options::Options;
-
-use crate::cluster::TestCluster;
+use kiva_testkit::stepped::TestCluster;
 
 /// Creates three stores that ingest the value `bulk`. The tasks of the third one do not run.
 fn cluster() -> TestCluster {

@@ -9,8 +9,7 @@ use kiva_engine::{Cf, WriteBatch};
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use kiva_raftstore::proposal::ProposalError;
-
-use crate::cluster::{TestCluster, full_region, peer, put_batch};
+use kiva_testkit::stepped::{TestCluster, full_region, peer, put_batch};
 
 /// Observer with in-memory state, which it returns once.
 #[derive(Default)]
@@ -124,6 +123,6 @@ fn a_lost_in_memory_state_is_detected() {
         both_halves_of_a_split_have_the_in_memory_state,
         a_merge_takes_over_the_in_memory_state,
     ] {
-        assert!(crate::cluster::detects(StoreFlaw::LeaderMemoryLost, test));
+        assert!(crate::detects(StoreFlaw::LeaderMemoryLost, test));
     }
 }

@@ -13,9 +13,8 @@ use kiva_raftstore::mailbox::{Inbox, Mailbox};
 use kiva_raftstore::message::StoreMsg;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::{Content, Envelope, Feedback};
-
-use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{
+use kiva_testkit::engine::EngineCall;
+use kiva_testkit::stepped::{
     Answer, TestCluster, peer, peer_id, proposal, put_batch, raft_envelope, region_id, store_id,
 };
 
@@ -39,8 +38,7 @@ fn alone(
         peers: vec![Peer { id: peer_id(number), ..peer(1) }],
     };
     let mut cluster = TestCluster::of(Options::new(7), [(1, (1..=regions).map(region).collect())]);
-    cluster.wrap_engine =
-        Box::new(move |engine| Arc::new(ObservedEngine { engine, watch: watch.clone() }));
+    cluster.wrap_engine = Box::new(move |engine| engine.watched(watch.clone()));
     // The store has no state yet, so this is its first start.
     cluster.crash(1);
     cluster.run_until_idle();
@@ -152,7 +150,7 @@ fn busy_and_idle_regions_progress_in_bounded_batches() {
     let largest = Arc::new(Mutex::new(0));
     let shared = largest.clone();
     let mut cluster = alone(1_000, move |touch| {
-        if let EngineCall::Write(batch) = touch {
+        if let EngineCall::BeforeWrite(batch) = touch {
             let mut largest = shared.lock().unwrap();
             *largest = batch.size().max(*largest);
         }
@@ -200,9 +198,9 @@ fn a_hot_region_delays_neither_ticks_nor_other_regions() {
     }
     for iteration in 1..=iterations {
         let before = mailbox.len();
-        cluster.clock.advance(cluster.options.tick);
+        cluster.advance(cluster.options.tick);
         cluster.run_iteration(1);
-        let now = kiva_base::Clock::now(&cluster.clock);
+        let now = cluster.time.now();
         let store = &cluster.stores[&1].opened.loops[0].store;
         assert_eq!(
             store.next_tick(),

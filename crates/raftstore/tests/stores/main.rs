@@ -1,7 +1,6 @@
 //! Replication, splits, merges and crashes on a few stores.
 
 mod apply;
-mod cluster;
 mod consistency_check;
 mod crash;
 mod hibernate;
@@ -18,3 +17,9 @@ mod splits;
 mod stale_read;
 mod store;
 mod threads;
+
+/// Returns true if a test fails when the stores have this bug.
+#[cfg(feature = "seeded-bugs")]
+fn detects(flaw: kiva_raftstore::flaw::StoreFlaw, test: fn()) -> bool {
+    kiva_testkit::stepped::detects(kiva_raftstore::flaw::StoreFlaws::one(flaw), test)
+}

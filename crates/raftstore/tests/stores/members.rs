@@ -15,8 +15,7 @@ use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::Content;
-
-use crate::cluster::{REGION, TestCluster, learner, peer, peer_id, region_id};
+use kiva_testkit::stepped::{REGION, TestCluster, learner, peer, peer_id, region_id};
 
 /// Returns a later peer on the same store.
 fn again(store: u64, life: u64) -> Peer {
@@ -178,8 +177,8 @@ fn a_peer_can_be_removed_while_it_receives_a_snapshot() {
         assert!(cluster.data(3).is_empty(), "installs: {installs}");
         assert!(cluster.router(3).regions().is_empty(), "installs: {installs}");
         // The received snapshot has to expire, because no event announces that it is useless.
-        cluster.clock.advance(SNAPSHOT_RETENTION);
-        let now = kiva_base::Clock::now(&cluster.clock);
+        cluster.advance(SNAPSHOT_RETENTION);
+        let now = cluster.time.now();
         cluster.stores[&3].snapshot_dir.gc(now).unwrap();
         assert!(cluster.stores[&3].snapshot_dir.list().is_empty(), "installs: {installs}");
     }

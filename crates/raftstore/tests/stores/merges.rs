@@ -12,8 +12,10 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::transport::{Content, Envelope, MergeMsg};
+use kiva_testkit::stepped::{
+    self, REGION, TestCluster, full_region, peer, put, region_id, store_id,
+};
 
-use crate::cluster::{self, REGION, TestCluster, full_region, peer, put, region_id, store_id};
 use crate::crash::crash_during;
 
 /// Creates three stores, of which the first leads two regions that meet at "m".
@@ -230,7 +232,7 @@ fn a_store_that_gets_a_new_peer_drops_the_old_source() {
     cluster.message_filter = cut_off_when_asked(3);
     merge(&mut cluster, 1, &right, &left).unwrap();
     cluster.tick(5);
-    let newcomer = kiva_base::Peer { id: cluster::peer_id(2_000), ..peer(3) };
+    let newcomer = kiva_base::Peer { id: stepped::peer_id(2_000), ..peer(3) };
     for change in [PeerChange::Remove(left.peers[2]), PeerChange::Add(newcomer)] {
         change_peers(&mut cluster, "a", change);
     }
@@ -389,7 +391,7 @@ fn a_target_that_is_receiving_a_snapshot_delays_the_merge() {
     let (mut cluster, [source, target]) = two(Options::new(7));
     change_peers(&mut cluster, "x", PeerChange::Remove(target.peers[2]));
     cluster.delays_snapshots = true;
-    let newcomer = kiva_base::Peer { id: cluster::peer_id(2_000), ..peer(3) };
+    let newcomer = kiva_base::Peer { id: stepped::peer_id(2_000), ..peer(3) };
     change_peers(&mut cluster, "x", PeerChange::Add(newcomer));
     assert_eq!(cluster.delayed_snapshots(), 1);
     let into = cluster.region(1, "x");
@@ -412,6 +414,6 @@ fn a_missing_tombstone_after_a_merge_is_detected() {
         a_store_that_gets_a_new_peer_drops_the_old_source,
         a_learner_that_missed_its_removal_and_a_merge_is_cleared,
     ] {
-        assert!(cluster::detects(kiva_raftstore::flaw::StoreFlaw::MergedWithoutTombstone, test));
+        assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::MergedWithoutTombstone, test));
     }
 }

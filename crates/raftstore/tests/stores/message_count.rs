@@ -4,8 +4,7 @@
 use std::pin::Pin;
 
 use kiva_raftstore::proposal::ProposalError;
-
-use crate::cluster::{self, TestCluster, put_batch};
+use kiva_testkit::stepped::{self, TestCluster, put_batch};
 
 type Answer = Pin<Box<dyn Future<Output = Result<(), ProposalError>>>>;
 
@@ -22,10 +21,10 @@ fn messages(burst: usize) -> usize {
     };
     let mut answers: Vec<_> = (0..burst).map(propose).collect();
     // All proposals are in the mailbox before the next iteration of the store.
-    assert!(answers.iter_mut().all(|answer| cluster::poll_once(answer).is_none()));
+    assert!(answers.iter_mut().all(|answer| stepped::poll_once(answer).is_none()));
     cluster.run_until_idle();
     for answer in &mut answers {
-        assert_eq!(cluster::poll_once(answer), Some(Ok(())));
+        assert_eq!(stepped::poll_once(answer), Some(Ok(())));
     }
     cluster.sent.len() - sent
 }

@@ -10,8 +10,7 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::transport::Envelope;
-
-use crate::cluster::{
+use kiva_testkit::stepped::{
     self, REGION, TestCluster, full_region, is_snapshot, learner, peer, peer_id, put_batch,
     raft_envelope, region_id, removal, store_id,
 };
@@ -228,7 +227,7 @@ fn a_deposed_leader_releases_latches_of_replaced_entries() {
 #[test]
 fn latches_held_forever_are_detected() {
     let test = a_deposed_leader_releases_latches_of_replaced_entries;
-    assert!(cluster::detects(kiva_raftstore::flaw::StoreFlaw::StaleTermProposalsWait, test));
+    assert!(crate::detects(kiva_raftstore::flaw::StoreFlaw::StaleTermProposalsWait, test));
 }
 
 /// Covers OPT-ri-destroyed: one read waits for confirmation, another until its index is applied.
@@ -240,7 +239,7 @@ fn pending_reads_at_a_removed_peer_are_answered() {
     cluster.put(1, "k", "v").unwrap();
     let replica = cluster.any_replica(3);
     let mut confirmed = Box::pin(replica.read_view());
-    assert!(cluster::poll_once(&mut confirmed).is_none());
+    assert!(stepped::poll_once(&mut confirmed).is_none());
     cluster.tick(4);
     assert!(cluster.poll(&mut confirmed).is_none(), "its index is not applied");
     cluster.isolate(3);
@@ -350,7 +349,7 @@ fn an_installed_snapshot_leaves_no_file() {
     cluster.change_peer(PeerChange::Add(learner(2))).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(2, "k").as_deref(), Some("v"));
-    let now = kiva_base::Clock::now(&cluster.clock);
+    let now = cluster.time.now();
     cluster.stores[&2].snapshot_dir.gc(now).unwrap();
     assert!(cluster.stores[&2].snapshot_dir.list().is_empty());
 }

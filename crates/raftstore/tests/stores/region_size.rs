@@ -1,13 +1,11 @@
 //! Region sizes are known without reading the data, also after splits, merges and snapshots.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::options::Options;
-
-use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{TestCluster, full_region, put};
+use kiva_testkit::engine::TestEngine;
+use kiva_testkit::stepped::{TestCluster, full_region, put};
 
 const REPORT_TICKS: u32 = 20;
 
@@ -16,8 +14,7 @@ fn three(options: Options, tables_know: bool) -> TestCluster {
     let options = Options { report_ticks: REPORT_TICKS.into(), ..options };
     let mut cluster = TestCluster::with_regions(options, 3, &[full_region(3)]);
     if !tables_know {
-        cluster.wrap_engine =
-            Box::new(|engine| Arc::new(ObservedEngine { engine, watch: |_: EngineCall<'_>| {} }));
+        cluster.wrap_engine = Box::new(TestEngine::without_sizes);
         (1..=3).for_each(|number| cluster.crash(number));
     }
     cluster.elect(1);

@@ -1,5 +1,6 @@
 //! Snapshots for followers that are too far behind for the log.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kiva_base::{Epoch, KeyRange, Peer, PeerRole, Region, fixtures};
@@ -11,9 +12,8 @@ use kiva_raftstore::meta::{self, INITIAL_ENTRY};
 use kiva_raftstore::options::Options;
 use kiva_raftstore::placement::PlacementCommand;
 use kiva_raftstore::transport::Content;
-
-use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{TestCluster, context, peer, peer_id, put_batch, region_id, store_id};
+use kiva_testkit::engine::EngineCall;
+use kiva_testkit::stepped::{TestCluster, context, peer, peer_id, put_batch, region_id, store_id};
 
 /// Number of applied entries above which the log is compacted.
 const ENTRIES_MAX: u64 = 10;
@@ -307,13 +307,15 @@ fn gc_pauses_while_a_snapshot_is_installed() {
     leave_store_behind(&mut cluster, 2);
     start_installing(&mut cluster);
     let watermark = cluster.router(3).gc_watermark().clone();
-    let is_paused = || watermark.unless_installing(|| ()).is_none();
-    let paused_writes = AtomicUsize::new(0);
-    let watch = |call: EngineCall<'_>| {
-        let is_paused_write = matches!(call, EngineCall::Write(_)) && is_paused();
-        paused_writes.fetch_add(is_paused_write.into(), Ordering::Relaxed);
+    let is_paused = move || watermark.unless_installing(|| ()).is_none();
+    let paused_writes = Arc::new(AtomicUsize::new(0));
+    let counter = paused_writes.clone();
+    let is_paused_now = is_paused.clone();
+    let watch = move |call: EngineCall<'_>| {
+        let is_paused_write = matches!(call, EngineCall::BeforeWrite(_)) && is_paused_now();
+        counter.fetch_add(is_paused_write.into(), Ordering::Relaxed);
     };
-    let engine = ObservedEngine { engine: cluster.store(3).engine.clone(), watch };
+    let engine = cluster.store(3).engine.clone().watched(watch);
     cluster.take_next_task(3).run(&engine).unwrap();
     assert!(cluster.stored_value(3, "a00").is_some());
     assert_eq!((paused_writes.load(Ordering::Relaxed), is_paused()), (1, false));

@@ -10,11 +10,11 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::split::check::SizeBounds;
-
-use crate::cluster::{
+use kiva_testkit::stepped::{
     self, REGION, TestCluster, full_region, is_snapshot, peer, peer_id, put, put_batch,
     raft_envelope, region_id, store_id,
 };
+
 use crate::crash::crash_during;
 
 /// Creates three stores, of which the first leads.
@@ -77,11 +77,11 @@ fn a_split_times_out_without_the_scheduler() {
     cluster.assigns_ids = false;
     let router = cluster.router(1);
     let mut waiting = Box::pin(router.split(region.id, region.epoch.version, vec!["m".into()]));
-    assert!(cluster::poll_once(&mut waiting).is_none());
+    assert!(stepped::poll_once(&mut waiting).is_none());
     cluster.tick(100);
-    assert!(cluster::poll_once(&mut waiting).is_none(), "the request is repeated");
+    assert!(stepped::poll_once(&mut waiting).is_none(), "the request is repeated");
     cluster.tick(110);
-    let answer = cluster::poll_once(&mut waiting).expect("the request has timed out");
+    let answer = stepped::poll_once(&mut waiting).expect("the request has timed out");
     assert!(matches!(answer, Err(ProposalError::Refused(RegionError::Other(_)))), "{answer:?}");
     cluster.assigns_ids = true;
     assert_eq!(cluster.split(1, &region, &["m"]).unwrap().len(), 2);
@@ -385,10 +385,10 @@ fn a_busy_region_is_split_at_its_load_median() {
 fn late_reports_and_overwritten_halves_are_detected() {
     use kiva_raftstore::flaw::StoreFlaw;
 
-    assert!(cluster::detects(
+    assert!(crate::detects(
         StoreFlaw::SplitReportedLate,
         both_halves_of_a_split_serve_and_are_reported_at_once
     ));
     let test = a_peer_waiting_for_a_split_refuses_snapshots;
-    assert!(cluster::detects(StoreFlaw::SnapshotDuringSplit, test));
+    assert!(crate::detects(StoreFlaw::SnapshotDuringSplit, test));
 }

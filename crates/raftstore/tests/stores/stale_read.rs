@@ -4,15 +4,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kiva_base::{Clock, ManualClock, RegionError, Timestamp};
+use kiva_base::{RegionError, Timestamp};
 use kiva_engine::Cf;
 use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::router::ReadView;
 use kiva_raftstore::transport::{Content, Envelope};
-
-use crate::cluster::ports::Lockless;
-use crate::cluster::{
-    self, REGION, TestCluster, full_region, peer, poll_once, region_id, store_id,
+use kiva_testkit::stepped::{
+    self, Lockless, REGION, TestCluster, full_region, peer, poll_once, region_id, store_id,
 };
 
 /// Creates three stores that update safe timestamps on every tick; the peer on store 1 leads.
@@ -133,7 +131,7 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
     cluster.tick(4);
     let (before, ts) = (cluster.any_replica(3), safe_ts(&cluster, 1));
     cluster.apply_held_back(3);
-    let now = cluster.clock.now();
+    let now = cluster.time.now();
     let (pair, mut messages) = (&mut cluster.store(3).opened.loops[0], VecDeque::new());
     pair.mailbox.take(&mut messages);
     pair.store.begin(now);
@@ -183,7 +181,6 @@ fn a_replica_serves_no_stale_reads_while_it_installs_a_snapshot() {
 fn resumed_after_a_pause(quorum_reads: bool) -> TestCluster {
     let mut cluster = cluster();
     cluster.options.quorum_reads = quorum_reads;
-    cluster.own_clocks.insert(1, ManualClock::default());
     cluster.crash(1);
     cluster.elect(1);
     cluster.put(1, "k", "old").expect("it leads");
@@ -192,9 +189,11 @@ fn resumed_after_a_pause(quorum_reads: bool) -> TestCluster {
         assert_eq!(shown(&cluster, number, safe_ts(&cluster, 1)), Ok(Some("old".into())));
     }
     let paused = cluster.stores.remove(&1).expect("it runs");
+    cluster.clock(1).stop();
     cluster.tick(40);
     cluster.put(cluster.leader().expect("the others elect one"), "k", "new").expect("it leads");
     cluster.isolate(1);
+    cluster.clock(1).resume();
     cluster.stores.insert(1, paused);
     cluster
 }
@@ -277,7 +276,7 @@ fn a_confirmed_read_fails_if_a_snapshot_replaces_its_data_before_it_continues() 
     cluster.isolate(3);
     cluster.split(1, &full_region(3), &["c"]).unwrap();
     for _ in 0..20 {
-        cluster::put(&mut cluster, 1, "a").unwrap();
+        stepped::put(&mut cluster, 1, "a").unwrap();
     }
     cluster.tick(2 * cluster.options.log_gc_ticks as u32);
     cluster.store(3).is_task_stalled = true;

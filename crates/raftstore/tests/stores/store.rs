@@ -19,9 +19,10 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::router::RequestContext;
 use kiva_raftstore::transport::{Content, Envelope};
-
-use crate::cluster::machine::{EngineCall, ObservedEngine};
-use crate::cluster::{self, REGION, TestCluster, is_snapshot, learner, peer, put_batch, store_id};
+use kiva_testkit::engine::EngineCall;
+use kiva_testkit::stepped::{
+    self, REGION, TestCluster, is_snapshot, learner, peer, put_batch, store_id,
+};
 
 #[test]
 fn a_write_is_applied_on_every_replica() {
@@ -39,7 +40,7 @@ fn a_write_is_applied_on_every_replica() {
 fn a_follower_names_the_leader_and_proposes_nothing() {
     let mut cluster = TestCluster::new(3);
     let refusal = cluster.router(2).replica(&cluster.request_context(2)).err();
-    let hint = |leader| Some(RegionError::NotLeader { region: cluster::region_id(REGION), leader });
+    let hint = |leader| Some(RegionError::NotLeader { region: stepped::region_id(REGION), leader });
     assert_eq!(refusal, hint(None), "no leader is known yet");
     cluster.elect(1);
     let last = cluster.status(1).raft.last;
@@ -186,7 +187,7 @@ fn a_lease_avoids_the_read_index_and_expires() {
     cluster.run(replica.read_view()).unwrap();
     assert!(cluster.sent.is_empty(), "no message was needed");
     cluster.message_filter = Box::new(|_| false);
-    cluster.clock.advance(cluster.options.tick * cluster.options.lease_ticks);
+    cluster.advance(cluster.options.tick * cluster.options.lease_ticks);
     let mut reading = Box::pin(replica.read_view());
     assert!(cluster.poll(&mut reading).is_none(), "no confirmation arrives");
     assert!(!cluster.sent.is_empty(), "a confirmation was requested");
@@ -231,7 +232,7 @@ fn an_isolated_leader_serves_no_reads() {
     cluster.put(1, "k", "old").unwrap();
     cluster.partition(2);
     let replica = cluster.replica(1, "").unwrap();
-    cluster.clock.advance(cluster.options.tick * cluster.options.lease_ticks);
+    cluster.advance(cluster.options.tick * cluster.options.lease_ticks);
     let mut reading = Box::pin(replica.read_view());
     assert!(cluster.poll(&mut reading).is_none());
     cluster.tick(60);
@@ -382,7 +383,7 @@ fn a_removed_peer_leaves_nothing_and_does_not_come_back() {
     cluster.tick(10);
     assert!(cluster.router(3).regions().is_empty(), "the tombstone is durable");
     // A newer peer can be added on the same store.
-    let newer = kiva_base::Peer { id: cluster::peer_id(900), ..peer(3) };
+    let newer = kiva_base::Peer { id: stepped::peer_id(900), ..peer(3) };
     cluster.change_peer(PeerChange::Add(newer)).unwrap();
     cluster.tick(10);
     assert_eq!(cluster.stored_value(3, "k").as_deref(), Some("v"));
@@ -476,9 +477,9 @@ fn a_paused_leader_confirms_its_leadership_before_reading() {
     let mut cluster = TestCluster::led(3);
     cluster.tick(4);
     let replica = cluster.replica(1, "").unwrap();
-    cluster.clock.advance(Duration::from_secs(5));
+    cluster.advance(Duration::from_secs(5));
     let mut reading = Box::pin(replica.read_view());
-    assert!(cluster::poll_once(&mut reading).is_none(), "the loop has not run since the pause");
+    assert!(stepped::poll_once(&mut reading).is_none(), "the loop has not run since the pause");
     cluster.tick(60);
     // By now there is a leader, possibly another one. The read was either confirmed or refused.
     if let Err(refusal) = cluster.run(reading) {
@@ -493,28 +494,32 @@ fn a_read_paused_midway_does_not_use_an_expired_lease() {
     for position in [0, 1] {
         let mut cluster = TestCluster::new(3);
         let naps = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
-        let (clock, at) = (cluster.clock.clone(), naps.clone());
+        let time = cluster.time.clone();
+        let at = naps.clone();
         cluster.wrap_engine = Box::new(move |engine| {
-            let (clock, at) = (clock.clone(), at.clone());
+            let time = time.clone();
+            let at = at.clone();
             let nap = move |position: usize| {
-                clock.advance(Duration::from_secs(at[position].swap(0, Ordering::Relaxed)));
+                time.advance(
+                    time.now() + Duration::from_secs(at[position].swap(0, Ordering::Relaxed)),
+                );
             };
             let watch = move |touch: EngineCall<'_>| match touch {
                 EngineCall::BeforeSnapshot => nap(0),
                 EngineCall::AfterSnapshot => nap(1),
-                EngineCall::Write(_) => {}
+                _ => {}
             };
-            Arc::new(ObservedEngine { engine, watch })
+            engine.watched(watch)
         });
         cluster.crash(1);
         cluster.elect(1);
         cluster.put(1, "k", "old").unwrap();
         cluster.tick(4);
         let replica = cluster.replica(1, "").unwrap();
-        assert!(cluster::poll_once(&mut Box::pin(replica.read_view())).is_some(), "it has a lease");
+        assert!(stepped::poll_once(&mut Box::pin(replica.read_view())).is_some(), "it has a lease");
         naps[position].store(5, Ordering::Relaxed);
         let mut reading = Box::pin(replica.read_view());
-        assert!(cluster::poll_once(&mut reading).is_none(), "the lease is long over");
+        assert!(stepped::poll_once(&mut reading).is_none(), "the lease is long over");
         cluster.isolate(1);
         cluster.tick(60);
         let leader =

@@ -4,83 +4,37 @@ use std::future::Future;
 use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, Weak};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self};
 use std::time::Duration;
 
 use futures_executor::block_on;
-use kiva_base::{Clock, Epoch, ManualClock, Peer, RegionError, StoreId};
+use kiva_base::{Epoch, Peer, RegionError};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Op, Size};
+use kiva_kv::ApiVersion;
 use kiva_raft::{Body, Index, Round, Term};
-use kiva_raftlog::Log;
 use kiva_raftlog::disk::MemoryDisk;
-use kiva_raftstore::lost_peers::LostPeers;
-use kiva_raftstore::mailbox::Inbox;
-use kiva_raftstore::open;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::{Guard, ProposalError};
 use kiva_raftstore::router::Router;
-use kiva_raftstore::runtime::StoreThreads;
 use kiva_raftstore::split::check::SizeBounds;
-use kiva_raftstore::transport::{Envelope, OutgoingSnapshot, Transport};
-
-use crate::cluster::machine::{EngineCall, Machine, ObservedEngine};
-use crate::cluster::ports::start_threads;
-use crate::cluster::{
-    self, REGION, bootstrap_region, context, full_region, peer, peer_id, put_batch, raft_envelope,
-    region_id, store_id,
+use kiva_raftstore::transport::Envelope;
+use kiva_testkit::engine::{EngineCall, TestEngine};
+use kiva_testkit::stepped::{
+    self, REGION, ThreadedStore, bootstrap_region, context, full_region, peer, peer_id, put_batch,
+    raft_envelope, region_id,
 };
-
-/// A cluster of a single store.
-struct Running {
-    router: Router,
-    /// Delivers messages of other stores.
-    inbox: Inbox,
-    clock: ManualClock,
-    threads: StoreThreads,
-    /// Dangling once a thread has ended.
-    is_alive: Weak<()>,
-}
-
-struct Alone;
-
-impl Transport for Alone {
-    fn send(&mut self, _: StoreId, _: Envelope) {}
-
-    fn flush(&mut self) {}
-
-    fn send_snapshot(&mut self, _: StoreId, _: OutgoingSnapshot) {}
-}
 
 /// Returns an engine with a new region of all keys.
 fn new_engine() -> MemoryEngine {
-    let machine = Machine::default();
-    bootstrap_region(&machine, full_region(1)).expect("memory");
-    machine.engine.memory
+    let engine = MemoryEngine::new();
+    bootstrap_region(&engine, full_region(1)).expect("memory");
+    engine
 }
 
-fn start(engine: &MemoryEngine, disk: &MemoryDisk) -> Running {
-    start_with(Options::new(1), Arc::new(engine.clone()), disk)
-}
-
-fn start_with(options: Options, port: Arc<dyn Engine>, disk: &MemoryDisk) -> Running {
-    let (clock, alive) = (ManualClock::default(), Arc::new(()));
-    let is_alive = Arc::downgrade(&alive);
-    let log_options = kiva_raftlog::Options { segment_size: 1024 * 1024 };
-    let opened = Log::open(Arc::new(disk.clone()), log_options).expect("memory");
-    let shared: Arc<dyn Clock> = Arc::new(clock.clone());
-    let opened = open::open(store_id(1), &options, &port, opened, shared, 1, &LostPeers::NONE)
-        .expect("memory");
-    let router = opened.router.clone();
-    let inbox = opened.inbox.clone();
-    let threads = start_threads(opened, &clock, Box::new(Alone), Arc::default(), alive);
-    while !router.regions()[0].is_serving {
-        // After a restart the store waits until all leases granted before have expired.
-        clock.advance(Duration::from_secs(1));
-        block_on(router.inspect(region_id(REGION)));
-    }
-    Running { router, inbox, clock, threads, is_alive }
+fn start(engine: &MemoryEngine, disk: &MemoryDisk) -> ThreadedStore {
+    ThreadedStore::reopen(TestEngine::new(engine.clone()), disk.clone(), ApiVersion::V1)
 }
 
 type Proposed = Pin<Box<dyn Future<Output = Result<(), ProposalError>> + Send>>;
@@ -110,7 +64,7 @@ fn write(router: &Router, writer: usize, done: &AtomicUsize) -> Vec<Result<(), P
 #[test]
 fn a_shutdown_under_load_answers_every_request_and_joins_its_threads() {
     let (engine, disk) = (new_engine(), MemoryDisk::new());
-    let Running { router, threads, is_alive, .. } = start(&engine, &disk);
+    let ThreadedStore { router, threads, is_alive, .. } = start(&engine, &disk);
     let done = AtomicUsize::new(0);
     let answers: Vec<_> = thread::scope(|scope| {
         let (router, done) = (&router, &done);
@@ -152,7 +106,7 @@ struct Bomb {
 impl Drop for Bomb {
     fn drop(&mut self) {
         let mut late = propose(&self.router, "late", Box::new(()));
-        assert!(cluster::poll_once(&mut late).is_none());
+        assert!(stepped::poll_once(&mut late).is_none());
         *self.late.lock().expect("nothing panics under it") = Some(late);
         // Without a panic message: the failure is intended.
         resume_unwind(Box::new("planned"));
@@ -163,7 +117,7 @@ impl Drop for Bomb {
 #[test]
 fn a_panicking_loop_stops_the_store_and_answers_every_request() {
     let (engine, disk) = (new_engine(), MemoryDisk::new());
-    let Running { router, threads, is_alive, .. } = start(&engine, &disk);
+    let ThreadedStore { router, threads, is_alive, .. } = start(&engine, &disk);
     for number in 0..100 {
         block_on(propose(&router, &format!("k{number}"), Box::new(()))).unwrap();
     }
@@ -178,7 +132,7 @@ fn a_panicking_loop_stops_the_store_and_answers_every_request() {
 
     // Power is lost, too: acknowledged writes are in the log, and the others are there or not.
     let (engine, disk) = (engine.crash(0), disk.crash(&mut |_| 0));
-    let Running { router, threads, .. } = start(&engine, &disk);
+    let ThreadedStore { router, threads, .. } = start(&engine, &disk);
     assert!((0..100).all(|number| has(&engine, &format!("k{number}"))));
     assert!(!has(&engine, "late"));
     block_on(propose(&router, "later", Box::new(()))).unwrap();
@@ -227,16 +181,22 @@ fn start_behind(
     gate: &Arc<Gate>,
     options: Options,
     is_held: impl Fn(EngineCall<'_>) -> bool + Send + Sync + 'static,
-) -> Running {
-    let machine = Machine::default();
-    bootstrap_region(&machine, full_region(1)).expect("memory");
-    let (engine, gate) = (machine.engine, gate.clone());
+) -> ThreadedStore {
+    let gate = gate.clone();
     let watch = move |touch: EngineCall<'_>| {
         if is_held(touch) {
             gate.pass();
         }
     };
-    start_with(options, Arc::new(ObservedEngine { engine, watch }), &MemoryDisk::new())
+    // Without the sizes of tables, a split check has to read the region.
+    let engine = TestEngine::new(new_engine()).watched(watch).without_sizes();
+    ThreadedStore::open(
+        engine,
+        MemoryDisk::new(),
+        ApiVersion::V1,
+        options,
+        kiva_kv::Options::new(1),
+    )
 }
 
 /// Covers OPT-bs-priority: a split check reads a region and does not finish.
@@ -247,7 +207,7 @@ fn a_slow_region_scan_delays_no_split() {
     let little = Size { bytes: 1, keys: 1 };
     let region_bounds = SizeBounds { max: little, piece: little };
     let options = Options { region_bounds, ..Options::new(1) };
-    let Running { router, clock, threads, .. } =
+    let ThreadedStore { router, clock, threads, .. } =
         start_behind(&gate, options, |touch| matches!(touch, EngineCall::BeforeSnapshot));
     let opening = Opening(&gate);
     gate.close();
@@ -279,10 +239,10 @@ fn split(router: &Router, version: u64, key: &'static str) {
 fn clearing_data_delays_no_split() {
     let gate = Arc::new(Gate::default());
     let clears = |op: Op<'_>| matches!(op, Op::Delete { cf: Cf::Default, .. });
-    let Running { router, inbox, threads, .. } = start_behind(
+    let ThreadedStore { router, inbox, threads, .. } = start_behind(
         &gate,
         Options::new(1),
-        move |touch| matches!(touch, EngineCall::Write(batch) if batch.ops().any(clears)),
+        move |touch| matches!(touch, EngineCall::BeforeWrite(batch) if batch.ops().any(clears)),
     );
     let opening = Opening(&gate);
     block_on(propose(&router, "x", Box::new(()))).unwrap();

@@ -5,9 +5,9 @@ use kiva_raftstore::command::PeerChange;
 use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::meta::load_regions;
 use kiva_raftstore::placement::PlacementCommand;
+use kiva_testkit::stepped::{REGION, TestCluster, peer, region_id};
 
 use super::{again, change, put};
-use crate::cluster::{REGION, TestCluster, peer, region_id};
 
 /// Returns a cluster whose stores all have the key `k` on disk.
 fn cluster_with_data(stores: u64) -> TestCluster {

@@ -10,10 +10,10 @@ use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::recovery::{Plan, PlannedStep, Unsettled, force_single_voter, plan};
+use kiva_testkit::stepped::{
+    MachinePart, REGION, TestCluster, full_region, peer_id, put, region_id, store_id,
+};
 use proptest::prelude::*;
-
-use crate::cluster::machine::MachinePart;
-use crate::cluster::{REGION, TestCluster, full_region, peer_id, put, region_id, store_id};
 
 /// Ticks in which every group that can elect a leader has done so.
 const SETTLE_TICKS: u32 = 60;

@@ -2,9 +2,9 @@
 
 use kiva_base::Timestamp;
 use kiva_raftstore::flashback::FlashbackStep::{self, Finish, Prepare};
+use kiva_testkit::stepped::put_batch;
 
 use super::*;
-use crate::cluster::put_batch;
 
 const START: Timestamp = Timestamp(50);
 

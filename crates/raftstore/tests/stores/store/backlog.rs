@@ -7,8 +7,7 @@ use kiva_raftstore::limits::LOG_DELETE_BURST;
 use kiva_raftstore::log_gc;
 use kiva_raftstore::options::Options;
 use kiva_raftstore::transport::Content;
-
-use crate::cluster::{TestCluster, full_region, is_snapshot, put_batch};
+use kiva_testkit::stepped::{TestCluster, full_region, is_snapshot, put_batch};
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
@@ -72,7 +71,7 @@ fn a_slow_disk_drops_appends_beyond_its_budget_and_keeps_its_leaders() {
     for _ in 0..2 {
         cluster.store(3).is_disk_stalled = true;
         write(&mut cluster, 60);
-        let unsynced: usize = cluster.store(3).stalled.iter().map(|out| out.log.size()).sum();
+        let unsynced = cluster.store(3).unwritten_bytes();
         // Three windows, and the headers of the log.
         assert!((60_000..80_000).contains(&unsynced), "{unsynced}");
         assert_catches_up(&mut cluster);

@@ -1,8 +1,7 @@
 //! Leaders whose disks hang or are slow.
 
 use kiva_raftstore::options::Options;
-
-use crate::cluster::{TestCluster, full_region, put};
+use kiva_testkit::stepped::{TestCluster, full_region, put};
 
 /// Ticks of the second for which a leader waits for its disk.
 const SECOND: u32 = 20;

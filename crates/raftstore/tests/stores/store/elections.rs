@@ -5,8 +5,7 @@ use kiva_engine::Cf;
 use kiva_raft::Body;
 use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::transport::{Content, Envelope};
-
-use crate::cluster::{TestCluster, peer, store_id};
+use kiva_testkit::stepped::{TestCluster, peer, store_id};
 
 /// Returns the context of a ReadIndex request.
 fn read_context(envelope: &Envelope) -> Option<&[u8]> {

@@ -10,8 +10,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::proposal::ProposalError;
 use kiva_raftstore::transport::{Envelope, Feedback, Lane};
 use kiva_raftstore::wire::size_estimate;
-
-use crate::cluster::{TestCluster, full_region, poll_once, put_batch, store_id};
+use kiva_testkit::stepped::{TestCluster, full_region, poll_once, put_batch, store_id};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const VALUE_SIZE: usize = 10_000;

@@ -1,4 +1,7 @@
 //! Test doubles for the ports of a store, and its start on the real threads.
+//!
+//! NB: The unit tests of `raftstore` include this file, `fixtures` and `engine`, to use them with
+//! the build of that crate for shuttle. So these files may use no crate above `raftstore`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,13 +13,17 @@ use kiva_raftstore::open::{LoopPair, OpenedStore};
 use kiva_raftstore::placement::{Placement, PlacementCommand, RegionReport, SplitIdRequest};
 use kiva_raftstore::router::Router;
 use kiva_raftstore::runtime::{LoopParts, StoreThreads};
+use kiva_raftstore::snapshot::{ReceiveStart, ReceivedSnapshot, SnapshotBuilder, SnapshotDir};
 use kiva_raftstore::split::NewRegionIds;
 use kiva_raftstore::transport::Transport;
 
-use super::{peer_id, region_id};
+use super::fixtures::{peer_id, region_id};
+
+/// First id for the regions and peers of splits: above those of the fixtures.
+pub(super) const FIRST_SPLIT_ID: u64 = 1_000;
 
 /// Observer that knows no locks, so every timestamp is safe at once.
-pub(crate) struct Lockless;
+pub struct Lockless;
 
 impl RegionObserver for Lockless {
     fn on_event(&self, _: &RegionEvent<'_>) {}
@@ -30,7 +37,7 @@ impl RegionObserver for Lockless {
 struct Allocator {
     router: Router,
     next_id: u64,
-    timestamp: Arc<AtomicU64>,
+    timestamp: Option<Arc<AtomicU64>>,
 }
 
 impl Placement for Allocator {
@@ -43,7 +50,9 @@ impl Placement for Allocator {
     }
 
     fn request_timestamp(&mut self, now: Moment) {
-        self.router.on_timestamp(now, Timestamp(self.timestamp.load(Ordering::SeqCst)));
+        if let Some(timestamp) = &self.timestamp {
+            self.router.on_timestamp(now, Timestamp(timestamp.load(Ordering::SeqCst)));
+        }
     }
 }
 
@@ -62,17 +71,42 @@ pub(super) fn split_ids(request: &SplitIdRequest, next_id: &mut u64) -> Placemen
     PlacementCommand::SplitIds { region: region.id, epoch: region.epoch, ids }
 }
 
-/// Starts the threads of a store. Its scheduler answers with the current value of `timestamp`.
-pub(crate) fn start_threads(
+/// Starts the threads of a store. Its scheduler answers with the current value of `timestamp`;
+/// without one, the store loop gets no timestamps.
+pub(super) fn start_threads(
     mut opened: OpenedStore,
     clock: &ManualClock,
     transport: Box<dyn Transport>,
-    timestamp: Arc<AtomicU64>,
+    timestamp: Option<Arc<AtomicU64>>,
     alive: Arc<()>,
 ) -> StoreThreads {
     let LoopPair { store, apply, mailbox } = opened.loops.remove(0);
     let engine = opened.router.engine().clone();
-    let placement = Box::new(Allocator { router: opened.router, next_id: 1_000, timestamp });
+    let placement =
+        Box::new(Allocator { router: opened.router, next_id: FIRST_SPLIT_ID, timestamp });
     let loops = vec![LoopParts { store, apply, mailbox, transport, placement }];
     StoreThreads::start(loops, engine, opened.log, Arc::new(clock.clone()), alive).expect("memory")
+}
+
+/// Transfers all chunks of a snapshot.
+pub fn transfer_snapshot(
+    mut builder: SnapshotBuilder,
+    snapshot_dir: &SnapshotDir,
+    now: Moment,
+) -> Result<ReceivedSnapshot, String> {
+    let mut next = || match builder.next_chunk() {
+        Ok(chunk) => Ok(chunk.expect("the last one completes it").encoded().clone()),
+        Err(error) => Err(error.to_string()),
+    };
+    let begun = snapshot_dir.begin_receive(next()?, now).map_err(|error| error.to_string())?;
+    let mut receiving = match begun {
+        ReceiveStart::Present(received) => return Ok(received),
+        ReceiveStart::Receiving(receiving) => receiving,
+    };
+    loop {
+        let taken = receiving.on_chunk(next()?, now).map_err(|error| error.to_string())?;
+        if let Some(received) = taken {
+            return Ok(received);
+        }
+    }
 }
