@@ -23,12 +23,12 @@ use kiva_control::report_queue::ReportQueue;
 use kiva_kv::Executor;
 use kiva_kv::import::Importer;
 use kiva_raft::{Entry, Payload};
-use kiva_raftlog::{Log, LogBatch, UnsyncedWrite};
+use kiva_raftlog::Log;
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
-    AfterSyncList, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
+    ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
 };
 use kiva_raftstore::open::OpenedStore;
 use kiva_raftstore::placement::Placement;
@@ -48,6 +48,7 @@ use super::invariants::InvariantChecker;
 use super::machine::Machine;
 use super::message::{PacketContent, SnapshotPacket};
 use super::scheduler_member::MemberScheduler;
+use crate::sim::backlog::LoopBacklog;
 use crate::sim::{LocalClock, Probability, SimRng};
 
 /// Maximum size of a frame in bytes.
@@ -99,30 +100,18 @@ pub(super) struct StoreProcess {
     pub(super) events: Vec<&'static str>,
     /// Regions with a lease at the last check.
     pub(super) leased: Vec<Arc<kiva_base::Region>>,
-    /// Batches for the log writer.
-    log_jobs: Vec<LogJob>,
-    /// Batches that are written and not synced.
+    backlog: LoopBacklog,
+    /// Times of the log write that is not synced yet.
     unsynced: Option<PendingSync>,
-    apply_queue: VecDeque<(u64, Vec<ApplyMsg>)>,
-    /// Background tasks with the apply batch they must wait for and their completion time.
-    tasks: VecDeque<(u64, Moment, BackgroundTask)>,
-    apply_batches: u64,
     sending: BTreeMap<u64, OutgoingStream>,
     receiving: BTreeMap<u64, IncomingStream>,
     pub(super) maintenance_at: Moment,
-}
-
-struct LogJob {
-    batch: LogBatch,
-    after_sync: AfterSyncList,
 }
 
 struct PendingSync {
     /// Start of the write by the local clock.
     began: Moment,
     due: Moment,
-    written: UnsyncedWrite,
-    jobs: Vec<LogJob>,
 }
 
 struct OutgoingStream {
@@ -201,11 +190,8 @@ impl StoreProcess {
             rng: SimRng::from_seed(machine.rng().next_u64()),
             events: Vec::new(),
             leased: Vec::new(),
-            log_jobs: Vec::new(),
+            backlog: LoopBacklog::default(),
             unsynced: None,
-            apply_queue: VecDeque::new(),
-            tasks: VecDeque::new(),
-            apply_batches: 0,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             maintenance_at: machine.next_maintenance(now),
@@ -239,7 +225,7 @@ impl StoreProcess {
     }
 
     pub(super) fn can_write(&self) -> bool {
-        self.unsynced.is_none() && !self.log_jobs.is_empty()
+        self.unsynced.is_none() && self.backlog.can_write()
     }
 
     pub(super) fn sync_due(&self) -> Option<Moment> {
@@ -252,24 +238,13 @@ impl StoreProcess {
     }
 
     pub(super) fn can_apply(&self) -> bool {
-        !self.apply_queue.is_empty()
+        self.backlog.can_apply()
     }
 
     /// Returns the completion time of the next background task that is not blocked by an apply
     /// batch.
     pub(super) fn task_due(&self) -> Option<Moment> {
-        self.next_task().map(|at| self.tasks[at].1)
-    }
-
-    /// Returns the index of the next task to complete: each kind of task has its own thread.
-    fn next_task(&self) -> Option<usize> {
-        let first = |kind| self.tasks.iter().position(|(.., task)| task.queue() == kind);
-        let is_free = |at: &usize| {
-            let after = self.tasks[*at].0;
-            self.apply_queue.front().is_none_or(|(number, _)| *number > after)
-        };
-        let first_of_each = TaskQueue::ALL.into_iter().filter_map(first).filter(is_free);
-        first_of_each.min_by_key(|at| (self.tasks[*at].1, *at))
+        self.backlog.task_due()
     }
 
     /// Returns the time at which the next stalled snapshot stream times out.
@@ -280,10 +255,7 @@ impl StoreProcess {
 
     /// Returns true when no work is pending.
     pub(super) fn is_idle(&self) -> bool {
-        self.log_jobs.is_empty()
-            && self.unsynced.is_none()
-            && self.apply_queue.is_empty()
-            && self.tasks.is_empty()
+        self.backlog.is_empty()
             && self.sending.is_empty()
             && self.receiving.is_empty()
             && self.mailbox.is_empty()
@@ -325,11 +297,10 @@ impl StoreProcess {
             .for_each(|(it, peer)| queue.check_stale_peer(it, peer));
         outbox.split_id_requests.into_iter().for_each(|it| queue.request_split_ids(it));
         outbox.request_timestamp.into_iter().for_each(|it| queue.request_timestamp(it));
-        if !log.is_empty() {
-            self.log_jobs.push(LogJob { batch: log, after_sync });
-        } else if !after_sync.is_empty() {
+        if log.is_empty() && !after_sync.is_empty() {
             check.fail("the store loop waits for a log write that it did not request".into());
         }
+        self.backlog.add_write(log, after_sync);
         let mut by_lane: BTreeMap<(StoreId, Lane), Vec<Envelope>> = BTreeMap::new();
         for (to, envelope) in envelopes {
             check.on_sent(&envelope);
@@ -347,8 +318,7 @@ impl StoreProcess {
             self.send_snapshot(to, stream, snapshot, now, chunk_size, &mut output);
         }
         if !apply.is_empty() {
-            self.apply_batches += 1;
-            self.apply_queue.push_back((self.apply_batches, apply));
+            self.backlog.add_apply(apply);
             if !self.applies_separately {
                 self.apply(check)?;
             }
@@ -379,8 +349,7 @@ impl StoreProcess {
             } else {
                 log_uniform_delay(&mut self.rng, 21)
             };
-            let due = now + time;
-            self.tasks.push_back((self.apply_batches, due, task));
+            self.backlog.add_task(task, now + time);
         }
         Ok(output)
     }
@@ -412,7 +381,7 @@ impl StoreProcess {
 
     /// Applies the oldest batch.
     pub(super) fn apply(&mut self, check: &mut InvariantChecker) -> Result<(), ProcessError> {
-        let Some((_, batch)) = self.apply_queue.pop_front() else { return Ok(()) };
+        let Some(batch) = self.backlog.take_apply() else { return Ok(()) };
         let store = self.router.store();
         let mut regions = BTreeSet::new();
         for message in &batch {
@@ -436,36 +405,25 @@ impl StoreProcess {
 
     /// Writes all queued batches to the log.
     pub(super) fn write_log(&mut self, due: Moment) -> Result<(), ProcessError> {
-        let jobs = std::mem::take(&mut self.log_jobs);
-        let mut last = None;
-        for job in &jobs {
-            last = Some(self.log.write(&job.batch).map_err(|error| format!("{error:?}"))?);
-        }
+        self.backlog.write_log(&self.log).map_err(|error| format!("{error:?}"))?;
         let began = self.clock.now();
         self.log.slow_store().begin_wait(began);
-        self.unsynced = last.map(|written| PendingSync { began, due, written, jobs });
+        self.unsynced = Some(PendingSync { began, due });
         Ok(())
     }
 
     /// Completes the sync of the written batches.
     pub(super) fn sync_log(&mut self) -> Result<(), ProcessError> {
-        let Some(PendingSync { began, written, jobs, .. }) = self.unsynced.take() else {
-            return Ok(());
-        };
+        let Some(PendingSync { began, .. }) = self.unsynced.take() else { return Ok(()) };
         self.log.slow_store().end_wait(began, self.clock.now());
-        self.log.sync(&written).map_err(|error| format!("{error:?}"))?;
-        for job in jobs {
-            self.mailbox.send(StoreMsg::Synced(job.after_sync));
-        }
-        Ok(())
+        self.backlog.sync_log(&self.log, &self.mailbox).map_err(|error| format!("{error:?}"))
     }
 
     pub(super) fn run_background_task(
         &mut self,
         check: &mut InvariantChecker,
     ) -> Result<(), ProcessError> {
-        let task = self.next_task().and_then(|at| self.tasks.remove(at));
-        let Some((.., task)) = task else { return Ok(()) };
+        let Some(task) = self.backlog.take_task() else { return Ok(()) };
         if let BackgroundTask::Ingest { region, entry, .. } = &task {
             check.on_commit(self.router.store(), *region, &entry.clone().into());
         }
@@ -514,10 +472,10 @@ impl StoreProcess {
 
     /// Completes pending work for a graceful shutdown, as far as possible without other hosts.
     pub(super) fn shut_down(&mut self, check: &mut InvariantChecker) -> Result<(), ProcessError> {
-        while !self.apply_queue.is_empty() {
+        while self.backlog.can_apply() {
             self.apply(check)?;
         }
-        if !self.log_jobs.is_empty() {
+        if self.backlog.can_write() {
             self.sync_log()?;
             self.write_log(Moment::default())?;
         }
