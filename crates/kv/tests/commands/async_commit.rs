@@ -5,13 +5,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use kiva_base::error::DEADLINE_EXCEEDED;
 use kiva_base::{Clock, Key, RegionError, RegionId, Timestamp};
 use kiva_kv::{CommandContext, Error};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{CommitMode, Get, MutationOp, Prewrite, PrewriteReply};
 
-use crate::support::{Store, block_on, prewrite};
+use crate::requests::prewrite;
 
 const REGION: RegionId = RegionId::new(2).expect("not zero");
 

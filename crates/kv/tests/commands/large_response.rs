@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawScan};
 use kiva_base::error::Assertion;
 use kiva_base::{Key, KeyRange, Region, RegionError, Timestamp, codec};
@@ -9,10 +10,11 @@ use kiva_engine::Order;
 use kiva_kv::{
     ApiVersion, CommandContext, Error, Executor, Options, ReadCommand, Refusal, RefusalReason,
 };
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::limits::PAIR_MEMORY;
 use kiva_txn::{BatchGet, BufferBatchGet, Commit, MutationOp, PessimisticLock, Scan, ScanLock};
 
-use crate::support::{Store, block_on, lock_request, prewrite, scan};
+use crate::requests::{lock_request, prewrite, scan};
 
 /// Largest response: ten pairs with a value of a kilobyte, or 82 small ones.
 const LIMIT: usize = 10_500;

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use futures_executor::block_on;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use kiva_base::error::KeyError;
@@ -11,12 +12,13 @@ use kiva_base::{Key, RegionId, Timestamp};
 use kiva_kv::Options;
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{
     Commit, LockedKey, PessimisticLock, PessimisticRollback, Prewrite, Rollback, ScanLock,
 };
 
-use crate::support::{self, Store, block_on, lock_request};
+use crate::requests::{self, lock_request};
 
 fn lock(store: &Store, key: &str, txn: u64, timeout: Duration) -> KeyResult<Vec<LockedKey>> {
     let future = store.executor.lock(&store.ctx, lock_request(key, txn), timeout);
@@ -145,7 +147,7 @@ fn an_increment_under_a_pessimistic_lock_never_conflicts() {
                 let prewrite = Prewrite {
                     for_update_ts,
                     pessimistic_actions: vec![kiva_txn::PessimisticAction::PessimisticCheck],
-                    ..support::prewrite(&[("n", put)], txn)
+                    ..requests::prewrite(&[("n", put)], txn)
                 };
                 let result = store.write(prewrite);
                 result.expect("the store works").expect("it has the lock");

@@ -4,15 +4,17 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use futures_util::poll;
 use kiva_base::error::KeyError;
 use kiva_base::{Clock, Key, LockInfo, RegionId, Timestamp};
 use kiva_kv::Error;
 use kiva_kv::limits::PRIMARY_WAIT_MAX;
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::outcome::KeyResult;
 use kiva_txn::{CheckStatus, Get, MutationOp, Prewrite, Rollback, TxnStatus};
 
-use crate::support::{Store, block_on, lock_request, prewrite};
+use crate::requests::{lock_request, prewrite};
 
 /// Start of the transactions and TTL of their locks, in milliseconds.
 const START_MS: u64 = 10_000;
@@ -112,6 +114,8 @@ fn an_expired_pessimistic_lock_met_by_a_writer_is_reported() {
 #[test]
 fn a_command_that_meets_an_expired_lock_makes_it_urgent() {
     let store = Store::new();
+    // Otherwise the store would ask its oracle, by whose time every lock has expired.
+    store.executor.observe_timestamp(at(START_MS + TTL_MS), store.clock.now());
     lock_secondary(&store, "a");
     let orphans = store.executor.concurrency_manager().orphans();
     let is_urgent = || block_on(async { poll!(Box::pin(orphans.urgent())) }).is_ready();

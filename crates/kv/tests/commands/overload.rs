@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchGet, RawBatchPut, RawBatchScan, RawGet};
 use kiva_base::error::{Assertion, DEADLINE_EXCEEDED};
 use kiva_base::{Clock, Key, KeyRange, RegionError, Timestamp};
@@ -13,11 +14,12 @@ use kiva_kv::admission::AdmissionClass;
 use kiva_kv::limits::{LONG_READS_MAX, MEMORY_STALL_MAX};
 use kiva_kv::{ApiVersion, BlockingPool, CommandContext, Coprocess, Error, Executor, Options};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver};
+use kiva_testkit::stepped::{SLOW_FROM, ThreadedStore as Store};
 use kiva_txn::{
     BufferBatchGet, Commit, CommitMode, MutationOp, MvccByKey, PessimisticLock, Prewrite, Scan,
 };
 
-use crate::support::{SLOW_FROM, Store, block_on, lock_request, prewrite, scan};
+use crate::requests::{lock_request, prewrite, scan};
 
 /// Pool that holds its jobs until the test releases them.
 #[derive(Default)]

@@ -5,6 +5,7 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use kiva_api::store::{
     PutPair, RawBatchDelete, RawBatchGet, RawBatchPut, RawBatchScan, RawChecksum,
     RawCompareAndSwap, RawDeleteRange, RawGet, RawGetTtl, RawScan, SwapReply,
@@ -15,8 +16,10 @@ use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_kv::limits::{DELETE_RANGE_KEYS_MAX, KEY_SIZE_MAX, VALUE_SIZE_MAX};
 use kiva_kv::{ApiVersion, CommandContext, Error, GcCompactionFilter, Refusal};
 use kiva_raftlog::disk::DiskOperation;
+use kiva_testkit::engine::{EngineCall, TestEngine};
+use kiva_testkit::stepped::ThreadedStore as Store;
 
-use crate::support::{self, ObservedEngine, Store, block_on, scan, stored};
+use crate::requests::{scan, stored};
 
 fn delete(store: &Store, key: &'static str) {
     let command = RawBatchDelete { cf: String::new(), for_cas: false, keys: vec![key.into()] };
@@ -131,7 +134,7 @@ fn an_acknowledged_write_survives_a_crash_that_loses_unsynced_data() {
     }
     // The engine keeps flushed data only, of which there is none, and the log keeps synced data
     // only.
-    let engine = store.engine.crash(0);
+    let engine = TestEngine::new(store.engine.crash(0));
     let survivor = Store::reopen(engine, store.disk.crash(&mut |_| 0), ApiVersion::V1);
     assert_eq!(survivor.scan(scan("", "", 100)).split(' ').count(), 50);
 }
@@ -293,7 +296,7 @@ fn expired_values_are_invisible_at_once_to_all_commands() {
 /// The compaction filter drops expired raw values, and no pairs that merely look like them.
 #[test]
 fn compaction_reclaims_expired_raw_values_only() {
-    let clock = support::early_clock();
+    let clock = Store::early_clock();
     let filter = Arc::new(GcCompactionFilter::new(ApiVersion::V2));
     let engine = MemoryEngine::with_filter(filter.clone());
     let store = Store::on(engine, ApiVersion::V2, KeyRange::ALL);
@@ -405,9 +408,14 @@ fn a_range_deletion_that_stops_half_way_returns_unknown() {
     engine.write(&batch).unwrap();
     let Store { engine, disk, threads, .. } = Store::on(engine, ApiVersion::V1, KeyRange::ALL);
     drop(threads);
-    let observed_engine =
-        Arc::new(ObservedEngine { engine: engine.clone(), after_write: OnceLock::new() });
-    let store = Store::reopen_through(observed_engine.clone(), engine, disk, ApiVersion::V1);
+    let after_write = Arc::new(OnceLock::<Box<dyn Fn() + Send + Sync>>::new());
+    let hook = after_write.clone();
+    let engine = TestEngine::new(engine).watched(move |call| {
+        if let (EngineCall::AfterWrite, Some(hook)) = (call, hook.get()) {
+            hook();
+        }
+    });
+    let store = Store::reopen(engine, disk, ApiVersion::V1);
     let deadline = store.clock.now() + Duration::from_secs(5);
     let ctx = CommandContext { deadline: Some(deadline), ..store.ctx.clone() };
     let (engine, clock, has_passed) = (store.engine.clone(), store.clock.clone(), Once::new());
@@ -416,7 +424,7 @@ fn a_range_deletion_that_stops_half_way_returns_unknown() {
             has_passed.call_once(|| clock.advance(Duration::from_secs(6)));
         }
     };
-    assert!(observed_engine.after_write.set(Box::new(pass_deadline)).is_ok());
+    assert!(after_write.set(Box::new(pass_deadline)).is_ok());
     let everything = RawDeleteRange { cf: String::new(), start: "".into(), end: "".into() };
     let error = block_on(store.executor.delete_range(&ctx, everything));
     assert!(matches!(error, Err(Error::Unknown)), "{error:?}");

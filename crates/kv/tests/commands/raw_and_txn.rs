@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use kiva_api::store::{
     PutPair, RawBatchDelete, RawBatchPut, RawChecksum, RawCompareAndSwap, RawDeleteRange, RawGet,
     RawScan,
@@ -14,6 +15,7 @@ use kiva_base::{ClusterVersion, Key, KeyRange, Timestamp};
 use kiva_engine::memory::MemoryEngine;
 use kiva_engine::{Cf, Engine, Order, WriteBatch};
 use kiva_kv::Flashback;
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::classify::{is_txn_record, may_be_txn_key};
 use kiva_txn::gc::gc_range;
 use kiva_txn::lock::Lock;
@@ -27,7 +29,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
 
-use crate::support::{self, Store, block_on};
+use crate::requests::{self};
 
 const FAMILIES: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
 
@@ -160,7 +162,7 @@ impl Clients {
     }
 
     fn prewrite(&self, writes: &[(&str, MutationOp)], start_ts: u64) {
-        let prewrite = support::prewrite(writes, start_ts);
+        let prewrite = requests::prewrite(writes, start_ts);
         let reply = block_on(self.store.executor.write(&self.store.ctx, prewrite));
         reply.expect("the store works").expect("no conflict");
     }
@@ -661,8 +663,8 @@ fn at_cluster_version_1_commands_with_new_records_are_refused_by_name() {
     let Clients { store } = Clients::new().at_version(ClusterVersion::OLDEST);
     let (executor, ctx) = (&store.executor, &store.ctx);
     let (version, start_ts, commit_ts) = (Timestamp(1), Timestamp(2), Timestamp(3));
-    let lock = PessimisticLock { is_shared: true, ..support::lock_request("k", 5) };
-    let prewrite = support::prewrite(&[("k", MutationOp::SharedLock)], 5);
+    let lock = PessimisticLock { is_shared: true, ..requests::lock_request("k", 5) };
+    let prewrite = requests::prewrite(&[("k", MutationOp::SharedLock)], 5);
     let import = WriteVersions { start_ts, commit_ts, pairs: vec![("k".into(), Some(long("v")))] };
     let flashback = Flashback { start: "a".into(), end: "z".into(), version, start_ts };
     for (result, feature) in [

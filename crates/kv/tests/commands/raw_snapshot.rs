@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::Duration;
 
+use futures_executor::block_on;
 use futures_util::FutureExt;
 use kiva_api::store::{RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
 use kiva_base::clock::BoxFuture;
 use kiva_base::{Key, KeyRange, Timestamp};
-
-use crate::support::{Store, block_on};
+use kiva_testkit::stepped::ThreadedStore as Store;
 
 /// Executes a step, and returns its reply with the task that it has spawned.
 fn run(store: &Store, step: RawSnapshotStep) -> (RawSnapshotReply, Option<BoxFuture<'static, ()>>) {

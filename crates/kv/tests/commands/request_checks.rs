@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use futures_executor::block_on;
 use futures_util::FutureExt;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawGet};
 use kiva_base::{Clock, Epoch, KeyRange, RegionError, error};
 use kiva_engine::Cf;
 use kiva_kv::{ApiVersion, CommandContext, Error, Refusal};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::MutationOp;
 
-use crate::support::{self, Store, block_on, stored};
+use crate::requests::{self, stored};
 
 fn read(store: &Store, ctx: &CommandContext) -> Result<(), RegionError> {
     let command = RawGet { cf: String::new(), key: "k".into() };
@@ -87,7 +89,7 @@ fn a_passed_deadline_returns_the_message_that_clients_match() {
 fn a_mutation_outside_the_region_writes_nothing() {
     let store = Store::with(ApiVersion::V1, KeyRange::new("b", "d").unwrap());
     let op = MutationOp::Put("v".into());
-    let prewrite = support::prewrite(&[("c", op.clone()), ("z", op)], 5);
+    let prewrite = requests::prewrite(&[("c", op.clone()), ("z", op)], 5);
     let error = block_on(store.executor.write(&store.ctx, prewrite)).expect_err("outside");
     let Error::Region(RegionError::KeyNotInRegion { key, .. }) = error else {
         panic!("{error}");

@@ -2,7 +2,6 @@
 //! unchanged. Otherwise it locks the keys, and the client repeats the reads.
 
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use kiva_kv::{ApiVersion, Command, Error, Refusal, WriteCommand};
 use kiva_txn::{CommitMode, Get, MutationOp, Prewrite};
 
 use crate::async_commit::deliver_timestamp;
-use crate::support::{Store, block_on, prewrite};
+use crate::requests::prewrite;
 use crate::write_stall::stalled_store;
 
 /// First timestamp that a leader gets from the scheduler.
@@ -31,6 +30,8 @@ enum Prewritten {
 }
 
 use Prewritten::{CommittedAt, OnlyLocked};
+use futures_executor::block_on;
+use kiva_testkit::stepped::ThreadedStore as Store;
 
 impl Prewritten {
     fn of(reply: Result<<Prewrite as Command>::Reply, Error>) -> Self {
@@ -135,7 +136,7 @@ fn write_skew_across_two_stores_commits_neither_transaction() {
 #[test]
 fn write_skew_with_a_commit_in_flight_commits_only_that_one() {
     let (store, stallable) = stalled_store();
-    let set_stalled = |is_stalled| stallable.is_stalled.store(is_stalled, Ordering::SeqCst);
+    let set_stalled = |is_stalled| stallable.set_stalled(is_stalled);
     // The timestamp and the renewal of the lease, too, would wait for the end of the stall.
     set_stalled(false);
     // After the restart the region may be about to hibernate, and would then ignore the timestamp.

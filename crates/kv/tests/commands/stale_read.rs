@@ -1,12 +1,14 @@
 //! Stale reads and safe timestamps on one store.
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use kiva_base::{Clock, Moment, RaftTerm, RegionError, RegionId, Timestamp};
 use kiva_kv::{CommandContext, Error};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{Commit, Get, MutationOp};
 
 use crate::async_commit::leader_store;
-use crate::support::{Store, block_on, prewrite};
+use crate::requests::prewrite;
 
 const REGION: RegionId = RegionId::new(2).expect("not zero");
 

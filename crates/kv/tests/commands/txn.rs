@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_executor::block_on;
 use futures_util::FutureExt;
 use kiva_base::error::{Assertion, KeyError};
 use kiva_base::{EncodedKey, Key, KeyRange, RegionError, Timestamp, codec};
@@ -20,16 +21,17 @@ use kiva_engine::{Cf, Engine, EngineSnapshot, Order, WriteBatch};
 use kiva_kv::gc::GcWorker;
 use kiva_kv::limits::GC_PAUSE;
 use kiva_kv::{ApiVersion, Command, DeleteVersions, Error, GcCompactionFilter, WriteCommand};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{
     CheckStatus, Cleanup, Commit, FindLocks, Get, Heartbeat, MutationOp, Pair, PessimisticLock,
     PessimisticRollback, Prewrite, Resolve, Rollback, Scan, TxnDecision, TxnStatus,
 };
 
-use crate::support::{self, Store, block_on};
+use crate::requests::{self};
 
 fn prewrite(pairs: &[(&str, &str)], start_ts: u64) -> Prewrite {
     let put = |(key, value): &(_, &str)| (*key, MutationOp::Put(value.to_string().into()));
-    support::prewrite(&pairs.iter().map(put).collect::<Vec<_>>(), start_ts)
+    requests::prewrite(&pairs.iter().map(put).collect::<Vec<_>>(), start_ts)
 }
 
 fn write<C: WriteCommand>(store: &Store, command: C) -> C::Reply {
@@ -306,7 +308,7 @@ fn compactions_drop_old_versions() {
         std::iter::from_fn(|| iter.next().expect("memory")).count()
     };
     let router = store.executor.router();
-    garbage.connect(router.gc_watermark(), support::early_clock());
+    garbage.connect(router.gc_watermark(), Store::early_clock());
     store.engine.compact().expect("memory");
     assert_eq!(records(&*store.engine.snapshot()), 4, "nothing was collected yet");
 
@@ -401,7 +403,7 @@ fn a_range_deletion_removes_all_versions_in_batches() {
 fn gc_waits_for_the_installation_of_a_snapshot() {
     let store = Store::new();
     for (op, start_ts) in [(MutationOp::Put("old".into()), 10), (MutationOp::Delete, 20)] {
-        write(&store, support::prewrite(&[("k", op)], start_ts)).expect("no conflict");
+        write(&store, requests::prewrite(&[("k", op)], start_ts)).expect("no conflict");
         write(&store, commit(&["k"], start_ts, start_ts + 1)).expect("it holds the lock");
     }
     let has_records = || {

@@ -2,65 +2,31 @@
 //! disk: only commands that add data are rejected.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_executor::block_on;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut};
 use kiva_base::error::DEADLINE_EXCEEDED;
-use kiva_base::{Clock, KeyRange, RegionError, RegionId, Timestamp};
-use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
+use kiva_base::{Clock, RegionError, RegionId, Timestamp};
+use kiva_engine::Cf;
 use kiva_kv::{ApiVersion, CommandContext, Error};
 use kiva_raftlog::limits::{SLOW_STORE_AFTER, SLOW_STORE_RECOVERY};
+use kiva_testkit::engine::TestEngine;
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{Commit, CommitMode, MutationOp, Prewrite, ScanLock};
 
-use crate::support::{Store, block_on, lock_request, prewrite};
-
-/// Engine that fails the test if it is written to during a write stall.
-pub(crate) struct StallableEngine {
-    engine: MemoryEngine,
-    pub(crate) is_stalled: AtomicBool,
-}
-
-impl Engine for StallableEngine {
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.engine.snapshot()
-    }
-
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        assert!(!self.is_stalled.load(Ordering::SeqCst), "a write during a write stall");
-        self.engine.write(batch)
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.engine.flush()
-    }
-
-    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
-        self.engine.begin_ingestion()
-    }
-
-    fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
-        self.engine.approximate_size(cf, range)
-    }
-
-    fn health(&self) -> Health {
-        if self.is_stalled.load(Ordering::SeqCst) { Health::Slowdown } else { Health::Good }
-    }
-}
+use crate::requests::{lock_request, prewrite};
 
 /// Returns a store with the pair `k=old`, whose engine is in a write stall.
-pub(crate) fn stalled_store() -> (Store, Arc<StallableEngine>) {
+pub(crate) fn stalled_store() -> (Store, TestEngine) {
     let before = Store::new();
     before.put("k", "old");
     let Store { engine, disk, threads, .. } = before;
     drop(threads);
-    let stallable =
-        Arc::new(StallableEngine { engine: engine.clone(), is_stalled: AtomicBool::new(false) });
-    let store = Store::reopen_through(stallable.clone(), engine, disk, ApiVersion::V1);
-    stallable.is_stalled.store(true, Ordering::SeqCst);
+    let stallable = TestEngine::new(engine);
+    let store = Store::reopen(stallable.clone(), disk, ApiVersion::V1);
+    stallable.set_stalled(true);
     (store, stallable)
 }
 
@@ -86,7 +52,7 @@ fn a_store_continues_during_a_write_stall() {
     assert_eq!(inspect().state.applied.index, applied, "committed, and not applied");
     assert_eq!(store.get("k").as_deref(), Some("old"), "the new value is not applied");
 
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     // The next tick retries the apply.
     store.clock.advance(Duration::from_secs(1));
     inspect();
@@ -113,7 +79,7 @@ fn a_store_reports_a_long_write_stall_until_it_has_recovered() {
     store.clock.advance(SLOW_STORE_AFTER);
     assert!(is_slow());
 
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     store.clock.advance(Duration::from_millis(100));
     block_on(write).expect("applied");
     inspect();
@@ -135,7 +101,7 @@ fn a_lock_in_the_log_is_granted_before_it_is_applied() {
         locked.expect("the store works").expect("the key is unlocked");
         number += 1;
     }
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     store.clock.advance(Duration::from_secs(1));
 }
 
@@ -145,7 +111,7 @@ fn an_in_flight_lock_is_listed_by_start_timestamp() {
     let (store, stallable) = stalled_store();
     let router = store.executor.router();
     let inspect = || block_on(router.inspect(RegionId::new(2).expect("not zero")));
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     let write = |key| {
         let mode = CommitMode::Async { secondaries: vec![] };
         let request = Prewrite { mode, ..prewrite(&[(key, MutationOp::Put("value".into()))], 10) };
@@ -166,7 +132,7 @@ fn an_in_flight_lock_is_listed_by_start_timestamp() {
     written.expect("the store works").expect("no conflict");
     let proposed = store.executor.stats().proposed;
 
-    stallable.is_stalled.store(true, Ordering::SeqCst);
+    stallable.set_stalled(true);
     let mut write = pin!(write("t"));
     let locks = |max_version| {
         let (max_version, limit) = (Timestamp(max_version), 9);
@@ -188,7 +154,7 @@ fn an_in_flight_lock_is_listed_by_start_timestamp() {
         assert!(locks.as_mut().poll(&mut context).is_pending());
         inspect();
     }
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     // The next tick retries the apply.
     store.clock.advance(Duration::from_millis(100));
     let found = block_on(locks).expect("the store works");
@@ -216,7 +182,7 @@ fn a_latch_wait_ends_at_the_deadline() {
     };
     assert_eq!(reason, DEADLINE_EXCEEDED);
 
-    stallable.is_stalled.store(false, Ordering::SeqCst);
+    stallable.set_stalled(false);
     store.clock.advance(Duration::from_secs(1));
     block_on(first).expect("applied");
     assert_eq!(store.get("k").as_deref(), Some("first"));

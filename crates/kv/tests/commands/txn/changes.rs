@@ -85,7 +85,7 @@ fn an_interval_has_its_puts_and_deletes_and_nothing_else() {
         put(store, "a", "1", t + 2);
         put(store, "a", &"long".repeat(100), t + 4);
         let ops = [("a", MutationOp::Delete), ("b", MutationOp::Lock)];
-        write(store, support::prewrite(&ops, t + 5)).expect("no conflict");
+        write(store, requests::prewrite(&ops, t + 5)).expect("no conflict");
         write(store, commit(&["a", "b"], t + 5, t + 6)).expect("locked");
         let rollback = Rollback { keys: vec!["c".into()], start_ts: Timestamp(t + 5) };
         write(store, rollback).expect("not committed");
@@ -106,7 +106,7 @@ fn an_interval_has_its_puts_and_deletes_and_nothing_else() {
 #[test]
 fn only_locks_that_may_commit_in_the_interval_block_it() {
     with_and_without_index(|store, t| {
-        let locking = support::lock_request("p", t + 1);
+        let locking = requests::lock_request("p", t + 1);
         block_on(store.executor.lock(&store.ctx, locking, Default::default()))
             .expect("the store works")
             .expect("not locked");

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_executor::block_on;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kiva_api::store::SerializablePrewrite;
@@ -17,10 +18,11 @@ use kiva_kv::limits::{
     FUTURE_TS_WAIT_MAX, HORIZON_AHEAD_MAX_MS, HORIZON_SLACK_MS, TIMESTAMP_AHEAD_MS,
 };
 use kiva_kv::{CommandContext, Error, Refusal};
+use kiva_testkit::stepped::ThreadedStore as Store;
 use kiva_txn::{Commit, CommitMode, Get, MutationOp, Prewrite};
 
 use crate::async_commit::{deliver_timestamp, leader_store};
-use crate::support::{Store, block_on, prewrite};
+use crate::requests::prewrite;
 
 /// Time of the scheduler at the start of the store's clock; far ahead of its wall clock.
 const EPOCH_MS: u64 = 9_000_000;
@@ -70,7 +72,7 @@ impl TimedStore {
         let store = leader_store();
         let clock = ManualClock::clone(&store.clock);
         let oracle = Arc::new(RunningOracle { clock, delay, ..RunningOracle::default() });
-        store.scheduler.set_timestamp_source(oracle.clone());
+        store.oracle.set_source(oracle.clone());
         let fresh = oracle.allocate();
         store.executor.observe_timestamp(fresh, store.clock.now());
         deliver_timestamp(&store, fresh.0);

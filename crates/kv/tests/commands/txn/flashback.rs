@@ -62,7 +62,8 @@ fn a_flashback_restores_its_range_and_keeps_the_history() {
     set(&store, 36, &Vec::from_iter(many.iter().map(|key| (&key[..], Some("3")))));
     let before = scan(&store, Order::Forward, usize::MAX, 45);
     write(&store, prewrite(&[("kept", "4"), ("locked", &long)], 40)).unwrap();
-    let in_memory = store.executor.lock(&store.ctx, support::lock_request("p", 41), <_>::default());
+    let in_memory =
+        store.executor.lock(&store.ctx, requests::lock_request("p", 41), <_>::default());
     block_on(in_memory).unwrap().unwrap();
 
     prepare(&mut store, &request()).unwrap();

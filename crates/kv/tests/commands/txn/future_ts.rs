@@ -24,7 +24,7 @@ impl TimestampSource for StoppedOracle {
 
 fn checking_store() -> Store {
     let store = Store::new();
-    store.scheduler.set_timestamp_source(Arc::new(StoppedOracle));
+    store.oracle.set_source(Arc::new(StoppedOracle));
     store
 }
 
@@ -45,7 +45,7 @@ fn keys() -> Vec<Key> {
 }
 
 fn put_at(start_ts: Timestamp) -> Prewrite {
-    support::prewrite(&[("k", MutationOp::Put("v".into()))], start_ts.0)
+    requests::prewrite(&[("k", MutationOp::Put("v".into()))], start_ts.0)
 }
 
 fn status_of(lock_ts: Timestamp) -> CheckStatus {
@@ -80,7 +80,7 @@ fn no_lock_and_no_commit_lies_in_the_future() {
         assert_refused(&store, put_at(ts), ts);
         assert_refused(&store, Prewrite { min_commit_ts: ts, ..put_at(START) }, ts);
         assert_refused(&store, Prewrite { for_update_ts: ts, ..put_at(START) }, ts);
-        let lock = || support::lock_request("other", START.0);
+        let lock = || requests::lock_request("other", START.0);
         assert_refused(&store, PessimisticLock { start_ts: ts, ..lock() }, ts);
         assert_refused(&store, PessimisticLock { for_update_ts: ts, ..lock() }, ts);
         assert_refused(&store, PessimisticLock { min_commit_ts: ts, ..lock() }, ts);
@@ -121,7 +121,7 @@ fn a_stored_rollback_from_the_future_does_not_block_its_key() {
         let commit = Commit { keys: keys(), start_ts: START, commit_ts: START.next() };
         assert_eq!(execute(&store, commit), Ok(START.next()));
         assert!(execute(&store, put_at(START.prev())).is_err(), "a commit is still a conflict");
-        let lock = PessimisticLock { for_update_ts: NOW, ..support::lock_request("k", NOW.0) };
+        let lock = PessimisticLock { for_update_ts: NOW, ..requests::lock_request("k", NOW.0) };
         assert_eq!(execute(&store, lock).expect("no conflict")[0].value, Some("v".into()));
     }
 }
