@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use kiva_api::placement::{KeyspaceInfo, OperatorInfo, StoreDetail};
 use kiva_api::store::{
     ChangePage, KeyResult, KvReply, KvRequest, LargeTxnStatus, RangeChanges, RawBatchDelete,
@@ -24,7 +25,7 @@ use kiva_scheduler::{Error as SchedulerError, Keyspace, RegionHeartbeat, Schedul
 use super::handle::ClusterHandle;
 use super::keys;
 use super::message::{RequestBody, StoreReply, StoreRequest};
-use super::scheduler::SimLeader;
+use super::scheduler::{CLUSTER_ID, SimLeader};
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
 use crate::workload::manual_large_txn::LargeTxnRequest;
@@ -93,8 +94,12 @@ impl SimPorts {
         let mut rng = SimRng::from_seed(self.next_seed());
         Box::pin(async move {
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
-            let answer = ports.call_leader(call).await;
+            // The timestamps of a new cluster at the same address say nothing about the old data.
+            let is_own = |it: &SimLeader| it.scheduler.cluster_id().get() == CLUSTER_ID;
+            let checked = |it| OptionFuture::from(is_own(&it).then(|| call(it)));
+            let answer = ports.call_leader(checked).await;
             ports.clock.sleep(rng.duration(&SCHEDULER_LATENCY)).await;
+            let answer = answer.ok_or(SchedulerCallError::Refused("mismatch cluster id".into()))?;
             answer.map_err(|error| match error {
                 SchedulerError::Rejected(_) => SchedulerCallError::Refused(error.to_string()),
                 SchedulerError::LeadershipLost(_) => {

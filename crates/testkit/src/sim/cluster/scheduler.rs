@@ -34,6 +34,8 @@ use super::{SCHEDULER, SimCluster, SimConfig};
 use crate::sim::{Host, SimContext};
 use crate::workload::tenants::KEYSPACES;
 
+/// Id of the cluster that the stores and the clients belong to.
+pub(super) const CLUSTER_ID: u64 = 7;
 /// Replicas of each region.
 pub(super) const REPLICAS: usize = 3;
 /// Number of members that the stores see. Their ids, from one, are also their URLs.
@@ -129,7 +131,7 @@ impl SimScheduler {
             gc: Arc::new(SimGcPort(handle)),
             spawner: sim.executor.spawner(SCHEDULER),
         };
-        let member = host.found(7);
+        let member = host.found(CLUSTER_ID);
         let agent = host.lead(&member);
         let scheduler = Self {
             leader: agent.answers.scheduler.clone(),
