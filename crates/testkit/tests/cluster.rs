@@ -34,13 +34,28 @@ fn pass(seeds: impl IntoIterator<Item = u64>, kind: WorkloadKind) -> Vec<RunSumm
         WorkloadKind::LongReads => SNAPSHOT_LIFETIME * 3 / 2,
         _ => FAULT_TIME,
     };
+    pass_with(seeds, kind, fault_time, |_| {})
+}
+
+fn pass_with(
+    seeds: impl IntoIterator<Item = u64>,
+    kind: WorkloadKind,
+    fault_time: Duration,
+    adjust: impl Fn(&mut SimConfig),
+) -> Vec<RunSummary> {
     let pass = |seed| {
         let trace = EventTrace::default();
-        simulate(seed, kind, fault_time, &trace, |_| {}).unwrap_or_else(|failure| {
+        simulate(seed, kind, fault_time, &trace, &adjust).unwrap_or_else(|failure| {
             panic!("seed {seed} of {}: {failure}\n{}", kind.name(), trace.recent_lines())
         })
     };
     seeds.into_iter().map(pass).collect()
+}
+
+/// Keeps the replicas of neighbours on the same stores, and merges them at every opportunity.
+fn force_merges(config: &mut SimConfig) {
+    config.changes_members = false;
+    config.merge_probability = Probability::percent(100);
 }
 
 /// Sums up a number that the verdicts of all runs report under this name.
@@ -144,17 +159,18 @@ fn lists_stay_complete_during_merges() {
 /// A response has room for eight pairs. Only scans split regions, and merges undo that.
 #[test]
 fn lists_that_exceed_a_response_stay_complete() {
-    let run = |seed| {
-        let trace = EventTrace::default();
-        let result = simulate(seed, WorkloadKind::Merges, FAULT_TIME, &trace, |config| {
-            config.response_size_max = 8 * kiva_txn::limits::PAIR_MEMORY;
-            config.splits = false;
-            config.options.region_bounds = kiva_raftstore::options::Options::new(0).region_bounds;
-        });
-        result.unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
+    let shrink_responses = |config: &mut SimConfig| {
+        config.response_size_max = 8 * kiva_txn::limits::PAIR_MEMORY;
+        config.splits = false;
+        config.options.region_bounds = kiva_raftstore::options::Options::new(0).region_bounds;
     };
-    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    let kind = WorkloadKind::Merges;
+    let mut runs = pass_with(0..seeds().div_ceil(10), kind, FAULT_TIME, shrink_responses);
     if runs.len() >= 5 {
+        runs.extend(pass_with(0..2, kind, FAULT_TIME_WITH_MERGES, |config| {
+            shrink_responses(config);
+            force_merges(config);
+        }));
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
     }
 }
@@ -178,15 +194,8 @@ fn the_total_of_a_bank_is_constant() {
 /// Merges are rare in the runs above, whose replicas keep moving apart.
 #[test]
 fn the_total_of_a_bank_is_constant_during_merges() {
-    let run = |seed| {
-        let trace = EventTrace::default();
-        let result = simulate(seed, WorkloadKind::Bank, FAULT_TIME_WITH_MERGES, &trace, |config| {
-            config.changes_members = false;
-            config.merge_probability = Probability::percent(100);
-        });
-        result.unwrap_or_else(|failure| panic!("seed {seed}: {failure}\n{}", trace.recent_lines()))
-    };
-    let runs: Vec<_> = (0..seeds().div_ceil(10)).map(run).collect();
+    let seeds = 0..seeds().div_ceil(10);
+    let runs = pass_with(seeds, WorkloadKind::Bank, FAULT_TIME_WITH_MERGES, force_merges);
     if runs.len() >= 5 {
         let merges = fault_count(&runs, "merges");
         assert!(merges >= 3, "{merges} merges");
@@ -236,8 +245,9 @@ fn the_total_of_a_large_bank_is_constant() {
 /// A copy that is fed by the change feed equals the bank at each resolved timestamp.
 #[test]
 fn the_change_feed_has_every_transaction_once_whole_and_in_order() {
-    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
+    let mut runs = pass(0..seeds().div_ceil(4), WorkloadKind::Feed);
     if runs.len() >= 10 {
+        runs.extend(pass_with(0..2, WorkloadKind::Feed, FAULT_TIME_WITH_MERGES, force_merges));
         for name in ["fed", "parts", "compared"] {
             assert!(sum_of_verdicts(&runs, name) > 10 * runs.len() as u64, "too few {name}");
         }
@@ -269,8 +279,10 @@ fn a_takeover_from_etcd_loses_nothing_and_happens_only_on_request() {
 
 #[test]
 fn a_raw_snapshot_is_of_one_moment() {
-    let runs = pass(0..seeds().div_ceil(4), WorkloadKind::RawSnapshots);
+    let kind = WorkloadKind::RawSnapshots;
+    let mut runs = pass(0..seeds().div_ceil(4), kind);
     if runs.len() >= 10 {
+        runs.extend(pass_with(0..2, kind, FAULT_TIME_WITH_MERGES, force_merges));
         assert!(sum_of_verdicts(&runs, "snapshots") > 5 * runs.len() as u64, "too few snapshots");
         assert!(fault_count(&runs, "splits") > 0 && fault_count(&runs, "merges") > 0);
     }
@@ -350,11 +362,12 @@ fn the_cluster_survives_its_administrator() {
 /// copy and a lone start without a disk are refused, and the right directory never is.
 #[test]
 fn the_members_survive_their_operator() {
-    let runs = pass(0..seeds().div_ceil(5), WorkloadKind::Members);
-    if runs.len() >= 10 {
-        for mistake in ["starts an older copy", "starts alone without a disk"] {
-            assert!(fault_count(&runs, mistake) > 0, "nobody {mistake}");
-        }
+    pass(0..seeds().div_ceil(5), WorkloadKind::Members);
+    // Even seeds have no other faults.
+    let force = |config: &mut SimConfig| config.starts_wrong_directories = true;
+    let runs = pass_with([0], WorkloadKind::Members, FAULT_TIME, force);
+    for mistake in ["starts an older copy", "starts alone without a disk"] {
+        assert!(fault_count(&runs, mistake) > 0, "nobody {mistake}");
     }
 }
 

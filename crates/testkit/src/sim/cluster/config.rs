@@ -57,6 +57,8 @@ pub struct SimConfig {
     pub has_administrator: bool,
     /// The administrator causes the only faults, so the status has time to become right.
     pub is_calm: bool,
+    /// The operator of the members begins with both wrong directories. Needs a calm run.
+    pub starts_wrong_directories: bool,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
     /// Regions are split, at random and when they have grown.
@@ -140,6 +142,7 @@ impl SimConfig {
             heartbeat_interval: Duration::from_secs(1),
             has_administrator: false,
             is_calm: false,
+            starts_wrong_directories: false,
             splits: false,
             version_lifetime: None,
             snapshot_lifetime: Duration::ZERO,

@@ -93,7 +93,7 @@ impl MemberCluster {
             activity: Some("starts".into()),
         };
         let network = cluster.network(Host::Simulator);
-        let work = operator::run(network, sim.rng.stream("operator"), config.is_calm);
+        let work = operator::run(network, sim.rng.stream("operator"), config.clone());
         sim.executor.start(Host::Simulator, "operator", work);
         cluster
     }

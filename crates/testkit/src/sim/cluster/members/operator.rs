@@ -14,6 +14,7 @@ use kiva_scheduler::{Error, JoinRequest, RequestError};
 
 use super::process::MemberNetwork;
 use super::{ETCD_GROUP, MACHINES, SCHEDULER_GROUP};
+use crate::sim::cluster::SimConfig;
 use crate::sim::cluster::scheduler_member::member_name;
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
@@ -37,9 +38,12 @@ struct MemberOperator {
     timestamp: Timestamp,
 }
 
-/// Founds a cluster and works on it. `is_calm` says that there are no other faults.
-pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) {
-    let voters = Vec::from_iter((1..=[1, 3][rng.index(2)]).map(Host::store));
+/// Founds a cluster and works on it.
+pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConfig) {
+    let SimConfig { is_calm, starts_wrong_directories, .. } = config;
+    // Only another member can notice a wrong directory.
+    let founders = if starts_wrong_directories { 3 } else { [1, 3][rng.index(2)] };
+    let voters = Vec::from_iter((1..=founders).map(Host::store));
     let mut operator = MemberOperator {
         network,
         rng,
@@ -53,6 +57,12 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) 
         operator.switch_on(host).await;
     }
     operator.check_service().await;
+    if starts_wrong_directories {
+        operator.start_older_copy().await;
+        operator.check_service().await;
+        operator.start_alone_without_disk().await;
+        operator.check_service().await;
+    }
     for _ in 0..PROCEDURES {
         operator.rng.shuffle(&mut operator.voters);
         let spare = (1..=MACHINES).map(Host::store).find(|it| !operator.voters.contains(it));
