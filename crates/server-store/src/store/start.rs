@@ -473,11 +473,11 @@ impl<'a> StoreStart<'a> {
         let mut shutdown = self.shutdown.clone();
         let work = async move {
             let reachability = warn_if_unreachable(&dialer, &agent.store.address, &schedulers);
-            let connect = client_factory(dialer.clone(), schedulers.clone());
+            let agent_work = agent.run(client_factory(dialer.clone(), schedulers.clone()));
             tokio::select! {
                 biased;
                 () = shutdown.requested() => {}
-                () = agent.run(connect) => shutdown.supervisor().fail("the registration of the store"),
+                () = agent_work => shutdown.supervisor().fail("the registration of the store"),
                 _ = join3(activity.run(), users, reachability) => {}
             }
         };
