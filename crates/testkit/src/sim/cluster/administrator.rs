@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Time without other faults after which a repair has to have its effect.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(90);
+/// Length of a drain: longer than any incident, so that only a restart ends it.
+const DRAIN_TIME: Duration = Duration::from_secs(3_600);
 
 struct Administrator {
     ports: SimPorts,
@@ -38,7 +40,7 @@ pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
     this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
     loop {
         this.rng.shuffle(&mut this.hosts);
-        match this.rng.index(8) {
+        match this.rng.index(9) {
             0 => this.empty_directories().await,
             1 => this.older_directories().await,
             2 => this.swapped_directories().await,
@@ -46,6 +48,7 @@ pub(super) async fn run(ports: SimPorts, hosts: Vec<Host>, rng: SimRng) {
             4 => this.new_cluster().await,
             5 => this.lost_majority().await,
             6 => this.silent_member().await,
+            7 => this.drained_store().await,
             _ => this.hung_disk().await,
         }
         this.expect(REPAIR_TIME_MAX, |it| it.check_healthy()).await;
@@ -221,6 +224,28 @@ impl Administrator {
         self.with(move |cluster| {
             cluster.scheduler.cut_off = None;
             cluster.scheduler.end_streams(|_, stream| stream.member == member);
+        })
+        .await;
+    }
+
+    /// A store is drained and restarted, as in a rolling upgrade.
+    async fn drained_store(&mut self) {
+        let host = self.hosts[0];
+        self.begin("drains", &[host]);
+        let store = self.with(move |it| it.machine(host).dir.id).await;
+        let drained = self.with(move |it| it.scheduler.leader.drain_store(store.get(), DRAIN_TIME));
+        drained.await.expect("the store of a healthy cluster is registered");
+        self.expect(REPAIR_TIME_MAX, move |it| match it.scheduler.leader.leader_count(store) {
+            0 => Ok(()),
+            leaders => Err(format!("drained store {store} leads {leaders} regions")),
+        })
+        .await;
+        self.start(&[host]).await;
+        self.expect(REPAIR_TIME_MAX, move |it| {
+            if it.scheduler.leader.is_draining(store) {
+                return Err(format!("store {store} is still drained after its restart"));
+            }
+            Ok(())
         })
         .await;
     }
