@@ -65,6 +65,8 @@ struct BackupModel {
     resets: u64,
     /// Number of times that a full backup was demanded.
     gaps: u64,
+    /// Latest backup to which the log has skipped.
+    skipped_to: Timestamp,
     violation: Option<String>,
 }
 
@@ -217,16 +219,20 @@ impl BackupWorkload {
         job: &BackupJob<'_>,
         log: &mut LogBackup<'_>,
     ) -> Result<bool, BackupError> {
+        // A log that is killed between a skip and its next segment starts again before the skip,
+        // where its barrier no longer is.
+        let has_lost_skip = log.checkpoint() < self.lock().skipped_to;
         match log.advance().await {
-            Err(BackupError::JournalGap(_)) => {
-                self.lock().gaps += 1;
-                if !log.skip_to_backup().await? {
-                    create_full(job).await?;
-                }
-                Ok(false)
-            }
-            advanced => advanced.map(|_| true),
+            Err(BackupError::JournalGap(_)) => self.lock().gaps += 1,
+            Err(BackupError::Collected(_)) if has_lost_skip => {}
+            advanced => return advanced.map(|_| true),
         }
+        if log.skip_to_backup().await? {
+            self.lock().skipped_to = log.checkpoint();
+        } else {
+            create_full(job).await?;
+        }
+        Ok(false)
     }
 
     async fn back_up(&self, mut client: WorkloadClient) -> Result<(), BackupError> {
