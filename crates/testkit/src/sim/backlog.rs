@@ -124,6 +124,10 @@ impl LoopBacklog {
 
     /// Returns the index of the next task to complete: each kind of task has its own thread.
     fn next_task(&self) -> Option<usize> {
+        // Every step asks, and there rarely is a task.
+        if self.tasks.is_empty() {
+            return None;
+        }
         let first = |kind| self.tasks.iter().position(|queued| queued.task.queue() == kind);
         let is_free = |at: &usize| {
             let after = self.tasks[*at].after;
