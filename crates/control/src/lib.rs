@@ -4,7 +4,7 @@
 //! |---|---|
 //! | store | [`registration`] at its start, then the [`agent`]'s reports, with [`failover`] |
 //! | [`member`] of the scheduler | founding or joining, reports, changes of its two groups |
-//! | leader of the scheduler | [`answers`] to nodes, rounds of [`gc`], the facts of the [`status`] |
+//! | leader of the scheduler | [`answers`] to nodes, rounds of [`gc`], facts of the [`status`] |
 //! | `kiva ctl recover` | [`recovery`] of regions without a majority |
 //!
 //! Time comes from a [`Clock`](kiva_base::Clock), and other processes are behind ports. The servers
