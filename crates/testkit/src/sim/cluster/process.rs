@@ -18,22 +18,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::api_version::ApiVersion;
 use kiva_base::{Clock, DiskHealth, Moment, StoreId};
 use kiva_control::report_queue::ReportQueue;
-use kiva_kv::{Executor, InlinePool};
+use kiva_kv::Executor;
+use kiva_kv::import::Importer;
 use kiva_raft::{Entry, Payload};
-use kiva_raftlog::{Log, LogBatch, OpenedLog, UnsyncedWrite};
+use kiva_raftlog::Log;
 use kiva_raftstore::apply::ApplyLoop;
 use kiva_raftstore::command::LogCommand;
-use kiva_raftstore::lost_peers::LostPeers;
 use kiva_raftstore::mailbox::{self, Inbox, Mailbox};
 use kiva_raftstore::message::{
-    AfterSyncList, ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
+    ApplyMsg, ApplyResult, BackgroundTask, Outbox, PeerStatus, StoreMsg, TaskQueue,
 };
-use kiva_raftstore::observer::RegionObserver;
-use kiva_raftstore::open::{self, OpenedStore};
-use kiva_raftstore::options::Options;
+use kiva_raftstore::open::OpenedStore;
 use kiva_raftstore::placement::Placement;
 use kiva_raftstore::router::Router;
 use kiva_raftstore::snapshot::{
@@ -43,13 +40,16 @@ use kiva_raftstore::store::StoreLoop;
 use kiva_raftstore::transport::{Envelope, Feedback, Lane, OutgoingSnapshot};
 use kiva_raftstore::{log_gc, wire};
 
+use super::SimConfig;
 use super::crash_injection::log_uniform_delay;
 use super::engine::SimEngine;
 use super::etcd_member::SimEtcdMember;
 use super::invariants::InvariantChecker;
+use super::machine::Machine;
 use super::message::{PacketContent, SnapshotPacket};
 use super::scheduler_member::MemberScheduler;
-use crate::sim::{Probability, SimRng};
+use crate::sim::backlog::LoopBacklog;
+use crate::sim::{LocalClock, Probability, SimRng};
 
 /// Maximum size of a frame in bytes.
 const FRAME_MAX: usize = 1024 * 1024;
@@ -64,8 +64,6 @@ const REQUEST_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_
 
 /// Time after its start in which an overloaded engine is behind.
 const PRESSURE_PERIOD: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(5);
-/// Lowest limit of flow control: a few of the simulated writes per second.
-const WRITE_RATE_MIN: u64 = 500;
 
 /// State that a crash destroys.
 pub(super) struct StoreProcess {
@@ -73,7 +71,8 @@ pub(super) struct StoreProcess {
     pub(super) apply: ApplyLoop,
     pub(super) mailbox: Mailbox,
     pub(super) router: Router,
-    pub(super) executor: Executor,
+    /// `None` in a member of the scheduler.
+    pub(super) services: Option<StoreServices>,
     /// Scheduler, while the member on this store leads.
     pub(super) scheduler: MemberScheduler,
     /// Member of etcd's group, if the stores host it.
@@ -84,6 +83,7 @@ pub(super) struct StoreProcess {
     pub(super) log: Log,
     pub(super) snapshot_dir: SnapshotDir,
     engine: SimEngine,
+    clock: LocalClock,
     /// Events for the summary of the run.
     counted: Vec<&'static str>,
     /// Local time in which the engine reports write pressure.
@@ -100,30 +100,18 @@ pub(super) struct StoreProcess {
     pub(super) events: Vec<&'static str>,
     /// Regions with a lease at the last check.
     pub(super) leased: Vec<Arc<kiva_base::Region>>,
-    /// Batches for the log writer.
-    log_jobs: Vec<LogJob>,
-    /// Batches that are written and not synced.
+    backlog: LoopBacklog,
+    /// Times of the log write that is not synced yet.
     unsynced: Option<PendingSync>,
-    apply_queue: VecDeque<(u64, Vec<ApplyMsg>)>,
-    /// Background tasks with the apply batch they must wait for and their completion time.
-    tasks: VecDeque<(u64, Moment, BackgroundTask)>,
-    apply_batches: u64,
     sending: BTreeMap<u64, OutgoingStream>,
     receiving: BTreeMap<u64, IncomingStream>,
     pub(super) maintenance_at: Moment,
-}
-
-struct LogJob {
-    batch: LogBatch,
-    after_sync: AfterSyncList,
 }
 
 struct PendingSync {
     /// Start of the write by the local clock.
     began: Moment,
     due: Moment,
-    written: UnsyncedWrite,
-    jobs: Vec<LogJob>,
 }
 
 struct OutgoingStream {
@@ -148,94 +136,66 @@ pub(super) struct ProcessOutput {
     pub(super) snapshot_packets: Vec<(StoreId, SnapshotPacket)>,
 }
 
-/// Data and settings with which a process starts.
-pub(super) struct ProcessOptions {
-    pub(super) id: StoreId,
-    pub(super) options: Options,
-    pub(super) engine: SimEngine,
-    pub(super) opened: OpenedLog,
+/// Opened replicas, with their surroundings in the process.
+pub(super) struct ProcessParts {
+    pub(super) replicas: OpenedStore,
     pub(super) snapshot_dir: SnapshotDir,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) lost_peers: LostPeers,
-    pub(super) etcd: Option<kiva_etcd::Options>,
-    pub(super) is_overloaded: bool,
-    pub(super) recent_commits_size_max: usize,
-    pub(super) response_size_max: usize,
-    pub(super) command_memory_max: usize,
-    pub(super) applies_separately: bool,
-    pub(super) request_delays: Probability,
-    pub(super) rng: SimRng,
-    pub(super) maintenance_at: Moment,
+    pub(super) queue: ReportQueue,
+    /// `None` in a member of the scheduler.
+    pub(super) services: Option<StoreServices>,
+    pub(super) etcd: Option<SimEtcdMember>,
+}
+
+/// Executors of the requests to a store.
+#[derive(Clone)]
+pub(super) struct StoreServices {
+    pub(super) executor: Executor,
+    pub(super) importer: Importer,
 }
 
 impl StoreProcess {
-    pub(super) fn start(process_options: ProcessOptions) -> Result<Self, open::OpenStoreError> {
-        let ProcessOptions { id, options, engine, opened, snapshot_dir, clock, .. } =
-            process_options;
-        let lost = process_options.lost_peers;
-        let port = engine.port();
-        let mut assembly = open::open(id, &options, &port, opened, clock.clone(), 1, &lost)?;
-        let (seed, router) = (options.seed, assembly.router.clone());
-        // Half of the processes read on the pool, and half stage their snapshots.
-        match &engine {
-            SimEngine::Memory(engine) => engine.set_cache_cold(seed & 1 == 0),
-            SimEngine::Tree(engine, _) => engine.set_region_ends(router.region_ends()),
-        }
-        let snapshot_dir =
-            snapshot_dir.with_staging(&port, if seed & 2 == 0 { 0 } else { u64::MAX });
-        let open_member = |options| SimEtcdMember::open(router.clone(), clock.clone(), options);
-        let etcd = process_options.etcd.map(open_member);
-        let recent_commits_size_max = process_options.recent_commits_size_max;
-        let pressure_period = process_options
+    pub(super) fn start(
+        parts: ProcessParts,
+        machine: &mut Machine,
+        config: &SimConfig,
+        now: Moment,
+    ) -> Self {
+        let ProcessParts { replicas, snapshot_dir, queue, services, etcd } = parts;
+        let OpenedStore { router, inbox, mut loops, log } = replicas;
+        let core = loops.pop().expect("a store has one loop here");
+        let local = machine.clock.now();
+        let pressure_period = config
             .is_overloaded
-            .then(|| clock.now() + PRESSURE_PERIOD.start..clock.now() + PRESSURE_PERIOD.end);
-        let options = kiva_kv::Options {
-            recent_commits_size_max,
-            response_size_max: process_options.response_size_max,
-            write_memory_max: process_options.command_memory_max,
-            read_memory_max: process_options.command_memory_max,
-            write_rate_min: WRITE_RATE_MIN,
-            ..kiva_kv::Options::new(seed)
-        };
-        let executor = Executor::new(ApiVersion::V1, router, clock, Arc::new(InlinePool), options);
-        let observer: Arc<dyn RegionObserver> = match &etcd {
-            Some(etcd) => etcd.member.observer(),
-            None => Arc::new(executor.concurrency_manager().clone()),
-        };
-        assembly.set_observer(&observer);
-        let OpenedStore { router, inbox, loops: mut cores, log } = assembly;
-        let core = cores.pop().expect("a store has one loop here");
-        Ok(Self {
+            .then(|| local + PRESSURE_PERIOD.start..local + PRESSURE_PERIOD.end);
+        Self {
             store: core.store,
             apply: core.apply,
             mailbox: core.mailbox,
             router,
-            executor,
+            services,
             scheduler: MemberScheduler::default(),
             etcd,
-            queue: ReportQueue::default(),
+            queue,
             inbox,
             log,
             snapshot_dir,
-            engine,
+            engine: machine.dir.engine.clone(),
+            clock: machine.clock.clone(),
             counted: Vec::new(),
             pressure_period,
-            applies_separately: process_options.applies_separately,
+            applies_separately: config.applies_separately,
             messages: VecDeque::new(),
             delayed_requests: Vec::new(),
-            request_delays: process_options.request_delays,
-            rng: process_options.rng,
+            request_delays: config.request_delays,
+            rng: SimRng::from_seed(machine.rng().next_u64()),
             events: Vec::new(),
             leased: Vec::new(),
-            log_jobs: Vec::new(),
+            backlog: LoopBacklog::default(),
             unsynced: None,
-            apply_queue: VecDeque::new(),
-            tasks: VecDeque::new(),
-            apply_batches: 0,
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
-            maintenance_at: process_options.maintenance_at,
-        })
+            maintenance_at: machine.next_maintenance(now),
+        }
     }
 
     /// Returns true when the store loop has work at this time of its own clock.
@@ -245,7 +205,8 @@ impl StoreProcess {
 
     /// Returns true while flow control limits writes, once it has delayed one.
     fn is_throttled(&self) -> bool {
-        let stats = self.pressure_period.as_ref().map(|_| self.executor.stats());
+        let services = self.services.as_ref().filter(|_| self.pressure_period.is_some());
+        let stats = services.map(|it| it.executor.stats());
         stats.is_some_and(|stats| stats.write_limit.is_some() && !stats.write_delay.is_zero())
     }
 
@@ -256,9 +217,7 @@ impl StoreProcess {
         }
         let dropped = self.router.timings().dropped_appends.swap(0, Ordering::Relaxed);
         self.counted.extend((0..dropped).map(|_| "dropped appends"));
-        if has_ticked
-            && self.log.slow_store().health(self.executor.clock().now()) == DiskHealth::Outlier
-        {
+        if has_ticked && self.log.slow_store().health(self.clock.now()) == DiskHealth::Outlier {
             let leads = self.router.regions().iter().any(|it| it.is_leader());
             self.counted.push(if leads { "leading outlier ticks" } else { "evicted ticks" });
         }
@@ -266,7 +225,7 @@ impl StoreProcess {
     }
 
     pub(super) fn can_write(&self) -> bool {
-        self.unsynced.is_none() && !self.log_jobs.is_empty()
+        self.unsynced.is_none() && self.backlog.can_write()
     }
 
     pub(super) fn sync_due(&self) -> Option<Moment> {
@@ -279,24 +238,13 @@ impl StoreProcess {
     }
 
     pub(super) fn can_apply(&self) -> bool {
-        !self.apply_queue.is_empty()
+        self.backlog.can_apply()
     }
 
     /// Returns the completion time of the next background task that is not blocked by an apply
     /// batch.
     pub(super) fn task_due(&self) -> Option<Moment> {
-        self.next_task().map(|at| self.tasks[at].1)
-    }
-
-    /// Returns the index of the next task to complete: each kind of task has its own thread.
-    fn next_task(&self) -> Option<usize> {
-        let first = |kind| self.tasks.iter().position(|(.., task)| task.queue() == kind);
-        let is_free = |at: &usize| {
-            let after = self.tasks[*at].0;
-            self.apply_queue.front().is_none_or(|(number, _)| *number > after)
-        };
-        let first_of_each = TaskQueue::ALL.into_iter().filter_map(first).filter(is_free);
-        first_of_each.min_by_key(|at| (self.tasks[*at].1, *at))
+        self.backlog.task_due()
     }
 
     /// Returns the time at which the next stalled snapshot stream times out.
@@ -307,10 +255,7 @@ impl StoreProcess {
 
     /// Returns true when no work is pending.
     pub(super) fn is_idle(&self) -> bool {
-        self.log_jobs.is_empty()
-            && self.unsynced.is_none()
-            && self.apply_queue.is_empty()
-            && self.tasks.is_empty()
+        self.backlog.is_empty()
             && self.sending.is_empty()
             && self.receiving.is_empty()
             && self.mailbox.is_empty()
@@ -352,11 +297,10 @@ impl StoreProcess {
             .for_each(|(it, peer)| queue.check_stale_peer(it, peer));
         outbox.split_id_requests.into_iter().for_each(|it| queue.request_split_ids(it));
         outbox.request_timestamp.into_iter().for_each(|it| queue.request_timestamp(it));
-        if !log.is_empty() {
-            self.log_jobs.push(LogJob { batch: log, after_sync });
-        } else if !after_sync.is_empty() {
+        if log.is_empty() && !after_sync.is_empty() {
             check.fail("the store loop waits for a log write that it did not request".into());
         }
+        self.backlog.add_write(log, after_sync);
         let mut by_lane: BTreeMap<(StoreId, Lane), Vec<Envelope>> = BTreeMap::new();
         for (to, envelope) in envelopes {
             check.on_sent(&envelope);
@@ -374,8 +318,7 @@ impl StoreProcess {
             self.send_snapshot(to, stream, snapshot, now, chunk_size, &mut output);
         }
         if !apply.is_empty() {
-            self.apply_batches += 1;
-            self.apply_queue.push_back((self.apply_batches, apply));
+            self.backlog.add_apply(apply);
             if !self.applies_separately {
                 self.apply(check)?;
             }
@@ -406,8 +349,7 @@ impl StoreProcess {
             } else {
                 log_uniform_delay(&mut self.rng, 21)
             };
-            let due = now + time;
-            self.tasks.push_back((self.apply_batches, due, task));
+            self.backlog.add_task(task, now + time);
         }
         Ok(output)
     }
@@ -439,7 +381,7 @@ impl StoreProcess {
 
     /// Applies the oldest batch.
     pub(super) fn apply(&mut self, check: &mut InvariantChecker) -> Result<(), ProcessError> {
-        let Some((_, batch)) = self.apply_queue.pop_front() else { return Ok(()) };
+        let Some(batch) = self.backlog.take_apply() else { return Ok(()) };
         let store = self.router.store();
         let mut regions = BTreeSet::new();
         for message in &batch {
@@ -463,36 +405,25 @@ impl StoreProcess {
 
     /// Writes all queued batches to the log.
     pub(super) fn write_log(&mut self, due: Moment) -> Result<(), ProcessError> {
-        let jobs = std::mem::take(&mut self.log_jobs);
-        let mut last = None;
-        for job in &jobs {
-            last = Some(self.log.write(&job.batch).map_err(|error| format!("{error:?}"))?);
-        }
-        let began = self.executor.clock().now();
+        self.backlog.write_log(&self.log).map_err(|error| format!("{error:?}"))?;
+        let began = self.clock.now();
         self.log.slow_store().begin_wait(began);
-        self.unsynced = last.map(|written| PendingSync { began, due, written, jobs });
+        self.unsynced = Some(PendingSync { began, due });
         Ok(())
     }
 
     /// Completes the sync of the written batches.
     pub(super) fn sync_log(&mut self) -> Result<(), ProcessError> {
-        let Some(PendingSync { began, written, jobs, .. }) = self.unsynced.take() else {
-            return Ok(());
-        };
-        self.log.slow_store().end_wait(began, self.executor.clock().now());
-        self.log.sync(&written).map_err(|error| format!("{error:?}"))?;
-        for job in jobs {
-            self.mailbox.send(StoreMsg::Synced(job.after_sync));
-        }
-        Ok(())
+        let Some(PendingSync { began, .. }) = self.unsynced.take() else { return Ok(()) };
+        self.log.slow_store().end_wait(began, self.clock.now());
+        self.backlog.sync_log(&self.log, &self.mailbox).map_err(|error| format!("{error:?}"))
     }
 
     pub(super) fn run_background_task(
         &mut self,
         check: &mut InvariantChecker,
     ) -> Result<(), ProcessError> {
-        let task = self.next_task().and_then(|at| self.tasks.remove(at));
-        let Some((.., task)) = task else { return Ok(()) };
+        let Some(task) = self.backlog.take_task() else { return Ok(()) };
         if let BackgroundTask::Ingest { region, entry, .. } = &task {
             check.on_commit(self.router.store(), *region, &entry.clone().into());
         }
@@ -541,10 +472,10 @@ impl StoreProcess {
 
     /// Completes pending work for a graceful shutdown, as far as possible without other hosts.
     pub(super) fn shut_down(&mut self, check: &mut InvariantChecker) -> Result<(), ProcessError> {
-        while !self.apply_queue.is_empty() {
+        while self.backlog.can_apply() {
             self.apply(check)?;
         }
-        if !self.log_jobs.is_empty() {
+        if self.backlog.can_write() {
             self.sync_log()?;
             self.write_log(Moment::default())?;
         }

@@ -12,8 +12,10 @@ use kiva_etcd::pb::{Caller, PutRequest};
 use kiva_scheduler::members::MemberAttributes;
 use kiva_scheduler::{Error, JoinRequest, RequestError};
 
-use super::process::{MemberNetwork, name};
+use super::process::MemberNetwork;
 use super::{ETCD_GROUP, MACHINES, SCHEDULER_GROUP};
+use crate::sim::cluster::SimConfig;
+use crate::sim::cluster::scheduler_member::member_name;
 use crate::sim::{Fault, Host, Probability, SimRng, StopMode, SystemUnderTest};
 
 /// Procedures in one run.
@@ -36,9 +38,12 @@ struct MemberOperator {
     timestamp: Timestamp,
 }
 
-/// Founds a cluster and works on it. `is_calm` says that there are no other faults.
-pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) {
-    let voters = Vec::from_iter((1..=[1, 3][rng.index(2)]).map(Host::store));
+/// Founds a cluster and works on it.
+pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, config: SimConfig) {
+    let SimConfig { is_calm, starts_wrong_directories, .. } = config;
+    // Only another member can notice a wrong directory.
+    let founders = if starts_wrong_directories { 3 } else { [1, 3][rng.index(2)] };
+    let voters = Vec::from_iter((1..=founders).map(Host::store));
     let mut operator = MemberOperator {
         network,
         rng,
@@ -52,6 +57,12 @@ pub(super) async fn run(network: MemberNetwork, mut rng: SimRng, is_calm: bool) 
         operator.switch_on(host).await;
     }
     operator.check_service().await;
+    if starts_wrong_directories {
+        operator.start_older_copy().await;
+        operator.check_service().await;
+        operator.start_alone_without_disk().await;
+        operator.check_service().await;
+    }
     for _ in 0..PROCEDURES {
         operator.rng.shuffle(&mut operator.voters);
         let spare = (1..=MACHINES).map(Host::store).find(|it| !operator.voters.contains(it));
@@ -113,7 +124,7 @@ impl MemberOperator {
             self.begin("promotes a learner", host);
             let promotion = JoinRequest {
                 id: Some(id),
-                name: name(host),
+                name: member_name(host),
                 client_address: host.to_string(),
                 attributes: Some(MemberAttributes::default()),
                 ..request
@@ -122,8 +133,9 @@ impl MemberOperator {
                 .await;
         }
         let votes = async || {
-            let votes =
-                self.network.call_leader(&address, move |it, _| ready(Ok(it.is_voting_member(id))));
+            let votes = self
+                .network
+                .call_leader(&address, move |it, _| ready(Ok(it.scheduler.is_voting_member(id))));
             votes.await.ok().filter(|votes| *votes)
         };
         self.retry(votes).await;
@@ -155,7 +167,7 @@ impl MemberOperator {
     async fn try_remove(&self, id: StoreId) -> Option<()> {
         let address = self.voters[0].to_string();
         let removal = self.network.call_leader(&address, move |leader, groups| async move {
-            groups.remove(&leader, id.get()).await
+            groups.remove(&leader.scheduler, id.get()).await
         });
         matches!(removal.await, Ok(()) | Err(Error::Rejected(RequestError::MemberNotFound(_))))
             .then_some(())
@@ -262,7 +274,7 @@ impl MemberOperator {
             let address = host.to_string();
             let allocate = async || {
                 self.network
-                    .call_leader(&address, |it, _| async move { it.timestamps(1).await })
+                    .call_leader(&address, |it, _| async move { it.scheduler.timestamps(1).await })
                     .await
                     .ok()
             };
@@ -296,7 +308,7 @@ impl MemberOperator {
 
     fn initial_cluster(&self, host: Host) -> BootstrapMode {
         let others = self.voters.iter().filter(|it| **it != host);
-        BootstrapMode::InitialCluster(others.map(|it| (name(*it), it.to_string())).collect())
+        BootstrapMode::InitialCluster(others.map(|it| (member_name(*it), it.to_string())).collect())
     }
 
     async fn switch_on_with(&self, host: Host, mode: BootstrapMode) {
