@@ -13,60 +13,30 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
 use kiva_base::{KeyRange, RegionId};
+use kiva_engine::Engine;
 use kiva_engine::memory::MemoryEngine;
-use kiva_engine::{Cf, Engine, EngineError, EngineSnapshot, Health, Ingestion, Size, WriteBatch};
 use kiva_net::Dialer;
 use kiva_raftstore::meta::load_regions;
 use kiva_server::clock::SystemClock;
 use kiva_server::runtime::{self, ShutdownTrigger};
 use kiva_server::scheduler::{self, RunningScheduler};
 use kiva_server::scheduler_client;
+use kiva_testkit::engine::{EngineCall, TestEngine};
 
 use crate::scheduler::{config, peers};
 
-/// Engine that simulates a crash of its process at one of its operations.
-struct CrashingEngine {
-    engine: MemoryEngine,
-    /// Operations until the crash.
-    operations_left: AtomicUsize,
-}
-
 struct SimulatedCrash;
 
-impl CrashingEngine {
-    fn operate(&self) -> &MemoryEngine {
-        if self.operations_left.fetch_sub(1, Ordering::Relaxed) == 0 {
+/// Returns an engine that simulates a crash of its process after this many operations.
+fn crashing(engine: &MemoryEngine, operations: usize) -> TestEngine {
+    let operations_left = AtomicUsize::new(operations);
+    TestEngine::new(engine.clone()).watched(move |call| {
+        let is_operation = !matches!(call, EngineCall::AfterSnapshot | EngineCall::AfterWrite);
+        if is_operation && operations_left.fetch_sub(1, Ordering::Relaxed) == 0 {
             // Calls no panic hook and prints nothing: the crash is expected.
             resume_unwind(Box::new(SimulatedCrash));
         }
-        &self.engine
-    }
-}
-
-impl Engine for CrashingEngine {
-    fn snapshot(&self) -> Arc<dyn EngineSnapshot> {
-        self.operate().snapshot()
-    }
-
-    fn write(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        self.operate().write(batch)
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.operate().flush()
-    }
-
-    fn begin_ingestion(&self) -> Box<dyn Ingestion> {
-        self.operate().begin_ingestion()
-    }
-
-    fn approximate_size(&self, cf: Cf, range: &KeyRange) -> Size {
-        self.engine.approximate_size(cf, range)
-    }
-
-    fn health(&self) -> Health {
-        self.engine.health()
-    }
+    })
 }
 
 /// Scheduler without a cluster.
@@ -99,10 +69,7 @@ impl TestScheduler {
         let (_, settings, placement) = joined.unwrap();
         let api = settings.api_version;
         let describe = |id| kiva_scheduler::Store::new(id, format!("{name}:1"));
-        let crashing = CrashingEngine {
-            engine: engine.clone(),
-            operations_left: AtomicUsize::new(operations),
-        };
+        let crashing = crashing(engine, operations);
         let settling = scheduler_client::register_store(&placement, &crashing, api, &describe);
         match AssertUnwindSafe(settling).catch_unwind().await {
             Ok(settled) => settled.map(|_| true).unwrap(),
