@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kiva_base::{Epoch, KeyRange, Peer, PeerId, PeerRole, Region, RegionId, StoreId};
-use kiva_raft::NodeId;
+use kiva_raft::{Membership, NodeId};
 
 use super::{Rebuild, ReplicaState};
 use crate::meta::node_id;
@@ -198,9 +198,17 @@ fn working_regions(replicas: &[ReplicaState]) -> BTreeMap<RegionId, &Region> {
         let is_present = |voter: &&NodeId| group.iter().any(|it| node_id(it.peer.id) == **voter);
         let has_majority =
             |voters: &[NodeId]| 2 * voters.iter().filter(is_present).count() > voters.len();
-        let membership = &record.membership;
-        let can_elect = has_majority(membership.voters())
-            && (!membership.is_joint() || has_majority(membership.outgoing()));
+        let has_quorum = |membership: &Membership| {
+            has_majority(membership.voters())
+                && (!membership.is_joint() || has_majority(membership.outgoing()))
+        };
+        // A candidate counts votes by its own membership. If only a learner has applied the newest
+        // one, the voters may wait forever for a majority of the one before.
+        let can_win = |replica: &&ReplicaState| {
+            let own = &replica.record.membership;
+            own.is_voter(node_id(replica.peer.id)) && has_quorum(own)
+        };
+        let can_elect = has_quorum(&record.membership) && group.iter().any(can_win);
         let works = can_elect || group.iter().any(|replica| replica.is_leading);
         works.then_some((record.region.id, &record.region))
     });

@@ -11,7 +11,7 @@ use kiva_raftstore::message::AdminCommand;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::recovery::{Plan, PlannedStep, Unsettled, force_single_voter, plan};
 use kiva_testkit::stepped::{
-    MachinePart, REGION, TestCluster, full_region, peer_id, put, region_id, store_id,
+    MachinePart, REGION, TestCluster, full_region, learner, peer, peer_id, put, region_id, store_id,
 };
 use proptest::prelude::*;
 
@@ -236,6 +236,32 @@ fn a_forced_single_voter_serves_and_dissolves_the_old_group_if_that_returns() {
 }
 
 /// Event before the loss. Numbers select a key or a store.
+/// By the newest membership two of three voters survive. But only a learner has heard that it is
+/// committed, and the one voter still waits for the lost store.
+#[test]
+fn a_majority_that_only_a_learner_knows_of_is_recovered() {
+    let mut cluster = TestCluster::with(4, 2);
+    cluster.elect(1);
+    cluster.put(1, "k", "v").unwrap();
+    cluster.change_peer(PeerChange::Add(learner(3))).unwrap();
+    cluster.tick(4);
+    cluster.change_peer(PeerChange::Add(learner(4))).unwrap();
+    cluster.tick(4);
+    cluster.change_peer(PeerChange::Add(peer(3))).unwrap();
+    cluster.message_filter = Box::new(|envelope| envelope.to.store.get() == 4);
+    cluster.tick(2);
+    let role_of_third = |number| cluster.region(number, "k").peer_on(store_id(3)).unwrap().role;
+    assert_eq!(
+        [2, 3, 4].map(role_of_third),
+        [PeerRole::Learner, PeerRole::Learner, PeerRole::Voter]
+    );
+    lose(&mut cluster, &[1]);
+    assert_eq!(cluster.leader(), None);
+
+    recover(&mut cluster, &[]);
+    assert_eq!(served_keys(&cluster), BTreeSet::from(["k".into()]));
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Write(u8),
