@@ -13,4 +13,6 @@ pub mod check;
 pub mod placement;
 pub mod script;
 pub mod sim;
+#[cfg(feature = "cluster")]
+mod store_service;
 pub mod workload;

@@ -78,6 +78,7 @@ use super::{
     Delivery, DiskFault, Fault, Host, LinkConditions, LocalClock, Probability, SimContext,
     SimNetwork, SimRng, SimSpawner, SimTime, StopMode, SystemUnderTest, TaskId,
 };
+use crate::store_service::call_error;
 use crate::workload::KvClient;
 
 /// First region of the cluster.
@@ -624,7 +625,7 @@ impl SimCluster {
                 (StoreRequest { body: RequestBody::RawSnapshot(call), .. }, _) => {
                     let spawn = |expiry| spawner.start("snapshot expiry", expiry);
                     let reply = executor.raw_snapshot(*call, spawn).await;
-                    StoreReply::RawSnapshot(Box::new(reply.map_err(client_ports::call_error)))
+                    StoreReply::RawSnapshot(Box::new(reply.map_err(call_error)))
                 }
                 (request, _) => serve(&executor, &scheduler, request).await,
             };

@@ -11,14 +11,13 @@ use kiva_api::store::{
     RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, ClusterId, RegionError, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, ClusterId, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
     StorePort, StoreStatus,
 };
-use kiva_client::{ApiVersion, Client, Options, Ports, ReadFrom};
-use kiva_kv::limits::LOCK_WAIT_MAX;
-use kiva_kv::{CommandContext, Dispatch, Error, Executor};
+use kiva_client::{ApiVersion, Client, Options, Ports};
+use kiva_kv::{CommandContext, Dispatch, Executor};
 
 use super::SimCluster;
 use super::handle::ClusterHandle;
@@ -26,6 +25,7 @@ use super::message::{RequestBody, StoreReply, StoreRequest};
 use super::scheduler::accepted;
 use crate::sim::calls::{CallId, RpcCalls};
 use crate::sim::{Host, LocalClock, SimRng, SimSpawner};
+use crate::store_service::{call_error, execute, target};
 use crate::workload::manual_large_txn::LargeTxnRequest;
 
 /// Latency to and from the scheduler, each way.
@@ -264,84 +264,8 @@ pub(super) async fn execute_command(
     }
     let RequestBody::ClientCommand(command) = &request.body else { return None };
     let (context, command) = &**command;
-    let reply = execute(executor, context, command.clone()).await;
+    let reply = execute(executor, &request.target, &context.resolved_locks, command.clone()).await;
     Some(StoreReply::ClientCommand(Box::new(reply.map_err(call_error))))
-}
-
-/// Converts the client's context into the executor's target.
-fn target(context: &Context) -> CommandContext {
-    CommandContext {
-        region: context.region.get(),
-        epoch: Some(context.epoch),
-        peer: context.peer.id.get(),
-        store: context.peer.store.get(),
-        api: context.api_version,
-        replica_read: context.read_from == ReadFrom::AnyReplica,
-        stale_read: context.read_from == ReadFrom::StaleReplica,
-        // The other replicas treat the client like an official one, which does not wait.
-        awaits_commit_ts: context.peer.id.get().is_multiple_of(2),
-        ..CommandContext::default()
-    }
-}
-
-/// Takes the place of the gRPC service, without protobuf.
-async fn execute(
-    executor: &Executor,
-    context: &Context,
-    command: KvRequest,
-) -> Result<KvReply, Error> {
-    let target = &target(context);
-    let at = |version| {
-        let mut target = target.clone();
-        target.rules.resolved_locks.extend(&context.resolved_locks);
-        executor.concurrency_manager().txn_status_cache().skip_locks(version, &mut target.rules);
-        target
-    };
-    Ok(match command {
-        KvRequest::Get(it) => {
-            let target = &at(it.version);
-            KvReply::Get(it.dispatch(executor, target).await?)
-        }
-        KvRequest::BatchGet(it) => {
-            let target = &at(it.version);
-            KvReply::Pairs(it.dispatch(executor, target).await?)
-        }
-        KvRequest::Scan(it) => {
-            let target = &at(it.version);
-            KvReply::Pairs(it.dispatch(executor, target).await?)
-        }
-        KvRequest::Prewrite(it) => KvReply::Prewrite(it.dispatch(executor, target).await?),
-        KvRequest::PessimisticRollback(it) => {
-            KvReply::Rollback(it.dispatch(executor, target).await?)
-        }
-        KvRequest::Commit(it) => KvReply::Commit(it.dispatch(executor, target).await?),
-        KvRequest::Rollback(it) => KvReply::Rollback(it.dispatch(executor, target).await?),
-        KvRequest::CheckStatus(it) => KvReply::CheckStatus(it.dispatch(executor, target).await?),
-        KvRequest::CheckSecondaries(it) => {
-            KvReply::CheckSecondaries(it.dispatch(executor, target).await?)
-        }
-        KvRequest::Heartbeat(it) => KvReply::Heartbeat(it.dispatch(executor, target).await?),
-        KvRequest::ResolveLocks(it) => KvReply::ResolveLocks(it.dispatch(executor, target).await?),
-        KvRequest::BufferBatchGet(it) => {
-            KvReply::BufferBatchGet(it.dispatch(executor, target).await?)
-        }
-        KvRequest::ScanLock(it) => KvReply::ScanLock(Ok(it.dispatch(executor, target).await?)),
-        KvRequest::PessimisticLock(it) => {
-            // The product's client requests the same.
-            let wait = if it.is_forced { LOCK_WAIT_MAX } else { Duration::ZERO };
-            KvReply::PessimisticLock(executor.lock(target, it, wait).await?)
-        }
-        raw => panic!("{} is not a transactional command", raw.name()),
-    })
-}
-
-pub(super) fn call_error(error: Error) -> CallError {
-    match error {
-        Error::Region(refusal) => CallError::Region(refusal),
-        Error::Refused(refusal) => CallError::TurnedAway(refusal.to_string()),
-        Error::Unknown => CallError::Lost(error.to_string()),
-        Error::Failed(failure) => CallError::Region(RegionError::Other(failure.to_string())),
-    }
 }
 
 impl SchedulerPort for SimPorts {
