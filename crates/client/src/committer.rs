@@ -90,12 +90,14 @@ use crate::multi_region::{
 use crate::options::CommitModes;
 use crate::own_writes::PendingWrite;
 use crate::read_set::ReadSet;
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
-use crate::resolver::unexpected_reply;
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
+};
+use crate::rollback::RollbackKeys;
 use crate::rpc::CallError;
 use crate::snapshot::Snapshot;
 use cleanup::CommitSecondaries;
-pub(crate) use cleanup::{RollbackKeys, lock_ttl_ms, send_heartbeat};
+pub(crate) use cleanup::{lock_ttl_ms, send_heartbeat};
 pub(crate) use prewrite::Prewriter;
 
 /// Result of a committed transaction.

@@ -19,8 +19,8 @@ use kiva_base::{Key, LockInfo, Timestamp};
 use crate::Client;
 use crate::error::TxnReadError;
 use crate::limits::LOCKS_PAGE;
-use crate::region_request::{RetryPolicy, RouteLookup};
-use crate::resolver::{ResolveResult, resolve_locks, unexpected_reply};
+use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
+use crate::resolver::{ResolveResult, resolve_locks};
 
 /// Transaction whose remaining locks were resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -12,10 +12,13 @@ pub(crate) mod scheduler;
 pub(crate) mod stores;
 mod transfer;
 
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use kiva_base::RegionError;
+use kiva_base::clock::BoxFuture;
 use kiva_net::{ChannelActivity, ConnectionDeadlines, Dialer, Http2Channel};
+use tokio::runtime::Handle;
 use tonic::codegen::http::uri::Authority;
 use tonic::{Code, Status};
 
@@ -38,6 +41,21 @@ pub(crate) fn channel(
     address: &str,
 ) -> Result<(Http2Channel, Arc<ChannelActivity>), ConnectError> {
     Ok(dialer.observed_channel(endpoint(dialer, address)?, ConnectionDeadlines::CLIENT))
+}
+
+/// Returns a future that is polled within `runtime`, whatever executor polls it; without one, the
+/// future itself.
+pub(crate) fn within<T: 'static>(
+    runtime: Option<&Handle>,
+    mut future: BoxFuture<'static, T>,
+) -> BoxFuture<'static, T> {
+    match runtime.cloned() {
+        None => future,
+        Some(runtime) => Box::pin(poll_fn(move |context| {
+            let _entered = runtime.enter();
+            future.as_mut().poll(context)
+        })),
+    }
 }
 
 /// Classifies a failed call by whether the command may have been executed.

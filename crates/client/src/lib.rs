@@ -88,6 +88,7 @@ pub mod snapshot;
 
 mod multi_region;
 mod pessimistic_locks;
+mod rollback;
 mod scan;
 
 mod region_request;
@@ -96,6 +97,7 @@ pub mod consistency_check;
 
 mod backoff;
 mod region_cache;
+mod resolved_txns;
 mod tso;
 
 mod deprecated;

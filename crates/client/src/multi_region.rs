@@ -6,21 +6,24 @@
 //! renews the deadline of all batches.
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kiva_api::store::{KvReply, KvRequest};
+use kiva_base::clock::BoxFuture;
 use kiva_base::error::LockInfo;
-use kiva_base::{Key, Moment, RegionError, Timestamp};
+use kiva_base::{Key, Moment, RegionError};
 
 use crate::keyspace::KeyCodec;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, REGION_CONCURRENCY};
 use crate::own_writes::PendingWrite;
 use crate::region_cache::Route;
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
-use crate::resolver;
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
+};
 
 /// Part of a command that belongs to one key.
 pub(crate) trait KeyedItem: Clone + Send + Sync {
@@ -83,9 +86,15 @@ pub(crate) trait MultiRegionCommand: Send + Sync {
     fn command(&self, items: &[Self::Item]) -> KvRequest;
     /// Extracts the answer from a reply.
     fn accept(&self, reply: KvReply) -> Result<Self::Answer, ReplyError<Self::Error>>;
-    /// Read timestamp; zero for writes.
-    fn reads_at(&self) -> Timestamp {
-        Timestamp::ZERO
+    /// Resolves the locks of a [`ReplyError::Locked`], or waits for them. Only commands that meet
+    /// locks define it; those of the resolver meet none.
+    fn resolve<'a>(
+        &self,
+        _core: &'a Arc<ClientCore>,
+        _locks: Vec<LockInfo>,
+        _retry: &'a mut RetryState,
+    ) -> BoxFuture<'a, Result<(), ClientRequestError>> {
+        Box::pin(ready(Err(unexpected_reply())))
     }
 }
 
@@ -316,8 +325,7 @@ async fn send_batch<S: MultiRegionCommand>(
             Err(ReplyError::Locked(locks)) => {
                 // An answer lost while resolving locks is not an answer to this command.
                 let is_lost = retry.is_lost;
-                let resolved =
-                    resolver::resolve_or_wait(core, locks, command.reads_at(), &mut retry).await;
+                let resolved = command.resolve(core, locks, &mut retry).await;
                 retry.is_lost = is_lost;
                 resolved
             }

@@ -26,12 +26,15 @@ use kiva_api::store::{KvReply, KvRequest, LockedKey, MutationOp, PessimisticLock
 use kiva_base::{Key, KeyError, Moment, RegionError, Timestamp};
 
 use crate::backoff::BackoffKind;
-use crate::committer::{RollbackKeys, lock_ttl_ms, send_heartbeat};
+use crate::committer::{lock_ttl_ms, send_heartbeat};
 use crate::error::{CommitError, RetryCause};
 use crate::limits::{BATCH_KEYS_MAX, BATCH_SIZE_MAX, HEARTBEAT_INTERVAL, LOCK_TTL};
 use crate::region_cache::Route;
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
-use crate::resolver::{resolve_or_wait, unexpected_reply};
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
+};
+use crate::resolver::resolve_or_wait;
+use crate::rollback::RollbackKeys;
 
 /// Pessimistic locks of one transaction.
 pub(crate) struct PessimisticLocks {

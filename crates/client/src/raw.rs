@@ -36,8 +36,10 @@ use crate::multi_region::{
 };
 use crate::options::ReadFrom;
 use crate::region_cache::Route;
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup};
-use crate::resolver::{unexpected_reply, unexpected_write_reply};
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, RouteLookup, unexpected_reply,
+    unexpected_write_reply,
+};
 use crate::scan::{PagedScan, ScanPage, ScanRange, scan, scan_next_page};
 pub use kiva_api::store::Checksum;
 

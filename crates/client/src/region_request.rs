@@ -23,7 +23,7 @@ use crate::keyspace::KeyCodec;
 use crate::limits::UNREACHABLE_FOR;
 use crate::options::{CommitModes, Options, ReadFrom};
 use crate::region_cache::{RecoveryAction, RegionCache, Route, recovery_action};
-use crate::resolver::ResolvedTxns;
+use crate::resolved_txns::ResolvedTxns;
 use crate::rpc::{
     CallError, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort, Spawn, StoreInfo,
     StorePort,
@@ -58,7 +58,7 @@ pub(crate) struct ClientCore {
     /// Encoding of transactional keys.
     pub(crate) txn: KeyCodec,
     pub(crate) regions: RegionCache,
-    pub(crate) tso: TsoBatcher,
+    pub(crate) tso: Arc<TsoBatcher>,
     pub(crate) resolved_txns: ResolvedTxns,
     /// Default timeout of an operation.
     pub(crate) timeout: Duration,
@@ -135,6 +135,16 @@ pub(crate) enum ClientRequestError {
     Malformed(#[from] DecodeError),
 }
 
+/// Error for a reply to another command.
+pub(crate) fn unexpected_reply() -> ClientRequestError {
+    ClientRequestError::Malformed(DecodeError::Malformed("the kind of a reply"))
+}
+
+/// Error for such a reply to a write, which may have been executed.
+pub(crate) fn unexpected_write_reply() -> ClientRequestError {
+    ClientRequestError::Unknown(CallError::Malformed(DecodeError::Malformed("the kind of a reply")))
+}
+
 impl ClientCore {
     /// Returns the shared state of a new client.
     pub(crate) fn new(ports: Ports, options: &Options, keyspace: u32) -> Self {
@@ -147,7 +157,7 @@ impl ClientCore {
             raw: KeyCodec::new(api_version, KeyMode::Raw, keyspace),
             txn: KeyCodec::new(api_version, KeyMode::Txn, keyspace),
             regions: RegionCache::default(),
-            tso: TsoBatcher::default(),
+            tso: Arc::default(),
             resolved_txns: ResolvedTxns::default(),
             timeout: options.timeout,
             commit_modes: options.commit_modes,
@@ -444,11 +454,12 @@ impl ClientCore {
 
     /// Returns a new timestamp.
     pub(crate) async fn timestamp(
-        self: &Arc<Self>,
+        &self,
         retry: &mut RetryState,
     ) -> Result<Timestamp, ClientRequestError> {
         loop {
-            let error = match self.with_deadline(tso::request_timestamp(self), retry).await {
+            let requested = tso::request_timestamp(&self.tso, &self.scheduler, &*self.spawn);
+            let error = match self.with_deadline(requested, retry).await {
                 Some(Ok(Ok(ts))) => return Ok(ts),
                 Some(Ok(Err(TsoFailure::WentBack(error)))) => {
                     return Err(ClientRequestError::Scheduler(error));
@@ -463,10 +474,7 @@ impl ClientCore {
     }
 
     /// Waits until all timestamps that the scheduler has yet to hand out are at least `ts`.
-    pub(crate) async fn wait_until_past(
-        self: &Arc<Self>,
-        ts: Timestamp,
-    ) -> Result<(), ClientRequestError> {
+    pub(crate) async fn wait_until_past(&self, ts: Timestamp) -> Result<(), ClientRequestError> {
         if ts.prev() <= self.tso.newest() {
             return Ok(());
         }

@@ -26,7 +26,7 @@
 //! against a late prewrite.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kiva_api::store::{
@@ -38,42 +38,14 @@ use kiva_base::error::{LockInfo, LockKind};
 use kiva_base::{KeyError, Timestamp};
 
 use crate::backoff::BackoffKind;
-use crate::committer::RollbackKeys;
 use crate::error::RetryCause;
-use crate::limits::{RESOLVE_LITE_MAX, RESOLVED_TXNS_MAX};
+use crate::limits::RESOLVE_LITE_MAX;
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, RetryState};
-use crate::rpc::CallError;
-
-/// Cache of finished transactions.
-///
-/// Outcomes are final, so entries never become stale; the oldest transactions are evicted first. A
-/// plain mutex, held for a single access.
-#[derive(Debug, Default)]
-pub(crate) struct ResolvedTxns {
-    outcomes: Mutex<BTreeMap<Timestamp, TxnOutcome>>,
-}
-
-/// Commit timestamp of a finished transaction; `None` after a rollback.
-type TxnOutcome = Option<Timestamp>;
-
-impl ResolvedTxns {
-    fn outcomes(&self) -> MutexGuard<'_, BTreeMap<Timestamp, TxnOutcome>> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn get(&self, start_ts: Timestamp) -> Option<TxnOutcome> {
-        self.outcomes().get(&start_ts).copied()
-    }
-
-    fn insert(&self, start_ts: Timestamp, outcome: TxnOutcome) {
-        let mut outcomes = self.outcomes();
-        outcomes.insert(start_ts, outcome);
-        if outcomes.len() > RESOLVED_TXNS_MAX {
-            outcomes.pop_first();
-        }
-    }
-}
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, unexpected_reply,
+};
+use crate::resolved_txns::TxnOutcome;
+use crate::rollback::RollbackKeys;
 
 /// Status of a lock according to its primary.
 enum LockStatus {
@@ -125,8 +97,7 @@ pub(crate) fn resolve_locks<'a>(
     reads_at: Timestamp,
     retry: &'a mut RetryState,
 ) -> BoxFuture<'a, Result<ResolveResult, ClientRequestError>> {
-    // Boxed because of recursion: resolving is itself a command for many keys, which may meet
-    // locks.
+    // Boxed, because locks are rare and would enlarge the future of every read.
     Box::pin(async move {
         // A single lock is no progress: the waiter for a contended key may meet one after another.
         let is_long_job = locks.len() > 1;
@@ -361,16 +332,4 @@ impl MultiRegionCommand for ResolveKeys {
             _ => Err(ReplyError::Failed(unexpected_reply())),
         }
     }
-}
-
-/// Error for a reply to another command.
-pub(crate) fn unexpected_reply() -> ClientRequestError {
-    ClientRequestError::Malformed(kiva_base::codec::DecodeError::Malformed("the kind of a reply"))
-}
-
-/// Error for such a reply to a write, which may have been executed.
-pub(crate) fn unexpected_write_reply() -> ClientRequestError {
-    ClientRequestError::Unknown(CallError::Malformed(kiva_base::codec::DecodeError::Malformed(
-        "the kind of a reply",
-    )))
 }

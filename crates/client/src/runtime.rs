@@ -5,7 +5,6 @@
     reason = "the only module of the client that spawns tasks and reads clocks"
 )]
 
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -18,10 +17,10 @@ use tokio::runtime::Handle;
 
 use crate::consistency_check::ReplicaDigest;
 use crate::error::ConnectError;
-use crate::grpc::endpoint;
 use crate::grpc::leader::PinnedCluster;
 use crate::grpc::scheduler::GrpcScheduler;
 use crate::grpc::stores::GrpcStores;
+use crate::grpc::{endpoint, within};
 use crate::options::Options;
 use crate::region_request::Ports;
 use crate::rpc::{CallError, Context, Spawn, StoreInfo, StorePort};
@@ -67,21 +66,6 @@ impl Ports {
             clock,
             spawn,
         })
-    }
-}
-
-/// Returns a future that is polled within `runtime`, whatever executor polls it; without one, the
-/// future itself.
-pub(crate) fn within<T: 'static>(
-    runtime: Option<&Handle>,
-    mut future: BoxFuture<'static, T>,
-) -> BoxFuture<'static, T> {
-    match runtime.cloned() {
-        None => future,
-        Some(runtime) => Box::pin(poll_fn(move |context| {
-            let _entered = runtime.enter();
-            future.as_mut().poll(context)
-        })),
     }
 }
 

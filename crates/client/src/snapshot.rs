@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{BatchGet, Get, KvReply, KvRequest, Pair};
+use kiva_base::clock::BoxFuture;
 use kiva_base::error::LockInfo;
 use kiva_base::{Key, KeyError, KeyRange, Order, Timestamp};
 use tracing::instrument;
@@ -15,8 +16,10 @@ use crate::keyspace::KeyCodec;
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::options::ReadFrom;
 use crate::raw::KvPair;
-use crate::region_request::{ClientCore, RetryPolicy, RetryState};
-use crate::resolver::{resolve_or_wait, unexpected_reply};
+use crate::region_request::{
+    ClientCore, ClientRequestError, RetryPolicy, RetryState, unexpected_reply,
+};
+use crate::resolver::resolve_or_wait;
 use crate::scan::{PagedScan, ScanPage, ScanRange, scan, scan_next_page};
 
 /// Consistent view of the data at one timestamp. Cheap to clone.
@@ -223,8 +226,13 @@ impl MultiRegionCommand for SnapshotBatchGet {
         readable_pairs(reply)
     }
 
-    fn reads_at(&self) -> Timestamp {
-        self.version
+    fn resolve<'a>(
+        &self,
+        core: &'a Arc<ClientCore>,
+        locks: Vec<LockInfo>,
+        retry: &'a mut RetryState,
+    ) -> BoxFuture<'a, Result<(), ClientRequestError>> {
+        Box::pin(resolve_or_wait(core, locks, self.version, retry))
     }
 }
 

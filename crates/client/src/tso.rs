@@ -12,8 +12,7 @@ use kiva_base::codec::DecodeError;
 
 use crate::error::SchedulerError;
 use crate::limits::TIMESTAMPS_PER_CALL;
-use crate::region_request::ClientCore;
-use crate::rpc::SchedulerCallError;
+use crate::rpc::{SchedulerCallError, SchedulerPort, Spawn};
 
 /// Queue of callers that wait for a timestamp.
 ///
@@ -57,26 +56,28 @@ impl TsoBatcher {
 
 /// Queues a request for a timestamp; the receiver resolves with the next batch.
 pub(crate) fn request_timestamp(
-    core: &Arc<ClientCore>,
+    tso: &Arc<TsoBatcher>,
+    scheduler: &Arc<dyn SchedulerPort>,
+    spawn: &dyn Spawn,
 ) -> oneshot::Receiver<Result<Timestamp, TsoFailure>> {
     let (waiter, receiver) = oneshot::channel();
-    let mut state = core.tso.state();
+    let mut state = tso.state();
     state.waiting.push(waiter);
     if !state.is_running {
         state.is_running = true;
         drop(state);
         // A separate task, so that a cancelled caller does not cancel the batch of the others.
-        core.spawn.spawn(Box::pin(fetch_timestamps(core.clone())));
+        spawn.spawn(Box::pin(fetch_timestamps(tso.clone(), scheduler.clone())));
     }
     receiver
 }
 
 /// Fetches batches of timestamps until the queue is empty.
-async fn fetch_timestamps(core: Arc<ClientCore>) {
-    while let Some(waiters) = take_waiters(&core.tso) {
+async fn fetch_timestamps(tso: Arc<TsoBatcher>, scheduler: Arc<dyn SchedulerPort>) {
+    while let Some(waiters) = take_waiters(&tso) {
         let count = waiters.len() as u32;
-        let response = core.scheduler.timestamps(count).await;
-        let first = core.tso.check_batch(response, count);
+        let response = scheduler.timestamps(count).await;
+        let first = tso.check_batch(response, count);
         for (i, waiter) in (0..).zip(waiters) {
             // The timestamp of a cancelled caller is skipped, which is harmless.
             let _ = waiter.send(first.clone().map(|first| Timestamp(first.0 + i)));

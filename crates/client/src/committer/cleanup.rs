@@ -1,18 +1,15 @@
-//! Requests about the locks of a transaction outside of its commit: heartbeats, commit of the
-//! secondaries, rollback.
+//! Requests about the locks of a transaction outside of its commit: heartbeats, and the commit
+//! of the secondaries.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_api::store::{Commit, Heartbeat, KvReply, KvRequest, PessimisticRollback, Rollback};
-use kiva_base::clock::BoxFuture;
+use kiva_api::store::{Commit, Heartbeat, KvReply, KvRequest};
 use kiva_base::{Key, Moment, Timestamp};
 
 use crate::limits::{HEARTBEAT_INTERVAL, LOCK_TTL};
-use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
-use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy};
-use crate::resolver::unexpected_reply;
+use crate::multi_region::{MultiRegionCommand, ReplyError, to_keys};
+use crate::region_request::{ClientCore, ClientRequestError, RetryPolicy, unexpected_reply};
 
 /// Extends the TTL of a primary lock once.
 pub(crate) async fn send_heartbeat(
@@ -61,51 +58,6 @@ impl MultiRegionCommand for CommitSecondaries {
         match reply {
             KvReply::Commit(Ok(_)) => Ok(()),
             KvReply::Commit(Err(error)) => Err(ReplyError::Failed(ClientRequestError::Key(error))),
-            _ => Err(ReplyError::Failed(unexpected_reply())),
-        }
-    }
-}
-
-/// Rolls back locks.
-pub(crate) struct RollbackKeys {
-    pub(crate) start_ts: Timestamp,
-    /// Removes pessimistic locks only; the transaction continues.
-    pub(crate) is_pessimistic: bool,
-}
-
-impl RollbackKeys {
-    /// Sends the rollback. Failures are only logged: leftover locks expire.
-    pub(crate) fn run(self, core: Arc<ClientCore>, keys: Vec<Bytes>) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let retry = core.retry_state(core.timeout);
-            if let Err(failure) = send_to_regions(&core, &self, keys, retry).await {
-                let (start_ts, error) = (self.start_ts, failure.error);
-                tracing::debug!(%start_ts, %error, "failed to roll back locks; they will expire");
-            }
-        })
-    }
-}
-
-impl MultiRegionCommand for RollbackKeys {
-    type Item = Bytes;
-    type Answer = ();
-    type Error = ClientRequestError;
-
-    fn command(&self, keys: &[Bytes]) -> KvRequest {
-        let (start_ts, keys) = (self.start_ts, to_keys(keys));
-        if self.is_pessimistic {
-            PessimisticRollback { start_ts, keys, for_update_ts: Timestamp::MAX }.into()
-        } else {
-            KvRequest::Rollback(Rollback { start_ts, keys })
-        }
-    }
-
-    fn accept(&self, reply: KvReply) -> Result<(), ReplyError<ClientRequestError>> {
-        match reply {
-            KvReply::Rollback(Ok(())) => Ok(()),
-            KvReply::Rollback(Err(error)) => {
-                Err(ReplyError::Failed(ClientRequestError::Key(error)))
-            }
             _ => Err(ReplyError::Failed(unexpected_reply())),
         }
     }

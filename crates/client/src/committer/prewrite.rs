@@ -1,9 +1,11 @@
 //! Prewrite requests, and the errors in their replies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{CommitMode, KvReply, KvRequest, Prewrite};
+use kiva_base::clock::BoxFuture;
 use kiva_base::error::{ConflictReason, LockInfo};
 use kiva_base::{Key, KeyError, Moment, Timestamp};
 
@@ -13,8 +15,8 @@ use crate::error::CommitError;
 use crate::limits::{LARGE_LOCK_TTL, LOCK_TTL};
 use crate::multi_region::{MultiRegionCommand, ReplyError};
 use crate::own_writes::{PendingWrite, prewrite_of};
-use crate::region_request::ClientCore;
-use crate::resolver::unexpected_reply;
+use crate::region_request::{ClientCore, ClientRequestError, RetryState, unexpected_reply};
+use crate::resolver::resolve_or_wait;
 
 /// Locks keys and stores their new values with the locks.
 pub(crate) struct Prewriter<'c> {
@@ -130,5 +132,14 @@ impl MultiRegionCommand for Prewriter<'_> {
             }
         }
         Err(ReplyError::Locked(locks))
+    }
+
+    fn resolve<'a>(
+        &self,
+        core: &'a Arc<ClientCore>,
+        locks: Vec<LockInfo>,
+        retry: &'a mut RetryState,
+    ) -> BoxFuture<'a, Result<(), ClientRequestError>> {
+        Box::pin(resolve_or_wait(core, locks, Timestamp::ZERO, retry))
     }
 }

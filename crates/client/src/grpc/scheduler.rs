@@ -28,15 +28,14 @@ use kiva_proto::pdpb::{
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
-use super::describe;
 use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster, with_timeout};
+use super::{describe, within};
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
     RegionInfo, RegionOrder, SchedulerCallError as Error, SchedulerFuture, SchedulerPort,
     StoreDetail, StoreInfo, StoreSettings, StoreStatus, UpgradeAction, UpgradeStatus,
 };
-use crate::runtime::within;
 use crate::wire;
 use timestamps::TsoStream;
 

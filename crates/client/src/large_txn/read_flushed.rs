@@ -18,8 +18,7 @@ use crate::error::TxnReadError;
 use crate::limits::{LOCKS_PAGE, REGION_CONCURRENCY};
 use crate::multi_region::{MultiRegionCommand, ReplyError, send_to_regions, to_keys};
 use crate::region_cache::Route;
-use crate::region_request::{RetryPolicy, RouteLookup};
-use crate::resolver::unexpected_reply;
+use crate::region_request::{RetryPolicy, RouteLookup, unexpected_reply};
 use crate::scan::ScanRange;
 
 /// Flushed keys in key order, and the position to continue at.

@@ -15,8 +15,7 @@ use kiva_base::{Key, KeyError, Timestamp};
 
 use super::flush::LargeTxn;
 use crate::limits::{CALL_TIMEOUT, REGION_CONCURRENCY};
-use crate::region_request::{ClientRequestError, RetryPolicy, RouteLookup};
-use crate::resolver::unexpected_reply;
+use crate::region_request::{ClientRequestError, RetryPolicy, RouteLookup, unexpected_reply};
 
 /// Commits all locks of a key range after the primary.
 pub(super) async fn commit_secondaries(
