@@ -100,6 +100,7 @@ mod region_cache;
 mod resolved_txns;
 mod tso;
 
+mod admin_calls;
 mod deprecated;
 pub mod error;
 pub mod keyspace;

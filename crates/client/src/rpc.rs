@@ -15,6 +15,7 @@ use kiva_base::{Epoch, Peer, RegionError, RegionId, StoreId, Timestamp};
 
 use kiva_base::api_version::ApiVersion;
 
+use crate::admin_calls::admin_calls;
 use crate::options::ReadFrom;
 
 #[doc(hidden)]
@@ -135,6 +136,20 @@ pub trait StorePort: Send + Sync {
     }
 }
 
+/// Declares the methods of [`admin_calls`] as optional.
+macro_rules! optional_methods {
+    ($(
+        $(#[$doc:meta])*
+        fn $name:ident($($parameter:ident: $type:ty),*) -> $answer:ty { $($rest:tt)* }
+    )*) => {$(
+        $(#[$doc])*
+        fn $name(&self, $($parameter: $type),*) -> SchedulerFuture<$answer> {
+            $(let _ = $parameter;)*
+            unsupported()
+        }
+    )*};
+}
+
 /// Connection to the scheduler. An implementation knows all members and finds the leader.
 ///
 /// All requests may be retried: [`SchedulerPort::advance_safe_point`] never moves backward, and
@@ -202,14 +217,6 @@ pub trait SchedulerPort: Send + Sync {
     ) -> SchedulerFuture<Option<Vec<MetadataChange>>> {
         Box::pin(std::future::ready(Ok(None)))
     }
-    /// Makes all later timestamps larger than this one.
-    fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the API version of the cluster.
-    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
-        unsupported()
-    }
     /// Returns the value of the global setting `name` below `path`.
     fn global_config(&self, _path: String, _name: String) -> SchedulerFuture<Option<Bytes>> {
         unsupported()
@@ -221,10 +228,6 @@ pub trait SchedulerPort: Send + Sync {
         _name: String,
         _value: Option<Bytes>,
     ) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the details of a region.
-    fn describe_region(&self, _: RegionId) -> SchedulerFuture<Option<RegionDetail>> {
         unsupported()
     }
     /// Returns the details of at most `limit` regions, optionally only of those with a peer on a
@@ -246,70 +249,9 @@ pub trait SchedulerPort: Send + Sync {
     fn describe_store(&self, _: StoreId) -> SchedulerFuture<Option<StoreDetail>> {
         unsupported()
     }
-    /// Starts to decommission a store, or cancels that.
-    fn remove_store(&self, _: StoreId, _is_cancelled: bool) -> SchedulerFuture<StoreDetail> {
-        unsupported()
-    }
-    /// Returns the members of the scheduler as seen by their leader.
-    fn list_members(&self) -> SchedulerFuture<Vec<MemberDetail>> {
-        unsupported()
-    }
-    /// Registers a new member with its peer address. Returns its id.
-    fn add_member(&self, _name: String, _peer_address: String) -> SchedulerFuture<u64> {
-        unsupported()
-    }
-    /// Removes a member permanently.
-    fn remove_member(&self, _id: u64) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the versions of the cluster and its nodes.
-    fn upgrade_status(&self) -> SchedulerFuture<UpgradeStatus> {
-        unsupported()
-    }
-    /// Finishes, holds or resumes an upgrade.
-    fn change_upgrade(&self, _: UpgradeAction) -> SchedulerFuture<UpgradeStatus> {
-        unsupported()
-    }
-    /// Moves all leaders away from a store for this time; zero ends the drain.
-    fn drain_store(&self, _: StoreId, _time: Duration) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Starts an operator for a region and a store.
-    fn add_operator(
-        &self,
-        _: OperatorKind,
-        _: RegionId,
-        _: StoreId,
-    ) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
-    /// Starts to merge a region into its neighbour.
-    fn merge(&self, _region: RegionId, _target: RegionId) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
     /// Splits regions at these keys, which are in boundary form. Returns the regions that begin
     /// there after a while.
     fn split(&self, _keys: Vec<Bytes>) -> SchedulerFuture<Vec<RegionId>> {
-        unsupported()
-    }
-    /// Returns the running operators, and recently finished ones if `with_ended`.
-    fn operators(&self, _with_ended: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
-        unsupported()
-    }
-    /// Cancels the operator of a region.
-    fn cancel_operator(&self, _: RegionId) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
-    /// Returns the last finished operators, most recent first.
-    fn outcomes(&self, _limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
-        unsupported()
-    }
-    /// Explains the placement of a region, in sentences.
-    fn explain_region(&self, _: RegionId) -> SchedulerFuture<Vec<String>> {
-        unsupported()
-    }
-    /// Returns the dynamic configuration of the scheduler, after an optional change.
-    fn ways(&self, _: Option<ConfigChange>) -> SchedulerFuture<DynamicConfig> {
         unsupported()
     }
     /// Returns all keyspaces by id.
@@ -320,10 +262,8 @@ pub trait SchedulerPort: Send + Sync {
     fn add_keyspace(&self, _name: String) -> SchedulerFuture<KeyspaceInfo> {
         unsupported()
     }
-    /// Replaces the settings of a store.
-    fn treat_store(&self, _: StoreId, _: StoreSettings) -> SchedulerFuture<StoreDetail> {
-        unsupported()
-    }
+
+    admin_calls!(optional_methods);
 }
 
 fn unsupported<T: Send + 'static>() -> SchedulerFuture<T> {

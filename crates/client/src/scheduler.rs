@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, RegionId, StoreId, Timestamp};
 
+use crate::admin_calls::admin_calls;
 use crate::error::SchedulerError;
 use crate::limits::{REGIONS_PAGE, SPLIT_ATTEMPTS_MAX};
 use crate::region_request::ClientCore;
@@ -18,6 +19,29 @@ use crate::rpc::{
 use kiva_base::api_version::{ApiVersion, KeyMode};
 
 pub use crate::deprecated::scheduler::*;
+
+/// Defines the methods of [`admin_calls`] that only pass their parameters to the port.
+macro_rules! forwarders {
+    ($(
+        $(#[$port_doc:meta])*
+        fn $port:ident $parameters:tt -> $answer:ty {
+            $call:ident $method:ident $request:tt $(or $reason:ident)? => $decode:expr;
+            $($(#[$doc:meta])* pub fn $name:ident;)?
+        }
+    )*) => {
+        // Two steps, because a repetition of parameters cannot be used inside another one.
+        $($(forwarders!($(#[$doc])* pub fn $name $parameters -> $answer = $port);)?)*
+    };
+    (
+        $(#[$doc:meta])*
+        pub fn $name:ident($($parameter:ident: $type:ty),*) -> $answer:ty = $port:ident
+    ) => {
+        $(#[$doc])*
+        pub async fn $name(&self, $($parameter: $type),*) -> Result<$answer, SchedulerError> {
+            self.call(|scheduler| scheduler.$port($(Clone::clone(&$parameter)),*)).await
+        }
+    };
+}
 
 /// Handle for requests to the scheduler. Cheap to clone.
 #[derive(Clone)]
@@ -79,17 +103,10 @@ impl SchedulerClient {
         self.call(|scheduler| scheduler.region_by_id(id)).await
     }
 
-    /// Returns the details of a region. Supported by Kiva's schedulers only, like the next three
-    /// methods.
-    pub async fn describe_region(
-        &self,
-        id: RegionId,
-    ) -> Result<Option<RegionDetail>, SchedulerError> {
-        self.call(|scheduler| scheduler.describe_region(id)).await
-    }
+    admin_calls!(forwarders);
 
     /// Returns the details of at most `limit` regions, 10,000 at the most. With `store`, only of
-    /// regions that have a peer there.
+    /// regions that have a peer there. Supported by Kiva's schedulers only.
     pub async fn list_regions(
         &self,
         order: RegionOrder,
@@ -102,93 +119,21 @@ impl SchedulerClient {
 
     /// Starts to distribute the peers and leaders of these regions over all stores. Returns the
     /// percentage of regions for which it has started; those without a leader or with another
-    /// operator are skipped.
+    /// operator are skipped. Supported by Kiva's schedulers only.
     pub async fn scatter(&self, regions: &[RegionId]) -> Result<u64, SchedulerError> {
         self.call(|scheduler| scheduler.scatter(regions.to_vec())).await
     }
 
-    /// Returns the details of a store; `None` if it never existed.
+    /// Returns the details of a store; `None` if it never existed. Supported by Kiva's schedulers
+    /// only.
     pub async fn describe_store(&self, id: StoreId) -> Result<Option<StoreDetail>, SchedulerError> {
         self.call(|scheduler| scheduler.describe_store(id)).await
-    }
-
-    /// Starts to decommission a store, and returns immediately. The store is removed once its peers
-    /// have moved to others. Refused if too few stores would remain. `is_cancelled` reverts the
-    /// request.
-    pub async fn remove_store(
-        &self,
-        id: StoreId,
-        is_cancelled: bool,
-    ) -> Result<StoreDetail, SchedulerError> {
-        self.call(|scheduler| scheduler.remove_store(id, is_cancelled)).await
-    }
-
-    /// Returns the members as seen by their leader.
-    pub async fn list_members(&self) -> Result<Vec<MemberDetail>, SchedulerError> {
-        self.call(|scheduler| scheduler.list_members()).await
     }
 
     /// Registers a new member with its peer address. Returns its id.
     pub async fn add_member(&self, name: &str, peer_address: &str) -> Result<u64, SchedulerError> {
         let (name, peer_address) = (name.to_owned(), peer_address.to_owned());
         self.call(|scheduler| scheduler.add_member(name.clone(), peer_address.clone())).await
-    }
-
-    /// Removes a member permanently. Refused if the remaining members would have no quorum.
-    pub async fn remove_member(&self, id: u64) -> Result<(), SchedulerError> {
-        self.call(|scheduler| scheduler.remove_member(id)).await
-    }
-
-    /// Returns the versions of the cluster and its nodes. Refused by a scheduler from before
-    /// cluster versions.
-    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, SchedulerError> {
-        self.call(|scheduler| scheduler.upgrade_status()).await
-    }
-
-    /// Finishes, holds or resumes an upgrade. Nodes learn of a new version within seconds.
-    pub async fn change_upgrade(
-        &self,
-        action: UpgradeAction,
-    ) -> Result<UpgradeStatus, SchedulerError> {
-        self.call(|scheduler| scheduler.change_upgrade(action)).await
-    }
-
-    /// Starts to move all leaders away from a store. The drain ends after `time`, when the store
-    /// starts again, or when the scheduler gets another leader; zero ends it now.
-    pub async fn drain_store(&self, id: StoreId, time: Duration) -> Result<(), SchedulerError> {
-        self.call(|scheduler| scheduler.drain_store(id, time)).await
-    }
-
-    /// Starts an operator, and returns immediately. Refused if it is not possible, or while another
-    /// manual operator runs on the region.
-    pub async fn add_operator(
-        &self,
-        kind: OperatorKind,
-        region: RegionId,
-        store: StoreId,
-    ) -> Result<OperatorInfo, SchedulerError> {
-        self.call(|scheduler| scheduler.add_operator(kind, region, store)).await
-    }
-
-    /// Starts to merge a region into its neighbour, and returns immediately. The peers of both must
-    /// be on the same stores.
-    pub async fn merge(
-        &self,
-        region: RegionId,
-        target: RegionId,
-    ) -> Result<OperatorInfo, SchedulerError> {
-        self.call(|scheduler| scheduler.merge(region, target)).await
-    }
-
-    /// Returns the running operators by region. `with_ended` adds those that ended in the last
-    /// minutes.
-    pub async fn operators(&self, with_ended: bool) -> Result<Vec<OperatorInfo>, SchedulerError> {
-        self.call(|scheduler| scheduler.operators(with_ended)).await
-    }
-
-    /// Cancels and returns the operator of a region. Refused if there is none.
-    pub async fn cancel_operator(&self, region: RegionId) -> Result<OperatorInfo, SchedulerError> {
-        self.call(|scheduler| scheduler.cancel_operator(region)).await
     }
 
     /// Returns the last finished operators, most recent first: at most `limit`, and 1,000 at the
@@ -199,11 +144,6 @@ impl SchedulerClient {
     ) -> Result<Vec<FinishedOperator>, SchedulerError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         self.call(|scheduler| scheduler.outcomes(limit)).await
-    }
-
-    /// Explains the placement of a region, in sentences.
-    pub async fn explain_region(&self, region: RegionId) -> Result<Vec<String>, SchedulerError> {
-        self.call(|scheduler| scheduler.explain_region(region)).await
     }
 
     /// Returns the dynamic configuration of the scheduler.
@@ -228,15 +168,6 @@ impl SchedulerClient {
     /// used before.
     pub async fn add_keyspace(&self, name: &str) -> Result<KeyspaceInfo, SchedulerError> {
         self.call(|scheduler| scheduler.add_keyspace(name.to_owned())).await
-    }
-
-    /// Replaces the settings of a store.
-    pub async fn set_store_settings(
-        &self,
-        id: StoreId,
-        settings: StoreSettings,
-    ) -> Result<StoreDetail, SchedulerError> {
-        self.call(|scheduler| scheduler.treat_store(id, settings.clone())).await
     }
 
     /// Returns the region boundary that corresponds to a key.
@@ -291,17 +222,6 @@ impl SchedulerClient {
     pub async fn timestamp(&self) -> Result<Timestamp, SchedulerError> {
         let mut retry = self.core.retry_state(self.core.timeout);
         Ok(self.core.timestamp(&mut retry).await?)
-    }
-
-    /// Makes all later timestamps larger than `past`, which may be up to a day ahead. Locks of
-    /// running transactions expire early if the timestamps jump.
-    pub async fn advance_timestamp(&self, past: Timestamp) -> Result<(), SchedulerError> {
-        self.call(|scheduler| scheduler.advance_timestamp(past)).await
-    }
-
-    /// Returns the API version of the cluster, whichever one this client uses.
-    pub async fn api_version(&self) -> Result<ApiVersion, SchedulerError> {
-        self.call(|scheduler| scheduler.api_version()).await
     }
 
     /// Returns the global setting `name` below `path`. The scheduler keeps such settings for tools,

@@ -14,12 +14,7 @@ use kiva_base::{RegionId, StoreId, Timestamp};
 use kiva_net::Dialer;
 use kiva_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use kiva_proto::keyspacepb::{GetAllKeyspacesRequest, LoadKeyspaceRequest};
-use kiva_proto::kivapb::{
-    self, AddOperatorRequest, CancelOperatorRequest, ChangeStoreRequest, ChangeWaysRequest,
-    DescribeRegionRequest, DescribeStoreRequest, EnrolRequest, ListMembersRequest,
-    ListOperatorsRequest, ListOutcomesRequest, ListRegionsRequest, RemoveMemberRequest,
-    RemoveStoreRequest,
-};
+use kiva_proto::kivapb::{self, DescribeStoreRequest, ListRegionsRequest};
 use kiva_proto::pdpb::{
     self, GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest, GetMembersResponse,
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, RequestHeader, ScanRegionsRequest,
@@ -30,6 +25,7 @@ use tonic::{Code, Status};
 
 use super::leader::{LeaderConnection, LeaderFinder, PinnedCluster, with_timeout};
 use super::{describe, within};
+use crate::admin_calls::admin_calls;
 use crate::rpc::{
     ConfigChange, DynamicConfig, FinishedOperator, KeyspaceInfo, MemberDetail, MemberList,
     MetadataChange, MetadataPage, MetadataPart, OperatorInfo, OperatorKind, RegionDetail,
@@ -39,6 +35,10 @@ use crate::rpc::{
 use crate::wire;
 use timestamps::TsoStream;
 
+/// Reason for the refusal of a call that schedulers from before cluster versions lack.
+const NO_CLUSTER_VERSIONS: &str = "its leader runs a binary without cluster versions: upgrade the \
+                                   members of the scheduler first";
+
 /// Unwraps a response and takes its header out. Returns from the caller if the call has failed, or
 /// if the header has an error.
 macro_rules! accepted {
@@ -47,6 +47,30 @@ macro_rules! accepted {
         wire::header(answer.header.take())?;
         answer
     }};
+}
+
+/// Implements the methods of [`admin_calls`].
+macro_rules! grpc_methods {
+    ($(
+        $(#[$port_doc:meta])*
+        fn $name:ident($($parameter:ident: $type:ty),*) -> $answer:ty {
+            $call:ident $method:ident($request:ident { $($fields:tt)* })
+                $(or $reason:ident)? => $decode:expr;
+            $($(#[$client_doc:meta])* pub fn $client:ident;)?
+        }
+    )*) => {$(
+        fn $name(&self, $($parameter: $type),*) -> SchedulerFuture<$answer> {
+            self.$call(move |leader| async move {
+                let request = kivapb::$request { header: header(leader.cluster), $($fields)* };
+                let result = leader.cluster_client().$method(request).await;
+                $(if result.as_ref().is_err_and(|status| status.code() == Code::Unimplemented) {
+                    return Err(Error::Refused($reason.to_owned()));
+                })?
+                let decoded: Result<_, DecodeError> = Ok(accepted!(result)).and_then($decode);
+                Ok(decoded?)
+            })
+        }
+    )*};
 }
 
 /// Scheduler port over gRPC. Cheap to clone.
@@ -118,15 +142,6 @@ impl GrpcScheduler {
         };
         within(self.runtime.as_ref(), Box::pin(called))
     }
-
-    fn send_operator(&self, request: AddOperatorRequest) -> SchedulerFuture<OperatorInfo> {
-        self.call(move |leader| async move {
-            let request = AddOperatorRequest { header: header(leader.cluster), ..request };
-            let answer = accepted!(leader.cluster_client().add_operator(request).await);
-            let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
-            Ok(OperatorInfo::decode(operator)?)
-        })
-    }
 }
 
 impl Shared {
@@ -181,17 +196,22 @@ fn call_failed(status: Status) -> Error {
     }
 }
 
-/// Classifies a failed call that schedulers from before cluster versions lack.
-fn upgrade_call_failed(status: Status) -> Error {
-    const TOO_OLD: &str = "its leader runs a binary without cluster versions: upgrade the members \
-                           of the scheduler first";
-    match status.code() {
-        Code::Unimplemented => Error::Refused(TOO_OLD.to_owned()),
-        _ => call_failed(status),
+fn decode_operator(operator: Option<kivapb::Operator>) -> Result<OperatorInfo, DecodeError> {
+    OperatorInfo::decode(operator.ok_or(DecodeError::Malformed("no operator"))?)
+}
+
+fn decode_api_version(settings: Option<kivapb::Settings>) -> Result<ApiVersion, DecodeError> {
+    match settings.map(|settings| settings.api_version.try_into()) {
+        Some(Ok(kivapb::ApiVersion::V1)) => Ok(ApiVersion::V1),
+        Some(Ok(kivapb::ApiVersion::V1ttl)) => Ok(ApiVersion::V1Ttl),
+        Some(Ok(kivapb::ApiVersion::V2)) => Ok(ApiVersion::V2),
+        _ => Err(DecodeError::Malformed("an API version")),
     }
 }
 
 impl SchedulerPort for GrpcScheduler {
+    admin_calls!(grpc_methods);
+
     fn timestamps(&self, count: u32) -> SchedulerFuture<Timestamp> {
         let shared = self.shared.clone();
         let called = async move { shared.finder.attempt(shared.timestamps(count)).await };
@@ -381,28 +401,6 @@ impl SchedulerPort for GrpcScheduler {
         })
     }
 
-    fn advance_timestamp(&self, past: Timestamp) -> SchedulerFuture<()> {
-        self.call(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = kivapb::AdvanceTimestampRequest { header, past: past.0 };
-            let answer = leader.cluster_client().advance_timestamp(request).await;
-            wire::header(answer.map_err(call_failed)?.into_inner().header)
-        })
-    }
-
-    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
-        self.call(|leader| async move {
-            let request = kivapb::GetSettingsRequest { header: header(leader.cluster) };
-            let answer = accepted!(leader.cluster_client().get_settings(request).await);
-            match answer.settings.map(|settings| settings.api_version.try_into()) {
-                Some(Ok(kivapb::ApiVersion::V1)) => Ok(ApiVersion::V1),
-                Some(Ok(kivapb::ApiVersion::V1ttl)) => Ok(ApiVersion::V1Ttl),
-                Some(Ok(kivapb::ApiVersion::V2)) => Ok(ApiVersion::V2),
-                _ => Err(DecodeError::Malformed("an API version").into()),
-            }
-        })
-    }
-
     fn global_config(&self, path: String, name: String) -> SchedulerFuture<Option<Bytes>> {
         self.call(|mut leader| async move {
             fetch_members(&mut leader).await?;
@@ -436,15 +434,6 @@ impl SchedulerPort for GrpcScheduler {
                 None => Ok(()),
                 Some(error) => Err(Error::Refused(error.message)),
             }
-        })
-    }
-
-    fn describe_region(&self, id: RegionId) -> SchedulerFuture<Option<RegionDetail>> {
-        self.call(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = DescribeRegionRequest { header, region_id: id.get() };
-            let answer = accepted!(leader.cluster_client().describe_region(request).await);
-            Ok(RegionDetail::decode(answer)?)
         })
     }
 
@@ -497,153 +486,12 @@ impl SchedulerPort for GrpcScheduler {
         })
     }
 
-    fn remove_store(&self, id: StoreId, is_cancelled: bool) -> SchedulerFuture<StoreDetail> {
-        self.call(move |leader| async move {
-            let (header, store_id) = (header(leader.cluster), id.get());
-            let request = RemoveStoreRequest { header, store_id, is_cancelled };
-            let answer = accepted!(leader.cluster_client().remove_store(request).await);
-            Ok(StoreDetail::decode(answer)?)
-        })
-    }
-
-    fn list_members(&self) -> SchedulerFuture<Vec<MemberDetail>> {
-        self.call(move |leader| async move {
-            let request = ListMembersRequest { header: header(leader.cluster) };
-            let answer = accepted!(leader.cluster_client().list_members(request).await);
-            Ok(answer.members.into_iter().map(MemberDetail::decode).collect())
-        })
-    }
-
-    fn add_member(&self, name: String, peer_address: String) -> SchedulerFuture<u64> {
-        self.call(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = EnrolRequest { header, name, peer_address, ..Default::default() };
-            let answer = accepted!(leader.cluster_client().enrol(request).await);
-            Ok(answer.member_id)
-        })
-    }
-
-    fn remove_member(&self, id: u64) -> SchedulerFuture<()> {
-        self.call(move |leader| async move {
-            let request = RemoveMemberRequest { header: header(leader.cluster), member_id: id };
-            let answer = leader.cluster_client().remove_member(request).await;
-            wire::header(answer.map_err(call_failed)?.into_inner().header)
-        })
-    }
-
-    fn upgrade_status(&self) -> SchedulerFuture<UpgradeStatus> {
-        self.call(move |leader| async move {
-            let request = kivapb::GetUpgradeRequest { header: header(leader.cluster) };
-            let answer = leader.cluster_client().get_upgrade(request).await;
-            let mut answer = answer.map_err(upgrade_call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
-            Ok(UpgradeStatus::decode(answer)?)
-        })
-    }
-
-    fn change_upgrade(&self, action: UpgradeAction) -> SchedulerFuture<UpgradeStatus> {
-        self.call(move |leader| async move {
-            let (header, change) = (header(leader.cluster), action.encode());
-            let request = kivapb::ChangeUpgradeRequest { header, change };
-            let answer = leader.cluster_client().change_upgrade(request).await;
-            let mut answer = answer.map_err(upgrade_call_failed)?.into_inner();
-            wire::header(answer.header.take())?;
-            Ok(UpgradeStatus::decode(answer)?)
-        })
-    }
-
-    fn drain_store(&self, id: StoreId, time: Duration) -> SchedulerFuture<()> {
-        self.call(move |leader| async move {
-            let request = kivapb::DrainStoreRequest {
-                header: header(leader.cluster),
-                store_id: id.get(),
-                duration_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
-            };
-            let answer = leader.cluster_client().drain_store(request).await;
-            wire::header(answer.map_err(upgrade_call_failed)?.into_inner().header)
-        })
-    }
-
-    fn add_operator(
-        &self,
-        kind: OperatorKind,
-        region: RegionId,
-        store: StoreId,
-    ) -> SchedulerFuture<OperatorInfo> {
-        self.send_operator(AddOperatorRequest {
-            kind: kind.encode() as i32,
-            region_id: region.get(),
-            store_id: store.get(),
-            ..AddOperatorRequest::default()
-        })
-    }
-
-    fn merge(&self, region: RegionId, target: RegionId) -> SchedulerFuture<OperatorInfo> {
-        self.send_operator(AddOperatorRequest {
-            kind: kivapb::OperatorKind::Merge as i32,
-            region_id: region.get(),
-            target_region_id: target.get(),
-            ..AddOperatorRequest::default()
-        })
-    }
-
     fn split(&self, keys: Vec<Bytes>) -> SchedulerFuture<Vec<RegionId>> {
         self.call(move |mut leader| async move {
             let header = header(leader.cluster);
             let request = SplitRegionsRequest { header, split_keys: keys, retry_limit: 0 };
             let answer = accepted!(leader.client.split_regions(request).await);
             Ok(answer.regions_id.into_iter().filter_map(RegionId::new).collect())
-        })
-    }
-
-    fn operators(&self, with_ended: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
-        self.call_in_bulk(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = ListOperatorsRequest { header, with_finished: with_ended };
-            let answer = accepted!(leader.cluster_client().list_operators(request).await);
-            let operators = answer.operators.into_iter().map(OperatorInfo::decode);
-            Ok(operators.collect::<Result<_, _>>()?)
-        })
-    }
-
-    fn cancel_operator(&self, region: RegionId) -> SchedulerFuture<OperatorInfo> {
-        self.call(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = CancelOperatorRequest { header, region_id: region.get() };
-            let answer = accepted!(leader.cluster_client().cancel_operator(request).await);
-            let operator = answer.operator.ok_or(DecodeError::Malformed("no operator"))?;
-            Ok(OperatorInfo::decode(operator)?)
-        })
-    }
-
-    fn outcomes(&self, limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
-        self.call_in_bulk(move |leader| async move {
-            let request = ListOutcomesRequest { header: header(leader.cluster), limit };
-            let answer = accepted!(leader.cluster_client().list_outcomes(request).await);
-            Ok(answer
-                .outcomes
-                .into_iter()
-                .map(FinishedOperator::decode)
-                .collect::<Result<_, _>>()?)
-        })
-    }
-
-    fn explain_region(&self, region: RegionId) -> SchedulerFuture<Vec<String>> {
-        self.call(move |leader| async move {
-            let header = header(leader.cluster);
-            let request = DescribeRegionRequest { header, region_id: region.get() };
-            let answer = accepted!(leader.cluster_client().explain_region(request).await);
-            Ok(answer.lines)
-        })
-    }
-
-    fn ways(&self, change: Option<ConfigChange>) -> SchedulerFuture<DynamicConfig> {
-        self.call(move |leader| async move {
-            let (header, change) = (header(leader.cluster), change.map(ConfigChange::encode));
-            // Without a change the answer is the current configuration.
-            let request = ChangeWaysRequest { header, change };
-            let answer = accepted!(leader.cluster_client().change_ways(request).await);
-            Ok(DynamicConfig::decode(answer)?)
         })
     }
 
@@ -663,15 +511,6 @@ impl SchedulerPort for GrpcScheduler {
             let answer = accepted!(leader.cluster_client().add_keyspace(request).await);
             let made = answer.keyspace.ok_or(DecodeError::Malformed("no keyspace"))?;
             Ok(KeyspaceInfo::decode(made))
-        })
-    }
-
-    fn treat_store(&self, id: StoreId, ways: StoreSettings) -> SchedulerFuture<StoreDetail> {
-        self.call(move |leader| async move {
-            let (header, ways) = (header(leader.cluster), Some(ways.encode()));
-            let request = ChangeStoreRequest { header, store_id: id.get(), ways };
-            let answer = accepted!(leader.cluster_client().change_store(request).await);
-            Ok(StoreDetail::decode(answer)?)
         })
     }
 }
