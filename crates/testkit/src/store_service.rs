@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kiva_api::store::{KvReply, KvRequest, RawBatchDelete, RawBatchPut};
 use kiva_base::{RegionError, Timestamp};
-use kiva_client::ReadFrom;
 use kiva_client::rpc::{CallError, Context};
+use kiva_client::{ApiVersion, ReadFrom};
 use kiva_kv::limits::LOCK_WAIT_MAX;
 use kiva_kv::{CommandContext, Dispatch, Error, Executor};
 
@@ -16,7 +16,11 @@ pub(crate) fn target(context: &Context) -> CommandContext {
         epoch: Some(context.epoch),
         peer: context.peer.id.get(),
         store: context.peer.store.get(),
-        api: context.api_version,
+        api: match context.api_version {
+            // Stores with TTL expect requests of the first version as well.
+            ApiVersion::V1 | ApiVersion::V1Ttl => ApiVersion::V1,
+            ApiVersion::V2 => ApiVersion::V2,
+        },
         replica_read: context.read_from == ReadFrom::AnyReplica,
         stale_read: context.read_from == ReadFrom::StaleReplica,
         // The other replicas treat the client like an official one, which does not wait.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use kiva_api::store::KvReply;
 use kiva_base::{Key, KeyError, RegionError};
 use kiva_client::{Client, CommitError, CommitModes, KvPair};
+use kiva_testkit::client_world::{CallFault, World};
 
 use crate::lost_answers::lose_commit_answer;
 use crate::resolver::crash_in_commit;
-use crate::world::{Fault, World, commit_puts};
+use crate::transaction::commit_puts;
 
 async fn commit(
     client: &Client,
@@ -59,7 +60,9 @@ fn a_bulk_put_commits_each_region_in_one_phase_and_leaves_no_lock_after_a_split(
     );
     assert_eq!(world.pairs(9), pairs[1..]);
 
-    world.state().split(2, 9, Key::from("p").encode().0);
+    world.split(2, 9, Key::from("p").encode().0);
+    // The new leader needs a timestamp for 1PC.
+    world.stores().tick(1);
     world.run(client.bulk_put(pairs[..3].to_vec())).unwrap();
     assert!(world.locks().is_empty());
     assert_eq!(world.pairs(9)[2], pairs[0]);
@@ -103,7 +106,7 @@ fn a_crashed_client_has_committed_all_or_nothing() {
 fn a_lost_answer_is_retried() {
     let world = World::txn(&[]);
     let client = world.fast_client();
-    world.state().faults.push_back(("KvPrewrite", Fault::LoseAfter));
+    world.state().faults.push_back(("KvPrewrite", CallFault::LoseAfter));
     let commit_ts = world.run(commit(&client, &["a"])).unwrap();
     assert_eq!(world.run(client.snapshot(commit_ts).get("a")).unwrap(), Some("new".into()));
     assert_eq!(world.run(client.snapshot(commit_ts.prev()).get("a")).unwrap(), None);
@@ -133,7 +136,7 @@ fn an_old_commit_that_cannot_be_found_is_undetermined() {
     let client = world.fast_client();
     lose_commit_answer(&world);
     let too_old = KeyError::TooOld { as_of: kiva_base::Timestamp(1) };
-    world.fault("KvCommit", Fault::Answer(KvReply::Commit(Err(too_old))));
+    world.fault("KvCommit", CallFault::Answer(KvReply::Commit(Err(too_old))));
     let error = world.run(commit(&client, &["a", "z"])).unwrap_err();
     assert!(error.is_unknown(), "{error}");
     world.run_ready_tasks();
@@ -147,7 +150,7 @@ fn lost_answers_leave_the_outcome_undetermined_and_keep_the_locks() {
         let world = World::txn(splits);
         let client = world.fast_client();
         for _ in 0..1_000 {
-            world.state().faults.push_back(("KvPrewrite", Fault::LoseAfter));
+            world.state().faults.push_back(("KvPrewrite", CallFault::LoseAfter));
         }
         let error = world.run(commit(&client, keys)).unwrap_err();
         assert!(matches!(error, CommitError::Undetermined { .. }), "{error}");
@@ -181,7 +184,7 @@ fn a_one_phase_commit_that_is_split_falls_back_to_two_phases() {
     let client = world.fast_client();
     world.run(commit(&client, &["a"])).unwrap();
     world.trace();
-    world.state().split(1, 2, Key::from("m").encode().0);
+    world.split(1, 2, Key::from("m").encode().0);
     world.run(commit(&client, &["a", "z"])).unwrap();
     world.run_ready_tasks();
     assert!(world.trace().iter().any(|line| line.contains("KvCommit")));
@@ -222,7 +225,7 @@ fn a_permanent_refusal_is_not_undetermined() {
         size: 9,
         limit: 8,
     };
-    world.state().faults.push_back(("KvPrewrite", Fault::Refuse(refusal)));
+    world.state().faults.push_back(("KvPrewrite", CallFault::Refuse(refusal)));
     let before = world.elapsed();
     let error = world.run(commit(&client, &["a"])).unwrap_err();
     assert!(matches!(error, CommitError::Region(_)), "{error}");
@@ -247,15 +250,19 @@ fn a_commit_in_the_future_is_undetermined_without_a_scheduler() {
     let world = World::txn(&[]);
     let client = world.fast_client();
     read_ahead(&world, &client);
-    world.fault("KvPrewrite", Fault::First(Box::new(|state| state.scheduler_down = true)));
+    world.fault(
+        "KvPrewrite",
+        CallFault::First(Box::new(|world| world.state().scheduler_down = true)),
+    );
     let error = world.run(commit(&client, &["a"])).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
 
-/// Reads a key a second ahead of the scheduler, and returns that timestamp.
+/// Reads a key of the first store a second ahead of the scheduler, and returns that timestamp.
 fn read_ahead(world: &World, client: &Client) -> kiva_base::Timestamp {
+    world.accept_future_timestamps(Duration::from_secs(2));
     let now = world.run(client.timestamp()).unwrap();
     let ahead = kiva_base::Timestamp::new(now.physical_ms() + 1_000, 0);
-    assert_eq!(world.run(client.snapshot(ahead).get("other")), Ok(None));
+    assert_eq!(world.run(client.snapshot(ahead).get("b")), Ok(None));
     ahead
 }

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use kiva_base::KeyRange;
+use kiva_testkit::client_world::World;
 
 use crate::resolver::crash_after;
 use crate::transaction::write;
-use crate::world::World;
 
 const KEYS: [&str; 4] = ["a", "h", "p", "z"];
 /// TTL of the client's locks.

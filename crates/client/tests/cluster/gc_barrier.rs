@@ -3,10 +3,9 @@
 use std::future::pending;
 use std::time::Duration;
 
-use kiva_base::{Clock, Timestamp};
+use kiva_base::Timestamp;
 use kiva_client::GcBarrierError;
-
-use crate::world::World;
+use kiva_testkit::client_world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -5,13 +5,13 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Clock, Key, KeyRange, RegionError};
+use kiva_base::{Key, KeyRange, RegionError};
 use kiva_client::limits::FLUSH_KEY_OVERHEAD;
-use kiva_client::{Client, CommitError, KvPair, LargeTransaction};
+use kiva_client::{ApiVersion, Client, CommitError, KvPair, LargeTransaction};
+use kiva_testkit::client_world::{CallFault, World};
 
 use crate::resolver::crash_in;
 use crate::transaction::write;
-use crate::world::{Fault, World};
 
 /// Begins a transaction that flushes after two short keys.
 async fn begin(client: &Client) -> LargeTransaction {
@@ -46,7 +46,7 @@ fn writes_are_flushed_before_commit_and_the_primary_decides() {
         }
         world.sleep(Duration::from_millis(10)).await;
         let busy = RegionError::ServerIsBusy { reason: "slow".into() };
-        world.fault("KvFlush", Fault::Refuse(busy));
+        world.fault("KvFlush", CallFault::Refuse(busy));
         txn.commit().await.unwrap().expect("something was written");
     });
     assert_eq!(
@@ -120,7 +120,9 @@ impl RandomWrites {
 fn reads_see_buffered_and_flushed_writes() {
     for seed in 1..=60 {
         let mut random = RandomWrites(seed);
-        let world = World::txn(&["k1", "k25", "k4"]);
+        // One store, because replication would take most of the time.
+        let boundaries = ["k1", "k25", "k4"].map(|key| Key::from(key).encode().0);
+        let world = World::new(ApiVersion::V1, 1, &boundaries);
         let client = world.client();
         let mut model: BTreeMap<Key, Bytes> = BTreeMap::new();
         world.run(async {
@@ -344,15 +346,15 @@ fn a_flush_survives_splits_and_lost_answers() {
     let world = World::txn(&[]);
     let client = world.client();
     let split = |at: &'static str, new| {
-        Fault::First(Box::new(move |state: &mut crate::world::State| {
-            let old = state.regions.last().unwrap().region.id.get();
-            state.split(old, new, Key::from(at).encode().0);
+        CallFault::First(Box::new(move |world: &World| {
+            let old = world.regions().last().unwrap().region.id.get();
+            world.split(old, new, Key::from(at).encode().0);
         }))
     };
     world.fault("KvFlush", split("c", 7));
-    world.fault("KvFlush", Fault::LoseAfter);
-    world.fault("KvFlush", Fault::LoseBefore);
-    world.fault("KvCommit", Fault::LoseAfter);
+    world.fault("KvFlush", CallFault::LoseAfter);
+    world.fault("KvFlush", CallFault::LoseBefore);
+    world.fault("KvCommit", CallFault::LoseAfter);
     world.fault("KvCommit", split("e", 8));
     world.fault("KvResolveLock", split("f", 9));
     world.run(async {
@@ -374,9 +376,12 @@ fn a_commit_without_any_answer_is_undetermined() {
     for is_executed in [false, true] {
         let world = World::txn(&["m"]);
         let client = world.client();
-        world.fault("KvCommit", if is_executed { Fault::LoseAfter } else { Fault::LoseBefore });
+        world.fault(
+            "KvCommit",
+            if is_executed { CallFault::LoseAfter } else { CallFault::LoseBefore },
+        );
         for _ in 0..200 {
-            world.fault("KvCommit", Fault::Refuse(RegionError::StaleCommand));
+            world.fault("KvCommit", CallFault::Refuse(RegionError::StaleCommand));
         }
         let error = world.run(async {
             let mut txn = begin(&client).await;

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use kiva_base::Clock;
 use kiva_client::CommitError;
+use kiva_testkit::client_world::World;
 
 use crate::transaction::write;
-use crate::world::World;
 
 #[test]
 fn the_first_locked_key_is_the_primary() {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kiva_api::store::KvReply;
 use kiva_base::error::ConflictReason;
-use kiva_base::{Clock, Key, KeyError, RegionError, RegionId, Timestamp};
+use kiva_base::{Key, KeyError, RegionError, RegionId, Timestamp};
 use kiva_client::{Client, CommitError, Transaction};
+use kiva_testkit::client_world::{CallFault, World};
 
 use crate::transaction::write;
-use crate::world::{Fault, State, World};
 
 /// Data visible to a later client.
 fn read_all(world: &World) -> Vec<(Key, String)> {
@@ -25,9 +25,9 @@ fn begin(world: &World, client: &Client, keys: &[&'static str]) -> Transaction {
 
 /// The next prewrite commits `a` and `z` by 1PC, its answer is lost, and the region splits.
 pub(crate) fn lose_commit_answer(world: &World) {
-    world.fault("KvPrewrite", Fault::LoseAfter);
-    let split = |state: &mut State| state.split(1, 2, Key::from("m").encode().0);
-    world.fault("KvPrewrite", Fault::First(Box::new(split)));
+    world.fault("KvPrewrite", CallFault::LoseAfter);
+    let split = |world: &World| world.split(1, 2, Key::from("m").encode().0);
+    world.fault("KvPrewrite", CallFault::First(Box::new(split)));
 }
 
 fn assert_undetermined(world: &World, error: &CommitError) {
@@ -49,7 +49,7 @@ fn a_commit_refused_until_timeout_stays_undetermined() {
     lose_commit_answer(&world);
     for _ in 0..1_000 {
         let busy = RegionError::ServerIsBusy { reason: "overloaded".into() };
-        world.fault("KvCommit", Fault::Refuse(busy));
+        world.fault("KvCommit", CallFault::Refuse(busy));
     }
     let error = world.run(txn.commit()).unwrap_err();
     assert_undetermined(&world, &error);
@@ -61,7 +61,10 @@ fn a_missing_timestamp_leaves_a_lost_commit_undetermined() {
     let client = world.fast_client();
     let txn = begin(&world, &client, &["a", "z"]);
     lose_commit_answer(&world);
-    world.fault("KvPrewrite", Fault::First(Box::new(|state| state.scheduler_down = true)));
+    world.fault(
+        "KvPrewrite",
+        CallFault::First(Box::new(|world| world.state().scheduler_down = true)),
+    );
     let error = world.run(txn.commit()).unwrap_err();
     assert_undetermined(&world, &error);
 }
@@ -74,7 +77,7 @@ fn a_lock_found_by_a_retry_proves_nothing() {
     let txn = begin(&world, &client, &["a"]);
     let mut later = world.run(client.begin()).unwrap();
     assert_eq!(world.run(later.get_for_update("a")), Ok(None));
-    world.fault("KvPrewrite", Fault::LoseBefore);
+    world.fault("KvPrewrite", CallFault::LoseBefore);
     let error = world.run(txn.commit()).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
@@ -87,9 +90,9 @@ fn a_pessimistic_lock_missing_on_retry_proves_nothing() {
     let mut txn = world.run(client.begin()).unwrap();
     assert_eq!(world.run(txn.get_for_update("a")), Ok(None));
     txn.put("a", "new");
-    world.fault("KvPrewrite", Fault::LoseBefore);
+    world.fault("KvPrewrite", CallFault::LoseBefore);
     let gone = KeyError::PessimisticLockLost { start_ts: txn.start_ts(), key: "a".into() };
-    world.fault("KvPrewrite", Fault::Answer(KvReply::Prewrite(Err(vec![gone]))));
+    world.fault("KvPrewrite", CallFault::Answer(KvReply::Prewrite(Err(vec![gone]))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }
@@ -102,7 +105,7 @@ fn a_value_found_by_a_retried_insert_is_proof() {
     write(&world, &client, &["a"]);
     let mut txn = world.run(client.begin()).unwrap();
     txn.insert("a", "new").unwrap();
-    world.fault("KvPrewrite", Fault::LoseBefore);
+    world.fault("KvPrewrite", CallFault::LoseBefore);
     assert_eq!(world.run(txn.commit()), Err(CommitError::AlreadyExists("a".into())));
 }
 
@@ -112,10 +115,10 @@ fn a_refusal_of_another_region_decides_a_lost_answer() {
     let world = World::txn(&["m"]);
     let client = world.fast_client();
     let txn = begin(&world, &client, &["a", "z"]);
-    world.fault("KvPrewrite", Fault::LoseAfter);
+    world.fault("KvPrewrite", CallFault::LoseAfter);
     let region = RegionId::new(1).unwrap();
     let refusal = RegionError::EntryTooLarge { region, size: 9, limit: 8 };
-    world.fault("KvPrewrite", Fault::Refuse(refusal));
+    world.fault("KvPrewrite", CallFault::Refuse(refusal));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(matches!(error, CommitError::Region(_)), "{error}");
     // The store stays marked as unreachable for a while.
@@ -133,7 +136,7 @@ fn a_conflict_on_a_check_only_key_is_reported() {
     let mut txn = begin(&world, &client, &["a"]);
     txn.insert("x", "never").unwrap();
     txn.delete("x");
-    world.fault("KvPrewrite", Fault::LoseAfter);
+    world.fault("KvPrewrite", CallFault::LoseAfter);
     let conflict = KeyError::Conflict {
         start_ts: txn.start_ts(),
         conflict_start_ts: txn.start_ts().next(),
@@ -142,7 +145,7 @@ fn a_conflict_on_a_check_only_key_is_reported() {
         primary: "a".into(),
         reason: ConflictReason::Optimistic,
     };
-    world.fault("KvPrewrite", Fault::Answer(KvReply::Prewrite(Err(vec![conflict]))));
+    world.fault("KvPrewrite", CallFault::Answer(KvReply::Prewrite(Err(vec![conflict]))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(matches!(error, CommitError::Conflict(_)), "{error}");
     world.run_ready_tasks();
@@ -155,7 +158,7 @@ fn a_malformed_response_leaves_the_outcome_undetermined() {
     let world = World::txn(&[]);
     let client = world.fast_client();
     let txn = begin(&world, &client, &["a"]);
-    world.fault("KvPrewrite", Fault::Answer(KvReply::Rollback(Ok(()))));
+    world.fault("KvPrewrite", CallFault::Answer(KvReply::Rollback(Ok(()))));
     let error = world.run(txn.commit()).unwrap_err();
     assert!(error.is_unknown(), "{error}");
 }

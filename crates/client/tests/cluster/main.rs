@@ -1,11 +1,11 @@
-//! Tests of the client against a cluster in memory: single-threaded, without a runtime, with
-//! simulated time that advances when all tasks are idle. Only `sockets` uses a real network.
+//! Tests of the client against real stores in memory: single-threaded, without a runtime, with
+//! simulated time that advances when all tasks are idle. Only `sockets` and `former_ports` use a
+//! real network.
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod async_commit;
 mod crash;
-mod data;
 mod former_ports;
 mod gc_barrier;
 mod large;
@@ -20,4 +20,3 @@ mod serializable;
 mod sockets;
 mod tracing_spans;
 mod transaction;
-mod world;

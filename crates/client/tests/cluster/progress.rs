@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kiva_base::{Key, KeyRange, RegionError};
 use kiva_client::limits::OPERATION_TIMEOUT;
-use kiva_client::{KvPair, RawError};
+use kiva_client::{ApiVersion, KvPair, RawError};
+use kiva_testkit::client_world::{CallFault, World};
 
-use crate::world::{Fault, World};
+use crate::raw::fill;
 
 /// So many that even parallel calls take longer than the timeout.
 const REGIONS: usize = 200;
@@ -17,37 +18,37 @@ fn keys() -> Vec<Key> {
     (0..REGIONS).map(|number| Key::from(format!("k{number:03}"))).collect()
 }
 
-/// Returns a distant cluster with a region for each key.
-fn distant(boundary: fn(&Key) -> Bytes) -> World {
-    let world = World::with_boundaries(&Vec::from_iter(keys()[1..].iter().map(boundary)));
+/// Returns a distant cluster with a region for each key, and with some raw keys.
+fn distant(boundary: fn(&Key) -> Bytes, raw_keys: &[&'static str]) -> World {
+    let world = World::new(ApiVersion::V1, 2, &Vec::from_iter(keys()[1..].iter().map(boundary)));
+    fill(&world, raw_keys.iter().copied());
     world.state().latency = LATENCY;
     world
 }
 
-fn distant_raw() -> World {
-    distant(|key| key.0.clone())
+fn distant_raw(keys: &[&'static str]) -> World {
+    distant(|key| key.0.clone(), keys)
 }
 
 fn distant_txn() -> World {
-    distant(|key| key.encode().0)
+    distant(|key| key.encode().0, &[])
 }
 
 #[test]
 fn scans_checksums_and_deletions_cross_any_number_of_empty_regions() {
-    let world = distant_raw();
-    world.state().raw.insert("k100".into(), "v".into());
+    let world = distant_raw(&["k100"]);
     let raw = world.client().raw();
     assert_eq!(world.run(raw.scan(KeyRange::ALL, 2)).unwrap().len(), 1);
     assert_eq!(world.run(raw.scan_reverse(KeyRange::ALL, 2)).unwrap().len(), 1);
     assert_eq!(world.run(raw.checksum(KeyRange::ALL)).unwrap().pairs, 1);
     world.run(raw.delete_range(KeyRange::ALL)).unwrap();
-    assert!(world.state().raw.is_empty());
+    assert_eq!(world.run(raw.get("k100")), Ok(None));
     assert_eq!(distant_txn().pairs(1), []);
 }
 
 #[test]
 fn batch_calls_reach_any_number_of_regions() {
-    let world = distant_raw();
+    let world = distant_raw(&[]);
     let pairs = Vec::from_iter(keys().into_iter().map(|key| KvPair { key, value: "v".into() }));
     world.run(world.client().raw().batch_put(pairs, Duration::ZERO)).unwrap();
     assert_eq!(world.run(world.client().raw().batch_get(keys())).unwrap().len(), REGIONS);
@@ -88,9 +89,11 @@ fn the_locks_of_many_crashed_transactions_are_resolved_in_one_page() {
 
 #[test]
 fn a_scan_that_stops_making_progress_fails_and_is_continued() {
-    let world = distant_raw();
-    world.state().raw.insert("k150".into(), "v".into());
-    world.state().down.insert(101);
+    let world = distant_raw(&["k150"]);
+    // Region 101 is the only one that store 1 leads.
+    world.set_leader(1, 2);
+    world.set_leader(101, 1);
+    world.state().down.insert(1);
     let raw = world.client().raw();
     let mut rest = KeyRange::ALL;
     let failed = world.run(raw.scan_next_page(&mut rest, 10));
@@ -117,7 +120,7 @@ fn a_refusal_after_a_slow_upload_is_retried_a_few_times() {
         world.state().latency = 2 * OPERATION_TIMEOUT;
         for _ in 0..refusals {
             let busy = RegionError::ServerIsBusy { reason: "busy".into() };
-            world.fault("RawPut", Fault::Refuse(busy));
+            world.fault("RawPut", CallFault::Refuse(busy));
         }
         assert_eq!(world.run(raw.put("a", "large")).is_ok(), is_written);
     }

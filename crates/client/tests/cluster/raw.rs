@@ -6,8 +6,7 @@ use bytes::Bytes;
 use kiva_base::{Key, KeyRange, RegionError, RegionId};
 use kiva_client::rpc::CallError;
 use kiva_client::{ApiVersion, KvPair, Options, RawError, RetryCause, Ttl};
-
-use crate::world::{Fault, World};
+use kiva_testkit::client_world::{CallFault, World};
 
 fn pair(key: &str, value: &str) -> KvPair {
     KvPair { key: Key::from(key.to_owned()), value: value.to_owned().into() }
@@ -21,10 +20,18 @@ pub(crate) fn keys(pairs: &[KvPair]) -> String {
     pairs.iter().map(|pair| pair.key.escaped()).collect::<Vec<_>>().join(" ")
 }
 
+/// Writes keys through a client of their own, and clears the trace.
+pub(crate) fn fill(world: &World, keys: impl IntoIterator<Item = impl Into<Key>>) {
+    let pairs = keys.into_iter().map(|key| KvPair { key: key.into(), value: "v".into() });
+    world.run(world.client().raw().batch_put(pairs.collect(), Duration::ZERO)).unwrap();
+    world.trace();
+}
+
 #[test]
 fn a_key_is_read_from_the_region_that_holds_it() {
-    let world = World::raw(&["m"]);
-    let raw = world.client().raw();
+    let api_version = ApiVersion::V1Ttl;
+    let world = World::new(api_version, 2, &["m".into()]);
+    let raw = world.client_with(Options { api_version, ..Options::default() }).raw();
     world.run(raw.put("a", "1")).unwrap();
     world.run(raw.put("z", "")).unwrap();
     world.trace();
@@ -95,9 +102,7 @@ fn scans_continue_across_regions() {
 fn a_reverse_scan_works_without_cached_routes() {
     let world = World::raw(&["b", "ba", "bb", "c"]);
     let raw = world.client().raw();
-    for key in ["a", "b", "ba", "bb", "c"] {
-        world.state().raw.insert(key.into(), key.into());
-    }
+    fill(&world, ["a", "b", "ba", "bb", "c"]);
     let found = world.run(raw.scan_reverse(range("", "c"), 9)).unwrap();
     assert_eq!(keys(&found), "bb ba b a");
     let other = world.client().raw();
@@ -109,13 +114,10 @@ fn a_reverse_scan_works_without_cached_routes() {
 fn a_paged_scan_misses_nothing_when_a_region_splits() {
     let world = World::raw(&[]);
     let raw = world.client().raw();
-    for i in 0..3_000 {
-        let key = Bytes::from(format!("k{i:04}"));
-        world.state().raw.insert(key, "v".into());
-    }
+    fill(&world, (0..3_000).map(|i| format!("k{i:04}")));
     // Between the first page and the second.
-    world.fault("RawScan", Fault::First(Box::new(|_| {})));
-    world.fault("RawScan", Fault::First(Box::new(|state| state.split(1, 9, "k1500"))));
+    world.fault("RawScan", CallFault::First(Box::new(|_| {})));
+    world.fault("RawScan", CallFault::First(Box::new(|world| world.split(1, 9, "k1500"))));
     let found = world.run(raw.scan(KeyRange::ALL, 5_000)).unwrap();
     assert_eq!(found.len(), 3_000);
     assert!(found.is_sorted_by(|a, b| a.key < b.key));
@@ -153,7 +155,7 @@ fn delete_range_and_checksum_go_region_by_region() {
 
 #[test]
 fn a_raw_write_without_an_answer_is_not_retried() {
-    for fault in [Fault::LoseBefore, Fault::LoseAfter] {
+    for fault in [CallFault::LoseBefore, CallFault::LoseAfter] {
         let world = World::raw(&[]);
         let raw = world.client().raw();
         world.run(raw.get("a")).unwrap();
@@ -170,7 +172,7 @@ fn a_raw_write_without_an_answer_is_not_retried() {
 fn a_compare_and_swap_without_an_answer_is_not_retried() {
     let world = World::raw(&[]);
     let raw = world.client().raw().atomic();
-    world.fault("RawCompareAndSwap", Fault::LoseAfter);
+    world.fault("RawCompareAndSwap", CallFault::LoseAfter);
     let swap = raw.compare_and_swap("a", None, "1", Duration::ZERO);
     assert!(world.run(swap).unwrap_err().is_unknown());
     assert_eq!(world.run(raw.get("a")), Ok(Some("1".into())));
@@ -183,8 +185,8 @@ fn a_compare_and_swap_without_an_answer_is_not_retried() {
 fn an_unsent_write_is_retried() {
     let world = World::raw(&[]);
     let raw = world.client().raw();
-    world.fault("RawPut", Fault::Unsent);
-    world.fault("RawPut", Fault::Refuse(RegionError::StaleCommand));
+    world.fault("RawPut", CallFault::Unsent);
+    world.fault("RawPut", CallFault::Refuse(RegionError::StaleCommand));
     assert_eq!(world.run(raw.put("a", "1")), Ok(()));
     assert_eq!(world.run(raw.get("a")), Ok(Some("1".into())));
 }
@@ -194,7 +196,7 @@ fn a_read_without_an_answer_is_retried() {
     let world = World::raw(&[]);
     let raw = world.client().raw();
     world.run(raw.put("a", "1")).unwrap();
-    world.fault("RawGet", Fault::LoseAfter);
+    world.fault("RawGet", CallFault::LoseAfter);
     assert_eq!(world.run(raw.get("a")), Ok(Some("1".into())));
 }
 
@@ -202,7 +204,7 @@ fn a_read_without_an_answer_is_retried() {
 fn a_partly_failed_batch_reports_the_written_keys() {
     let world = World::raw(&["m"]);
     let raw = world.client().raw();
-    world.fault("RawBatchPut", Fault::LoseBefore);
+    world.fault("RawBatchPut", CallFault::LoseBefore);
     let pairs = ["a", "b", "z"].map(|key| pair(key, key)).to_vec();
     let error = world.run(raw.batch_put(pairs, Duration::ZERO)).unwrap_err();
     let RawError::Partial { done, total, .. } = &error else {
@@ -218,7 +220,7 @@ fn an_entry_too_large_is_not_retried() {
     let raw = world.client().raw();
     let region = RegionId::new(1).unwrap();
     let error = RegionError::EntryTooLarge { region, size: 9, limit: 8 };
-    world.fault("RawPut", Fault::Refuse(error.clone()));
+    world.fault("RawPut", CallFault::Refuse(error.clone()));
     assert_eq!(world.run(raw.put("a", "1")), Err(RawError::Region(error)));
 }
 
@@ -242,13 +244,14 @@ fn an_operation_times_out_with_the_last_retry_cause() {
 /// Under API version 2 wire keys have a keyspace prefix, and boundaries are memcomparable.
 #[test]
 fn keyspace_prefixes_are_invisible_to_the_caller() {
-    let world = World::txn(&["r\0\0\0m"]);
+    let world = World::new(ApiVersion::V2, 2, &[Key::from("r\0\0\0m").encode().0]);
     let options = Options { api_version: ApiVersion::V2, ..Options::default() };
-    let raw = world.client_with(options).raw();
+    let raw = world.client_with(options.clone()).raw();
     for key in ["a", "z"] {
         world.run(raw.put(key, key)).unwrap();
     }
-    world.state().raw.insert(Bytes::from_static(b"r\0\0\x01a"), "other".into());
+    let other = world.client_with(Options { keyspace: "other".into(), ..options }).raw();
+    world.run(other.put("a", "other")).unwrap();
     world.trace();
     let found = world.run(raw.scan(KeyRange::ALL, 9)).unwrap();
     assert_eq!(keys(&found), "a z");

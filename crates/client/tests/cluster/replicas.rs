@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kiva_base::{KeyRange, PeerId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::{ReadFrom, Snapshot};
+use kiva_testkit::client_world::{CallFault, FOLLOWER, World};
 
 use crate::resolver::crash_after;
 use crate::transaction::write;
-use crate::world::{FOLLOWER, Fault, World};
 
 const READ_MODES: [(ReadFrom, &str); 2] =
     [(ReadFrom::AnyReplica, " any replica"), (ReadFrom::StaleReplica, " stale read")];
@@ -19,6 +19,8 @@ fn world(read_from: ReadFrom) -> (World, Snapshot) {
     let client = world.client();
     write(&world, &client, &["a", "b"]);
     let snapshot = client.snapshot(world.run(client.timestamp()).unwrap());
+    // The followers learn a safe timestamp above that of the snapshot.
+    world.stores().tick(2);
     world.trace();
     (world, snapshot.with_read_from(read_from))
 }
@@ -54,8 +56,8 @@ fn a_read_falls_back_to_the_leader_when_a_replica_fails() {
             RegionError::ServerIsBusy { reason: "disk full".into() },
             RegionError::StoreNotMatch { requested: 2, actual: store },
         ];
-        let silence = [Fault::LoseBefore, Fault::Unsent];
-        for fault in refusals.map(Fault::Refuse).into_iter().chain(silence) {
+        let silence = [CallFault::LoseBefore, CallFault::Unsent];
+        for fault in refusals.map(CallFault::Refuse).into_iter().chain(silence) {
             let (world, snapshot) = world(read_from);
             let began = world.elapsed();
             world.fault(FOLLOWER, fault);
@@ -78,7 +80,7 @@ fn a_stale_read_on_a_new_leader_is_retried() {
     let (region, peer) = (RegionId::new(1).unwrap(), PeerId::new(101).unwrap());
     for _ in 0..9 {
         let error = RegionError::DataIsNotReady { region, peer, safe_ts: Timestamp::ZERO };
-        world.fault("KvGet", Fault::Refuse(error));
+        world.fault("KvGet", CallFault::Refuse(error));
         assert_eq!(world.run(snapshot.get("a")), Ok(Some("a".into())));
     }
     let trace = world.trace();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kiva_base::{Key, KeyRange};
 use kiva_client::{Client, CommitError, RetryCause, TxnReadError};
+use kiva_testkit::client_world::{CallFault, World};
 
-use crate::transaction::write;
-use crate::world::{World, commit_puts};
+use crate::transaction::{commit_puts, write};
 
 /// Commits `keys` with a client that crashes after some calls to stores.
 pub(crate) fn crash_after(world: &World, calls: u64, keys: &[&'static str]) {
@@ -28,7 +28,7 @@ pub(crate) fn crash_in<T>(world: &World, work: impl Future<Output = T>) {
             if futures_util::poll!(&mut work).is_ready() {
                 return;
             }
-            kiva_base::Clock::sleep(world, Duration::from_micros(100)).await;
+            world.sleep(Duration::from_micros(100)).await;
         }
     });
     assert!(outcome.is_some());
@@ -80,7 +80,7 @@ fn a_pushed_transaction_takes_a_later_timestamp() {
                 if world.locks() == ["a"] {
                     return snapshot.get("a").await.unwrap();
                 }
-                kiva_base::Clock::sleep(&world, Duration::from_micros(100)).await;
+                world.sleep(Duration::from_micros(100)).await;
             }
         };
         let (committed, seen) = futures_util::join!(txn.commit(), read);
@@ -117,8 +117,9 @@ fn an_expired_transaction_is_rolled_back_by_a_reader() {
 fn a_lock_without_a_primary_is_removed_after_its_ttl() {
     let world = World::txn(&["m"]);
     let client = world.client();
+    world.fault("KvPrewrite", CallFault::LoseBefore);
     crash_after(&world, 2, &["a", "z"]);
-    world.drop_lock("a");
+    assert_eq!(world.locks(), ["z"]);
     let started = world.elapsed();
     assert_eq!(get(&world, &client, "z"), Ok(None));
     let waited = world.elapsed() - started;

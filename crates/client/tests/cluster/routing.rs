@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kiva_base::fixtures::voter;
 use kiva_base::{PeerId, RegionError, RegionId, StoreId, Timestamp};
 use kiva_client::{RetryCause, SchedulerError};
-
-use crate::world::{Fault, World, peer};
+use kiva_testkit::client_world::{CallFault, World};
 
 fn region() -> RegionId {
     RegionId::new(1).unwrap()
@@ -17,7 +17,7 @@ fn a_leader_hint_is_followed_at_once_and_cached() {
     let world = World::raw(&["m"]);
     let raw = world.client().raw();
     world.run(raw.put("a", "1")).unwrap();
-    world.state().set_leader(1, 2);
+    world.set_leader(1, 2);
     world.trace();
     assert_eq!(world.run(raw.get("a")), Ok(Some("1".into())));
     assert_eq!(world.run(raw.get("a")), Ok(Some("1".into())));
@@ -32,7 +32,7 @@ fn without_a_hint_the_route_is_reloaded_after_a_backoff() {
     world.run(raw.get("a")).unwrap();
     world.trace();
     let error = RegionError::NotLeader { region: region(), leader: None };
-    world.fault("RawGet", Fault::Refuse(error));
+    world.fault("RawGet", CallFault::Refuse(error));
     world.run(raw.get("a")).unwrap();
     assert_eq!(world.trace(), ["s1 RawGet r1 a: refused", "region?", "s1 RawGet r1 a"]);
     assert!(world.elapsed() > Duration::ZERO);
@@ -44,11 +44,11 @@ fn without_a_hint_the_other_peers_are_asked() {
     let world = World::raw(&["m", "t"]);
     let raw = world.client().raw();
     world.run(raw.get("a")).unwrap();
-    let stale = world.state().regions.clone();
+    let stale = world.regions();
     world.state().scheduler_regions = Some(stale);
-    world.state().set_leader(1, 3);
+    world.set_leader(1, 3);
     let error = RegionError::NotLeader { region: region(), leader: None };
-    world.fault("RawGet", Fault::Refuse(error));
+    world.fault("RawGet", CallFault::Refuse(error));
     world.trace();
     world.run(raw.get("a")).unwrap();
     let trace = world.trace();
@@ -62,7 +62,7 @@ fn the_scheduler_is_asked_again_after_a_turn_through_the_peers() {
     world.run(raw.get("a")).unwrap();
     for _ in 0..3 {
         let error = RegionError::NotLeader { region: region(), leader: None };
-        world.fault("RawGet", Fault::Refuse(error));
+        world.fault("RawGet", CallFault::Refuse(error));
     }
     world.trace();
     world.run(raw.get("a")).unwrap();
@@ -77,10 +77,10 @@ fn the_scheduler_is_asked_again_after_a_turn_through_the_peers() {
 #[test]
 fn a_leader_that_the_scheduler_does_not_know_is_found_through_the_peers() {
     let world = World::raw(&["m", "t"]);
-    let mut stale = world.state().regions.clone();
+    let mut stale = world.regions();
     stale[0].leader = None;
     world.state().scheduler_regions = Some(stale);
-    world.state().set_leader(1, 3);
+    world.set_leader(1, 3);
     assert_eq!(world.run(world.client().raw().get("a")), Ok(None));
     assert_eq!(world.trace().last().map(String::as_str), Some("s3 RawGet r1 a"));
 }
@@ -90,7 +90,7 @@ fn a_split_is_learned_from_epoch_not_match() {
     let world = World::raw(&[]);
     let raw = world.client().raw();
     world.run(raw.get("a")).unwrap();
-    world.state().split(1, 7, "m");
+    world.split(1, 7, "m");
     world.trace();
     world.run(raw.get("z")).unwrap();
     world.run(raw.get("a")).unwrap();
@@ -102,13 +102,13 @@ fn a_stale_scheduler_does_not_replace_newer_routes() {
     let world = World::raw(&[]);
     let raw = world.client().raw();
     world.run(raw.get("a")).unwrap();
-    let stale = world.state().regions.clone();
+    let stale = world.regions();
     world.state().scheduler_regions = Some(stale);
-    world.state().split(1, 7, "m");
-    world.state().split(7, 8, "t");
+    world.split(1, 8, "t");
+    world.split(1, 7, "m");
     // The refusal lists both new regions. The route for `z` is then invalidated.
     world.run(raw.get("n")).unwrap();
-    world.fault("RawGet", Fault::Refuse(RegionError::RegionNotFound { region: 8 }));
+    world.fault("RawGet", CallFault::Refuse(RegionError::RegionNotFound { region: 8 }));
     world.run(raw.get("z")).unwrap();
     world.trace();
     world.run(raw.get("n")).unwrap();
@@ -132,14 +132,14 @@ fn other_region_errors_reload_the_route() {
         RegionError::StoreNotMatch { requested: 1, actual: other },
         RegionError::MismatchPeerId { requested: 1, actual: PeerId::new(2).unwrap() },
         RegionError::Other("the store is shutting down".into()),
-        RegionError::NotLeader { region: region(), leader: Some(peer(77, 9)) },
+        RegionError::NotLeader { region: region(), leader: Some(voter(77, 9)) },
     ];
     for refusal in refusals {
         let world = World::raw(&[]);
         let raw = world.client().raw();
         world.run(raw.get("a")).unwrap();
         world.trace();
-        world.fault("RawGet", Fault::Refuse(refusal.clone()));
+        world.fault("RawGet", CallFault::Refuse(refusal.clone()));
         world.run(raw.get("a")).unwrap();
         assert_eq!(
             world.trace(),
@@ -159,7 +159,7 @@ fn server_is_busy_backs_off_and_keeps_the_route() {
         let raw = world.client().raw();
         world.run(raw.get("a")).unwrap();
         world.trace();
-        world.fault("RawGet", Fault::Refuse(refusal));
+        world.fault("RawGet", CallFault::Refuse(refusal));
         world.run(raw.get("a")).unwrap();
         assert_eq!(world.trace(), ["s1 RawGet r1 a: refused", "s1 RawGet r1 a"]);
         assert!(world.elapsed() >= Duration::from_millis(50));
@@ -172,10 +172,10 @@ fn cyclic_leader_hints_are_backed_off() {
     let world = World::raw(&["m"]);
     let raw = world.client().raw().with_timeout(Duration::from_secs(1));
     for i in 0..200 {
-        let info = world.state().regions[0].clone();
+        let info = world.regions()[0].clone();
         let leader = info.region.peers[(i + 1) % 2];
         let error = RegionError::NotLeader { region: region(), leader: Some(leader) };
-        world.fault("RawGet", Fault::Refuse(error));
+        world.fault("RawGet", CallFault::Refuse(error));
     }
     assert!(world.run(raw.get("a")).unwrap_err().is_retryable());
     let calls = world.trace().iter().filter(|line| line.contains("RawGet")).count();
@@ -188,10 +188,10 @@ fn an_unreachable_leader_is_looked_up_on_another_replica() {
     let world = World::raw(&["m", "t"]);
     let raw = world.client().raw();
     world.run(raw.get("a")).unwrap();
-    let stale = world.state().regions.clone();
+    let stale = world.regions();
     world.state().scheduler_regions = Some(stale);
-    world.state().set_leader(1, 2);
-    world.fault("RawGet", Fault::LoseBefore);
+    world.set_leader(1, 2);
+    world.fault("RawGet", CallFault::LoseBefore);
     world.trace();
     world.run(raw.get("a")).unwrap();
     world.run(raw.get("a")).unwrap();
@@ -211,7 +211,7 @@ fn a_hint_to_an_unreachable_store_is_ignored_for_a_while() {
     let raw = world.client().raw();
     world.run(raw.get("a")).unwrap();
     world.trace();
-    world.fault("RawGet", Fault::LoseBefore);
+    world.fault("RawGet", CallFault::LoseBefore);
     world.run(raw.get("a")).unwrap();
     let trace = world.trace();
     let asked: Vec<_> = trace.iter().filter(|line| line.starts_with("s1 ")).collect();
@@ -223,12 +223,15 @@ fn a_hint_to_an_unreachable_store_is_ignored_for_a_while() {
 
 #[test]
 fn a_region_without_a_leader_is_waited_for() {
-    let world = World::raw(&[]);
+    let world = World::raw(&["m"]);
     let raw = world.client().raw().with_timeout(Duration::from_secs(1));
-    let leader = world.state().region(1).leader.take();
+    world.stores().isolate(1);
+    // Long enough for both peers to give up their leader.
+    world.stores().tick(40);
     let error = world.run(raw.get("a")).unwrap_err();
     assert!(error.to_string().contains("region 1 has no leader"), "{error}");
-    world.state().region(1).leader = leader;
+    world.stores().heal();
+    world.set_leader(1, 1);
     assert_eq!(world.run(raw.get("a")), Ok(None));
 }
 
@@ -249,7 +252,7 @@ fn a_waiter_that_comes_during_a_request_waits_for_the_next() {
     let client = world.client();
     let (one, two) = world.run(async {
         let late = async {
-            kiva_base::Clock::sleep(&world, Duration::from_micros(500)).await;
+            world.sleep(Duration::from_micros(500)).await;
             client.timestamp().await
         };
         futures_util::join!(client.timestamp(), late)

@@ -3,8 +3,9 @@
 use kiva_api::store::SerializablePrewrite;
 use kiva_client::IsolationLevel::{Serializable, Snapshot};
 use kiva_client::{CommitError, KeyRange, RunError, Transaction};
+use kiva_testkit::client_world::{CallFault, World};
 
-use crate::world::{Fault, World, commit_puts};
+use crate::transaction::commit_puts;
 
 /// Returns the keys whose write, by a snapshot transaction, fails a transaction with these reads.
 /// `b`, `d` and `f` exist.
@@ -128,7 +129,7 @@ fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
     assert!(matches!(failed, Err(RunError::Body(_))));
     assert_eq!(world.pairs(9).len(), 2);
 
-    (0..1000).for_each(|_| world.fault("KvCommit", Fault::LoseAfter));
+    (0..1000).for_each(|_| world.fault("KvCommit", CallFault::LoseAfter));
     let unknown = world.run(client.run(Serializable, async |txn| {
         attempts.update(|it| it + 1);
         txn.delete("a");

@@ -4,10 +4,11 @@ use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
 
 use kiva_base::{RegionError, RegionId};
+use kiva_testkit::client_world::{CallFault, World};
 use tracing::Dispatch;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::world::{Fault, World, commit_puts};
+use crate::transaction::commit_puts;
 
 /// Second subscriber, which lives as long as the process. `tracing` caches if a span has a
 /// subscriber. With a single one the result depends on the thread that asks first, which may belong
@@ -56,8 +57,8 @@ fn an_operation_and_its_attempts_are_spans_without_keys_and_values() {
     let region = RegionId::new(1).unwrap();
     let log = Log::spans_of(|| {
         world.run(raw.put("secret", "hidden")).unwrap();
-        world.fault("RawGet", Fault::Refuse(RegionError::NotLeader { region, leader: None }));
-        world.fault("RawGet", Fault::Refuse(RegionError::Other("of key secret".into())));
+        world.fault("RawGet", CallFault::Refuse(RegionError::NotLeader { region, leader: None }));
+        world.fault("RawGet", CallFault::Refuse(RegionError::Other("of key secret".into())));
         world.run(raw.get("secret")).unwrap();
     });
     let attempt = |around: &str, number, outcome: &str| {

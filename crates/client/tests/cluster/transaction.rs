@@ -2,11 +2,24 @@
 
 use std::time::Duration;
 
-use kiva_base::{Key, KeyRange, RegionError};
+use kiva_base::{Key, KeyRange, RegionError, Timestamp};
 use kiva_client::{Client, CommitError};
+use kiva_testkit::client_world::{CallFault, World};
 
 use crate::raw::keys;
-use crate::world::{Fault, World, commit_puts};
+
+/// Commits a transaction that sets these keys to one value.
+pub(crate) async fn commit_puts(
+    client: &Client,
+    keys: &[&'static str],
+    value: &'static str,
+) -> Result<Option<Timestamp>, CommitError> {
+    let mut txn = client.begin().await.unwrap();
+    for &key in keys {
+        txn.put(key, value);
+    }
+    txn.commit().await
+}
 
 /// Commits these keys, each with itself as value.
 fn commit(world: &World, client: &Client, keys: &[&'static str]) {
@@ -101,7 +114,7 @@ fn the_primary_is_prewritten_first_and_committed_before_the_client_answers() {
 fn a_slow_prewrite_does_not_delay_other_regions() {
     let world = World::txn(&["m"]);
     let client = world.client();
-    world.fault("KvPrewrite", Fault::LoseBefore);
+    world.fault("KvPrewrite", CallFault::LoseBefore);
     commit(&world, &client, &["a", "z"]);
     assert_eq!(
         world.requests()[..3],
@@ -265,7 +278,7 @@ fn a_lock_only_key_conflicts_with_concurrent_writers() {
 fn a_split_between_prewrite_and_commit_is_handled() {
     let world = World::txn(&[]);
     let client = world.client();
-    let split = Fault::First(Box::new(|state| state.split(1, 9, Key::from("m").encode().0)));
+    let split = CallFault::First(Box::new(|world| world.split(1, 9, Key::from("m").encode().0)));
     world.fault("KvCommit", split);
     world.run(commit_puts(&client, &["a", "z"], "1")).unwrap();
     world.run_ready_tasks();
@@ -282,7 +295,7 @@ fn a_prewrite_is_regrouped_after_a_region_split() {
     let world = World::txn(&[]);
     let client = world.client();
     write(&world, &client, &["x"]);
-    world.state().split(1, 9, Key::from("m").encode().0);
+    world.split(1, 9, Key::from("m").encode().0);
     commit(&world, &client, &["a", "z"]);
     assert_eq!(
         world.requests()[1..],
@@ -299,7 +312,7 @@ fn a_prewrite_is_regrouped_after_a_region_split() {
 
 #[test]
 fn a_lost_prewrite_is_retried() {
-    for fault in [Fault::LoseBefore, Fault::LoseAfter] {
+    for fault in [CallFault::LoseBefore, CallFault::LoseAfter] {
         let world = World::txn(&[]);
         let client = world.client();
         world.fault("KvPrewrite", fault);
@@ -310,7 +323,7 @@ fn a_lost_prewrite_is_retried() {
 
 #[test]
 fn a_lost_commit_is_retried_and_confirmed() {
-    for fault in [Fault::LoseBefore, Fault::LoseAfter] {
+    for fault in [CallFault::LoseBefore, CallFault::LoseAfter] {
         let world = World::txn(&[]);
         let client = world.client();
         world.fault("KvCommit", fault);
@@ -324,10 +337,10 @@ fn a_commit_without_any_answer_is_undetermined_and_keeps_its_locks() {
     for is_executed in [false, true] {
         let world = World::txn(&[]);
         let client = world.client();
-        let lost = if is_executed { Fault::LoseAfter } else { Fault::LoseBefore };
+        let lost = if is_executed { CallFault::LoseAfter } else { CallFault::LoseBefore };
         world.fault("KvCommit", lost);
         for _ in 0..200 {
-            world.fault("KvCommit", Fault::Refuse(RegionError::StaleCommand));
+            world.fault("KvCommit", CallFault::Refuse(RegionError::StaleCommand));
         }
         let error = world.run(commit_puts(&client, &["a"], "1")).unwrap_err();
         assert!(matches!(error, CommitError::Undetermined { .. }), "{error}");
@@ -352,7 +365,7 @@ fn an_unsent_commit_is_not_undetermined() {
     let world = World::txn(&[]);
     let client = world.client();
     for _ in 0..200 {
-        world.fault("KvCommit", Fault::Refuse(RegionError::StaleCommand));
+        world.fault("KvCommit", CallFault::Refuse(RegionError::StaleCommand));
     }
     let error = world.run(commit_puts(&client, &["a"], "1")).unwrap_err();
     assert!(matches!(error, CommitError::GaveUp(_)), "{error}");
@@ -387,10 +400,10 @@ fn a_slow_commit_renews_its_primary_lock() {
     let world = World::txn(&["m"]);
     let client = world.client();
     // Only the second region is slow.
-    world.fault("KvPrewrite", Fault::First(Box::new(|_| {})));
+    world.fault("KvPrewrite", CallFault::First(Box::new(|_| {})));
     for _ in 0..12 {
         let busy = RegionError::ServerIsBusy { reason: "slow".into() };
-        world.fault("KvPrewrite", Fault::Refuse(busy));
+        world.fault("KvPrewrite", CallFault::Refuse(busy));
     }
     world.run(commit_puts(&client, &["a", "z"], "1")).unwrap();
     assert!(world.elapsed() > Duration::from_secs(3));
