@@ -5,6 +5,8 @@
 //! with the types of `kiva_api`. `grpc` and `runtime` implement them for production; tests and
 //! simulators implement them over a map and a list of tasks.
 
+use std::any::type_name;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +27,18 @@ pub use crate::deprecated::placement::*;
 pub use kiva_api::placement::*;
 pub use kiva_api::store::{self, Checksum, KvReply, KvRequest, LargeTxnStatus};
 
+thread_local! {
+    /// Type of the last port that ran the default of [`StorePort::send`] on this thread.
+    ///
+    /// Released ports define either `send` or `call`, so neither can be required. A type that runs
+    /// both defaults defines neither. That stays true, so the value is never reset.
+    static PORT_WITHOUT_SEND: Cell<&'static str> = const { Cell::new("") };
+}
+
 /// Connection to the stores.
 ///
 /// An implementation defines [`StorePort::send`], or the deprecated `call`: each defaults to the
-/// other.
+/// other. With neither, every command fails with [`CallError::Unserved`].
 pub trait StorePort: Send + Sync {
     /// Sends a command to a store and waits for the reply, at most `timeout`.
     ///
@@ -45,6 +55,7 @@ pub trait StorePort: Send + Sync {
         let Some(command) = Command::from_request(request.clone()) else {
             return Box::pin(std::future::ready(Err(CallError::Unserved(request.name()))));
         };
+        PORT_WITHOUT_SEND.set(type_name::<Self>());
         #[expect(deprecated, reason = "serves former implementations")]
         let reply = self.call(store, context, &command, timeout);
         Box::pin(async { reply.await.map(KvReply::from) })
@@ -119,6 +130,10 @@ pub trait StorePort: Send + Sync {
         command: &Command,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, CallError>> {
+        if PORT_WITHOUT_SEND.get() == type_name::<Self>() {
+            let error = CallError::Unserved("commands through a port that lacks `send`");
+            return Box::pin(std::future::ready(Err(error)));
+        }
         let reply = self.send(store, context, &command.clone().into(), timeout);
         Box::pin(async { reply.await.map(Reply::from) })
     }

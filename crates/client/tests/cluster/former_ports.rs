@@ -1,4 +1,4 @@
-//! A store port that is written against the former requests and replies, on a real cluster.
+//! Store ports that are written against the former requests and replies.
 
 #![allow(deprecated, reason = "the subject of the test")]
 
@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
 use kiva_client::rpc::{CallError, Command, Context, Reply, Store, StorePort};
-use kiva_client::{ApiVersion, Client, CommitModes, KeyRange, KvPair, Options, Ports, Ttl};
+use kiva_client::{
+    ApiVersion, Client, CommitModes, KeyRange, KvPair, Options, Ports, RawError, Ttl,
+};
 use kiva_net::Dialer;
 use kiva_node::{ClusterListeners, ClusterOptions, Servers};
+use kiva_testkit::client_world::World;
 
 /// Port that records the names of commands, and passes them on.
 struct Recorder {
@@ -78,4 +81,32 @@ async fn commands_pass_through_a_former_port() {
     for name in ["RawScan", "KvPessimisticLock", "KvCommit", "KvFlush", "KvBufferBatchGet"] {
         assert!(names.contains(name), "{name} is not in {names:?}");
     }
+}
+
+/// Returns the result of a read through a port around that of the world.
+fn get_through(
+    wrap: impl FnOnce(Arc<dyn StorePort>) -> Arc<dyn StorePort>,
+) -> Result<Option<bytes::Bytes>, RawError> {
+    let world = World::raw(&[]);
+    let ports = world.ports(u64::MAX);
+    let ports = Ports { stores: wrap(ports.stores), ..ports };
+    let client = world.run(Client::with_ports(ports, Options::default())).unwrap();
+    world.run(client.raw().get("a"))
+}
+
+fn recorder(inner: Arc<dyn StorePort>) -> Arc<dyn StorePort> {
+    Arc::new(Recorder { inner, names: Mutex::default() })
+}
+
+#[test]
+fn a_port_with_neither_send_nor_call_fails_its_commands() {
+    struct Empty;
+    impl StorePort for Empty {}
+
+    let sent = get_through(|_| Arc::new(Empty));
+    assert!(matches!(sent, Err(RawError::Unserved(_))), "{sent:?}");
+    let called = get_through(|_| recorder(Arc::new(Empty)));
+    assert!(matches!(called, Err(RawError::Unserved(_))), "{called:?}");
+    // Here both defaults run as well, but each for another port.
+    assert_eq!(get_through(|inner| recorder(recorder(inner))), Ok(None));
 }
