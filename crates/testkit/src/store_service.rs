@@ -16,17 +16,18 @@ pub(crate) fn target(context: &Context) -> CommandContext {
         epoch: Some(context.epoch),
         peer: context.peer.id.get(),
         store: context.peer.store.get(),
-        api: match context.api_version {
-            // Stores with TTL expect requests of the first version as well.
-            ApiVersion::V1 | ApiVersion::V1Ttl => ApiVersion::V1,
-            ApiVersion::V2 => ApiVersion::V2,
-        },
+        api: request_version(context.api_version),
         replica_read: context.read_from == ReadFrom::AnyReplica,
         stale_read: context.read_from == ReadFrom::StaleReplica,
         // The other replicas treat the client like an official one, which does not wait.
         awaits_commit_ts: context.peer.id.get().is_multiple_of(2),
         ..CommandContext::default()
     }
+}
+
+/// Returns the version that clients put into their requests. Version 1ttl has none of its own.
+pub(crate) fn request_version(api: ApiVersion) -> ApiVersion {
+    if api == ApiVersion::V2 { ApiVersion::V2 } else { ApiVersion::V1 }
 }
 
 /// Takes the place of the gRPC service, without protobuf.

@@ -10,6 +10,7 @@ use kiva_raftstore::options::Options;
 use kiva_raftstore::split::check::SizeBounds;
 
 use super::REGION;
+use super::invariants::GcFilterFn;
 use crate::sim::{Probability, SimRng, StopMode};
 use crate::workload::follow::FollowWorkload;
 
@@ -20,7 +21,7 @@ pub struct SimConfig {
     pub stores: u64,
     /// API version of the cluster.
     pub api: ApiVersion,
-    /// Keys at which the key space is split initially.
+    /// Stored keys at which the key space is split initially.
     pub split_keys: Vec<Bytes>,
     /// Settings of all peers. Each start of a store draws its own seed.
     pub options: Options,
@@ -56,6 +57,8 @@ pub struct SimConfig {
     pub has_administrator: bool,
     /// The administrator causes the only faults, so the status has time to become right.
     pub is_calm: bool,
+    /// The operator of the members begins with both wrong directories. Needs a calm run.
+    pub starts_wrong_directories: bool,
     /// Probability that the task of a request is woken, and then not polled for a long time.
     pub task_stalls: Probability,
     /// Regions are split, at random and when they have grown.
@@ -90,8 +93,9 @@ pub struct SimConfig {
     pub spares_majority: bool,
     /// Stop modes of injected crashes.
     pub injected_crash_modes: Vec<StopMode>,
-    /// Step of the TSO's clock; timestamps within one step are consecutive.
-    pub tso_clock_step: Duration,
+    /// Step of the scheduler's clock. Timestamps within one step are consecutive, as under load, so
+    /// a calculated commit timestamp may equal the start timestamp of the next transaction.
+    pub scheduler_clock_step: Duration,
 }
 
 impl SimConfig {
@@ -138,6 +142,7 @@ impl SimConfig {
             heartbeat_interval: Duration::from_secs(1),
             has_administrator: false,
             is_calm: false,
+            starts_wrong_directories: false,
             splits: false,
             version_lifetime: None,
             snapshot_lifetime: Duration::ZERO,
@@ -153,7 +158,7 @@ impl SimConfig {
             injected_crashes: Probability::NEVER,
             spares_majority: false,
             injected_crash_modes: Vec::new(),
-            tso_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
+            scheduler_clock_step: Duration::from_millis([1, 50, 50, 1_000][rng.index(4)]),
             task_stalls: Probability::percent([0, 0, 2][rng.index(3)]),
         }
     }
@@ -239,7 +244,13 @@ impl SimConfig {
     pub fn enable_gc(&mut self, rng: &SimRng) {
         let mut rng = rng.stream("collection");
         self.version_lifetime = Some(Duration::from_millis([100, 500, 3_000][rng.index(3)]));
-        self.options.expiry_filter = kiva_kv::digest_filter(ApiVersion::V1);
+    }
+
+    /// Returns the filter for data that some replicas may have dropped by themselves. Without such
+    /// data, replicas are compared in full.
+    pub(super) fn garbage_filter(&self) -> GcFilterFn {
+        let has_garbage = self.version_lifetime.is_some() || self.api == ApiVersion::V2;
+        if has_garbage { kiva_kv::digest_filter(self.api) } else { |_| None }
     }
 
     /// Enables splits, with a random limit on the keys of a region.
