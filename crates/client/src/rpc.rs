@@ -5,6 +5,8 @@
 //! with the types of `kiva_api`. `grpc` and `runtime` implement them for production; tests and
 //! simulators implement them over a map and a list of tasks.
 
+use std::any::type_name;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use kiva_base::{Epoch, Peer, RegionError, RegionId, StoreId, Timestamp};
 
 use kiva_base::api_version::ApiVersion;
 
+use crate::admin_calls::admin_calls;
 use crate::options::ReadFrom;
 
 #[doc(hidden)]
@@ -24,10 +27,18 @@ pub use crate::deprecated::placement::*;
 pub use kiva_api::placement::*;
 pub use kiva_api::store::{self, Checksum, KvReply, KvRequest, LargeTxnStatus};
 
+thread_local! {
+    /// Type of the last port that ran the default of [`StorePort::send`] on this thread.
+    ///
+    /// Released ports define either `send` or `call`, so neither can be required. A type that runs
+    /// both defaults defines neither. That stays true, so the value is never reset.
+    static PORT_WITHOUT_SEND: Cell<&'static str> = const { Cell::new("") };
+}
+
 /// Connection to the stores.
 ///
 /// An implementation defines [`StorePort::send`], or the deprecated `call`: each defaults to the
-/// other.
+/// other. With neither, every command fails with [`CallError::Unserved`].
 pub trait StorePort: Send + Sync {
     /// Sends a command to a store and waits for the reply, at most `timeout`.
     ///
@@ -44,6 +55,7 @@ pub trait StorePort: Send + Sync {
         let Some(command) = Command::from_request(request.clone()) else {
             return Box::pin(std::future::ready(Err(CallError::Unserved(request.name()))));
         };
+        PORT_WITHOUT_SEND.set(type_name::<Self>());
         #[expect(deprecated, reason = "serves former implementations")]
         let reply = self.call(store, context, &command, timeout);
         Box::pin(async { reply.await.map(KvReply::from) })
@@ -118,6 +130,10 @@ pub trait StorePort: Send + Sync {
         command: &Command,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, CallError>> {
+        if PORT_WITHOUT_SEND.get() == type_name::<Self>() {
+            let error = CallError::Unserved("commands through a port that lacks `send`");
+            return Box::pin(std::future::ready(Err(error)));
+        }
         let reply = self.send(store, context, &command.clone().into(), timeout);
         Box::pin(async { reply.await.map(Reply::from) })
     }
@@ -133,6 +149,20 @@ pub trait StorePort: Send + Sync {
     ) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
+}
+
+/// Declares the methods of [`admin_calls`] as optional.
+macro_rules! optional_methods {
+    ($(
+        $(#[$doc:meta])*
+        fn $name:ident($($parameter:ident: $type:ty),*) -> $answer:ty { $($rest:tt)* }
+    )*) => {$(
+        $(#[$doc])*
+        fn $name(&self, $($parameter: $type),*) -> SchedulerFuture<$answer> {
+            $(let _ = $parameter;)*
+            unsupported()
+        }
+    )*};
 }
 
 /// Connection to the scheduler. An implementation knows all members and finds the leader.
@@ -202,14 +232,6 @@ pub trait SchedulerPort: Send + Sync {
     ) -> SchedulerFuture<Option<Vec<MetadataChange>>> {
         Box::pin(std::future::ready(Ok(None)))
     }
-    /// Makes all later timestamps larger than this one.
-    fn advance_timestamp(&self, _: Timestamp) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the API version of the cluster.
-    fn api_version(&self) -> SchedulerFuture<ApiVersion> {
-        unsupported()
-    }
     /// Returns the value of the global setting `name` below `path`.
     fn global_config(&self, _path: String, _name: String) -> SchedulerFuture<Option<Bytes>> {
         unsupported()
@@ -221,10 +243,6 @@ pub trait SchedulerPort: Send + Sync {
         _name: String,
         _value: Option<Bytes>,
     ) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the details of a region.
-    fn describe_region(&self, _: RegionId) -> SchedulerFuture<Option<RegionDetail>> {
         unsupported()
     }
     /// Returns the details of at most `limit` regions, optionally only of those with a peer on a
@@ -246,70 +264,9 @@ pub trait SchedulerPort: Send + Sync {
     fn describe_store(&self, _: StoreId) -> SchedulerFuture<Option<StoreDetail>> {
         unsupported()
     }
-    /// Starts to decommission a store, or cancels that.
-    fn remove_store(&self, _: StoreId, _is_cancelled: bool) -> SchedulerFuture<StoreDetail> {
-        unsupported()
-    }
-    /// Returns the members of the scheduler as seen by their leader.
-    fn list_members(&self) -> SchedulerFuture<Vec<MemberDetail>> {
-        unsupported()
-    }
-    /// Registers a new member with its peer address. Returns its id.
-    fn add_member(&self, _name: String, _peer_address: String) -> SchedulerFuture<u64> {
-        unsupported()
-    }
-    /// Removes a member permanently.
-    fn remove_member(&self, _id: u64) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Returns the versions of the cluster and its nodes.
-    fn upgrade_status(&self) -> SchedulerFuture<UpgradeStatus> {
-        unsupported()
-    }
-    /// Finishes, holds or resumes an upgrade.
-    fn change_upgrade(&self, _: UpgradeAction) -> SchedulerFuture<UpgradeStatus> {
-        unsupported()
-    }
-    /// Moves all leaders away from a store for this time; zero ends the drain.
-    fn drain_store(&self, _: StoreId, _time: Duration) -> SchedulerFuture<()> {
-        unsupported()
-    }
-    /// Starts an operator for a region and a store.
-    fn add_operator(
-        &self,
-        _: OperatorKind,
-        _: RegionId,
-        _: StoreId,
-    ) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
-    /// Starts to merge a region into its neighbour.
-    fn merge(&self, _region: RegionId, _target: RegionId) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
     /// Splits regions at these keys, which are in boundary form. Returns the regions that begin
     /// there after a while.
     fn split(&self, _keys: Vec<Bytes>) -> SchedulerFuture<Vec<RegionId>> {
-        unsupported()
-    }
-    /// Returns the running operators, and recently finished ones if `with_ended`.
-    fn operators(&self, _with_ended: bool) -> SchedulerFuture<Vec<OperatorInfo>> {
-        unsupported()
-    }
-    /// Cancels the operator of a region.
-    fn cancel_operator(&self, _: RegionId) -> SchedulerFuture<OperatorInfo> {
-        unsupported()
-    }
-    /// Returns the last finished operators, most recent first.
-    fn outcomes(&self, _limit: u32) -> SchedulerFuture<Vec<FinishedOperator>> {
-        unsupported()
-    }
-    /// Explains the placement of a region, in sentences.
-    fn explain_region(&self, _: RegionId) -> SchedulerFuture<Vec<String>> {
-        unsupported()
-    }
-    /// Returns the dynamic configuration of the scheduler, after an optional change.
-    fn ways(&self, _: Option<ConfigChange>) -> SchedulerFuture<DynamicConfig> {
         unsupported()
     }
     /// Returns all keyspaces by id.
@@ -320,10 +277,8 @@ pub trait SchedulerPort: Send + Sync {
     fn add_keyspace(&self, _name: String) -> SchedulerFuture<KeyspaceInfo> {
         unsupported()
     }
-    /// Replaces the settings of a store.
-    fn treat_store(&self, _: StoreId, _: StoreSettings) -> SchedulerFuture<StoreDetail> {
-        unsupported()
-    }
+
+    admin_calls!(optional_methods);
 }
 
 fn unsupported<T: Send + 'static>() -> SchedulerFuture<T> {

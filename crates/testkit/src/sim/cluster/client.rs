@@ -24,6 +24,7 @@ use super::{bulk, client_ports, keys, large_txn};
 use crate::check::Value;
 use crate::sim::calls::RpcCalls;
 use crate::sim::{Host, LocalClock};
+use crate::store_service::request_version;
 use crate::workload::backup::BulkRequest;
 use crate::workload::etcd::{EtcdCall, EtcdReply};
 use crate::workload::scheduler::{self, SchedulerReply};
@@ -145,7 +146,7 @@ impl SimClient {
                 epoch: Some(region.epoch),
                 peer: peer.id.get(),
                 store: peer.store.get(),
-                api: keys::request_version(self.ports.api),
+                api: request_version(self.ports.api),
                 replica_read,
                 ..CommandContext::default()
             };

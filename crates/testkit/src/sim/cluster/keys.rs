@@ -12,11 +12,6 @@ pub(super) const DEFAULT_KEYSPACE: u32 = 0;
 /// Size of the mode byte and the keyspace id.
 const PREFIX_SIZE: usize = 4;
 
-/// Returns the version that clients put into their requests. Version 1ttl has none of its own.
-pub(super) fn request_version(api: ApiVersion) -> ApiVersion {
-    if api == ApiVersion::V2 { ApiVersion::V2 } else { ApiVersion::V1 }
-}
-
 /// Returns a key of a keyspace as requests of version 2 have it.
 pub(super) fn in_keyspace(mode: KeyMode, keyspace: u32, key: &Key) -> Key {
     let mut prefix: [u8; PREFIX_SIZE] = keyspace.to_be_bytes();
