@@ -309,12 +309,16 @@ async fn connect(cluster: &ProcessCluster) -> TransactionClient {
 async fn the_total_is_constant_while_stores_fail() {
     let mut cluster = ProcessCluster::from_env().expect("a binary");
     cluster.start(Member(0)).expect("the scheduler starts");
-    (0..3).for_each(|index| cluster.start_store(index).expect("a store starts"));
+    for index in 0..3 {
+        cluster.start_store(index).expect("a store starts");
+    }
     let ctl = Ctl::new(&cluster);
     let account = Account { balance: START, ..Account::default() };
     cluster::commit(&connect(&cluster).await, (0..ACCOUNTS).map(|n| (key(n), account.write())))
         .await;
-    SPLIT_ACCOUNTS.into_iter().for_each(|account| split_region(&ctl, account));
+    for account in SPLIT_ACCOUNTS {
+        split_region(&ctl, account);
+    }
 
     let bank = Arc::new(Bank::default());
     let mut clients = Vec::new();

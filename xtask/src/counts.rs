@@ -95,7 +95,9 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> Result<bool> {
         ["test", "--package", "kiva-raftstore", "--locked", "--test", "stores", "message_count::"];
     let passed = ci::cargo(root, &[&test[..], &["--", "--nocapture"]].concat(), &[])?;
     println!("\n{:<52}{:>10}{:>10}  ", "count", "is", "at most");
-    rows.iter().for_each(|row| println!("{row}"));
+    for row in rows.iter() {
+        println!("{row}");
+    }
     Ok(passed && !rows.iter().any(Row::is_missed))
 }
 

@@ -49,7 +49,9 @@ async fn main() -> Outcome<()> {
 
 async fn begin_shift(client: &Client) -> Outcome<()> {
     let shift = client.run(IsolationLevel::Snapshot, async |txn| {
-        DOCTORS.into_iter().for_each(|doctor| txn.put(doctor, "yes"));
+        for doctor in DOCTORS {
+            txn.put(doctor, "yes");
+        }
         Ok(())
     });
     Ok(shift.await?)

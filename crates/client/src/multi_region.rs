@@ -303,7 +303,9 @@ pub(crate) async fn send_batches<S: MultiRegionCommand>(
         None => Ok(BatchAnswers { answers, was_lost }),
         Some(mut failed) => {
             // A queued batch may have been sent before, in another grouping.
-            queue.iter().for_each(|batch| failed.add_batch(batch.retry.is_lost));
+            for batch in queue.iter() {
+                failed.add_batch(batch.retry.is_lost);
+            }
             Err(PartialFailure { done, ..failed })
         }
     }

@@ -277,7 +277,9 @@ impl Transaction {
         // A pessimistic lock accepts writes that are newer than the snapshot.
         reads.retain_keys(|key| self.locks.is_some() || !self.writes.contains_key(key));
         let checks = self.writes.iter().filter(|(_, it)| **it == MutationOp::CheckNotExists);
-        checks.for_each(|(key, _)| reads.add_key(key.clone(), None));
+        for (key, _) in checks {
+            reads.add_key(key.clone(), None);
+        }
         Some(reads)
     }
 

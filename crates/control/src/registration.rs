@@ -182,8 +182,13 @@ async fn finish_bootstrap(
         ids.push((new_id(scheduler, RegionId::new).await?, new_id(scheduler, PeerId::new).await?));
     }
     // One batch: after a crash either all of the new regions exist or none.
-    let regions = initial_regions::split(region, &boundaries, ids).into_iter();
-    Ok(save(engine, |batch| regions.for_each(|region| save_initial_region(region, batch)))?)
+    let regions = initial_regions::split(region, &boundaries, ids);
+    save(engine, |batch| {
+        for region in regions {
+            save_initial_region(region, batch);
+        }
+    })?;
+    Ok(())
 }
 
 /// Sends a first heartbeat for each region whose only peer is here, so that clients can find the

@@ -235,5 +235,7 @@ fn main() {
     let regions: u64 = regions.parse().expect("a number");
     assert!((1..=KEYS).contains(&regions), "1 to {KEYS} regions");
     let mut store = BenchStore::new(regions);
-    (0..count).for_each(|_| store.burst(job, burst));
+    for _ in 0..count {
+        store.burst(job, burst);
+    }
 }

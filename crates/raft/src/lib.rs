@@ -102,10 +102,14 @@
 //!     }
 //!     // 2. The resulting work.
 //!     while let Some(ready) = node.ready() {
-//!         ready.messages.into_iter().for_each(send);
+//!         for message in ready.messages {
+//!             send(message);
+//!         }
 //!         if let Some(write) = ready.write {
 //!             log.write(&write); // Then sync; a separate thread may do both.
-//!             node.on_synced(write.synced()).into_iter().for_each(send);
+//!             for message in node.on_synced(write.synced()) {
+//!                 send(message);
+//!             }
 //!         }
 //!         for entry in &ready.committed {
 //!             match &entry.payload {

@@ -160,7 +160,9 @@ fn main() {
             return open(count);
         }
         let mut subject = Subject::new();
-        (0..count).for_each(|_| subject.run(job));
+        for _ in 0..count {
+            subject.run(job);
+        }
         println!("{:?}", subject.log.status());
         return;
     }

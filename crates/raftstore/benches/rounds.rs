@@ -122,7 +122,9 @@ impl Subject {
         let store = &mut self.core.store;
         loop {
             store.begin(self.now);
-            messages.drain(..).for_each(|message| store.handle(message, self.now));
+            for message in messages.drain(..) {
+                store.handle(message, self.now);
+            }
             let out = store.end();
             if !out.log.is_empty() {
                 let written = self.log.write(&out.log).expect("nothing fails");
@@ -175,7 +177,9 @@ fn main() {
     if let ["fixed", regions, count, ..] = arguments[..] {
         let number = |text: &str| text.parse::<u64>().expect("a number");
         let mut subject = Subject::new(number(regions));
-        (0..number(count)).for_each(|_| subject.round());
+        for _ in 0..number(count) {
+            subject.round();
+        }
         // Dropping the store is not measured.
         std::mem::forget(subject);
         return;

@@ -45,7 +45,9 @@ impl StatusSource {
             let (commands, heat) = &mut *this.histories();
             let now_ms = this.leader.scheduler.time_ms();
             commands.record(store.get(), now_ms, activity);
-            slow.into_iter().for_each(|command| commands.record_slow(command));
+            for command in slow {
+                commands.record_slow(command);
+            }
             if heat.is_due(now_ms) {
                 let mut regions = this.leader.regions(&BTreeMap::new());
                 commands.clear_outdated_load(now_ms, &mut regions);

@@ -158,7 +158,9 @@ impl RunningStore {
         self.serving.join();
         self.background.join();
         self.replicas.stop(self.monitor.supervisor());
-        self.status.into_iter().for_each(StatusServer::join);
+        if let Some(status) = self.status {
+            status.join();
+        }
         Ok(self.monitor.supervisor().check()?)
     }
 }

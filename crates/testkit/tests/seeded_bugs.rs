@@ -178,7 +178,9 @@ fn every_seeded_bug_of_etcd_is_found() {
     use kiva_etcd::flaw::{EtcdFlaw, EtcdFlaws};
     find_bugs(&EtcdFlaw::ALL, |flaw, seed| {
         let change = |config: &mut SimConfig| {
-            config.etcd.iter_mut().for_each(|options| options.flaws = EtcdFlaws::one(flaw));
+            if let Some(options) = &mut config.etcd {
+                options.flaws = EtcdFlaws::one(flaw);
+            }
         };
         failure(seed, WorkloadKind::Etcd, Duration::from_secs(20), change)
     });

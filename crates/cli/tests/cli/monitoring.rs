@@ -83,7 +83,9 @@ fn the_metrics_of_a_playground_count_its_commands() {
     let server = Server::playground(&["--stores", "1"]);
     let status = &status_address(&server);
     server.ctl(&["raw", "put", "fruit", "apple"]).done();
-    (0..3).for_each(|_| drop(server.ctl(&["raw", "get", "fruit"]).done()));
+    for _ in 0..3 {
+        drop(server.ctl(&["raw", "get", "fruit"]).done());
+    }
     server.ctl(&["tso"]).done();
 
     let store = scrape(status);
@@ -146,7 +148,9 @@ fn the_metrics_of_the_engine_follow_a_value_from_the_memtable_to_the_cache() {
     assert!(sum(r#"kiva_engine_jobs_total{type="flush"}"#) >= 1.0);
     assert_eq!(sum("kiva_engine_stall") + sum("kiva_engine_compaction_debt_bytes"), 0.0);
 
-    (0..2).for_each(|_| drop(server.ctl(&["raw", "get", "fruit"]).done()));
+    for _ in 0..2 {
+        drop(server.ctl(&["raw", "get", "fruit"]).done());
+    }
     assert!(sum(cached) > size);
     for result in ["hit", "miss"] {
         assert!(sum(&format!("kiva_engine_cache_reads_total{{result=\"{result}\"}}")) >= 1.0);

@@ -202,7 +202,9 @@ async fn stores_get_a_new_scheduler_from_one_of_their_directories() {
     let recover = ["ctl", "recover", "scheduler", "--from-store", &from, "--data-dir", &new];
     let in_use = kiva(&[&recover[..], &["--yes"]].concat());
     assert!(in_use.stderr.contains("is in use"), "{in_use:?}");
-    stores.into_iter().for_each(Server::kill);
+    for store in stores {
+        store.kill();
+    }
     let plan = kiva(&[&recover[..], &["--dry-run"]].concat()).done();
     assert!(plan.contains("3 replica(s)") && plan.contains("users and roles"), "{plan}");
     assert!(plan.contains("known to have run until: 20"), "{plan}");
@@ -257,7 +259,9 @@ async fn an_interrupted_recovery_has_fenced_all_later_directories_and_goes_on() 
     replicated(&scheduler, 3);
     scheduler.ctl(&["raw", "put", "old", "v"]).done();
     stop(stores);
-    originals.into_iter().zip(copies).for_each(|(from, to)| dir.copy(from, to));
+    for (from, to) in originals.into_iter().zip(copies) {
+        dir.copy(from, to);
+    }
     let stores = start(originals);
     scheduler.ctl(&["raw", "put", "gone", "v"]).done();
     scheduler.ctl(&["region", "check"]).done();

@@ -57,7 +57,9 @@ impl ReorderBuffer {
         let mut commits = TxnAssembler::new(part_size);
         for mut versions in std::mem::take(&mut self.versions).into_values() {
             versions.sort_unstable_by(|a, b| (a.start_ts, &a.key).cmp(&(b.start_ts, &b.key)));
-            versions.into_iter().for_each(|version| commits.add(version));
+            for version in versions {
+                commits.add(version);
+            }
         }
         self.size = 0;
         commits.end_txn();
@@ -134,7 +136,9 @@ mod tests {
 
     fn filled(capacity: usize, versions: &[(&'static str, u64, u64)]) -> ReorderBuffer {
         let mut buffer = ReorderBuffer::new(Timestamp(99), room(capacity));
-        versions.iter().for_each(|&(key, start, commit)| buffer.add(&version(key, start, commit)));
+        for &(key, start, commit) in versions.iter() {
+            buffer.add(&version(key, start, commit));
+        }
         buffer
     }
 

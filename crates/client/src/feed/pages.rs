@@ -57,7 +57,9 @@ impl ChangeScan {
     /// Adds the replaced value to each version.
     #[must_use]
     pub fn with_old_values(mut self) -> Self {
-        self.rest.iter_mut().for_each(|request| request.with_old_values = true);
+        for request in &mut self.rest {
+            request.with_old_values = true;
+        }
         self
     }
 
@@ -65,7 +67,9 @@ impl ChangeScan {
     /// [range changes](Client::range_changes).
     #[must_use]
     pub fn without_import_check(mut self) -> Self {
-        self.rest.iter_mut().for_each(|request| request.seen_at = Timestamp::MAX);
+        for request in &mut self.rest {
+            request.seen_at = Timestamp::MAX;
+        }
         self
     }
 

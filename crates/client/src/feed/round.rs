@@ -45,13 +45,17 @@ impl FeedRound {
             (self.rest, self.regions) = (rest, self.regions.saturating_add(1));
         }
         let until = self.buffer.until();
-        self.started.iter_mut().for_each(|request| request.until = until);
+        for request in &mut self.started {
+            request.until = until;
+        }
         let pages = join_all(self.started.iter().map(|request| read_page(core, request))).await;
         let mut errors = Vec::new();
         for (request, page) in std::mem::take(&mut self.started).into_iter().zip(pages) {
             match page {
                 Ok((versions, rest)) => {
-                    versions.iter().for_each(|version| self.buffer.add(version));
+                    for version in versions.iter() {
+                        self.buffer.add(version);
+                    }
                     self.started.extend(rest);
                 }
                 Err(error) => {

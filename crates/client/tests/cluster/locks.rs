@@ -246,7 +246,9 @@ fn transactions_lock_the_same_keys_one_after_another() {
         let count = found.first().map_or(0, |found| found.value[0]);
         assert!(found.iter().all(|found| found.value[0] == count));
         world.sleep(Duration::from_millis(20)).await;
-        keys.into_iter().for_each(|key| txn.put(key, vec![count + 1]));
+        for key in keys {
+            txn.put(key, vec![count + 1]);
+        }
         txn.commit().await.unwrap();
     };
     let (one, other) = (["a", "b", "z"], ["z", "b", "a"]);

@@ -19,7 +19,9 @@ fn read_all(world: &World) -> Vec<(Key, String)> {
 
 fn begin(world: &World, client: &Client, keys: &[&'static str]) -> Transaction {
     let mut txn = world.run(client.begin()).unwrap();
-    keys.iter().for_each(|&key| txn.put(key, "new"));
+    for &key in keys.iter() {
+        txn.put(key, "new");
+    }
     txn
 }
 

@@ -129,7 +129,9 @@ fn run_repeats_after_a_conflict_but_not_after_an_error_or_an_unknown_outcome() {
     assert!(matches!(failed, Err(RunError::Body(_))));
     assert_eq!(world.pairs(9).len(), 2);
 
-    (0..1000).for_each(|_| world.fault("KvCommit", CallFault::LoseAfter));
+    for _ in 0..1000 {
+        world.fault("KvCommit", CallFault::LoseAfter);
+    }
     let unknown = world.run(client.run(Serializable, async |txn| {
         attempts.update(|it| it + 1);
         txn.delete("a");

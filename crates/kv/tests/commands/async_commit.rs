@@ -28,7 +28,9 @@ pub(crate) fn leader_store() -> Store {
 pub(crate) fn deliver_timestamp(store: &Store, ts: u64) {
     let router = store.executor.router();
     router.on_timestamp(store.clock.now(), Timestamp(ts));
-    (0..3).for_each(|_| drop(block_on(router.inspect(REGION))));
+    for _ in 0..3 {
+        drop(block_on(router.inspect(REGION)));
+    }
 }
 
 fn request(key: &'static str, start_ts: u64, mode: CommitMode) -> Prewrite {

@@ -34,7 +34,9 @@ impl BlockingPool for ManualPool {
 impl ManualPool {
     fn release(&self) {
         let jobs = std::mem::take(&mut *self.0.lock().expect("no panic"));
-        jobs.into_iter().for_each(|job| job());
+        for job in jobs {
+            job();
+        }
     }
 }
 
@@ -185,7 +187,9 @@ fn is_too_large<T>(result: Result<T, Error>) -> bool {
 fn a_response_is_complete_or_refused() {
     let store = store_without_splits();
     let (keys, value) = pairs();
-    keys.iter().for_each(|key| store.put(key, &value));
+    for key in keys.iter() {
+        store.put(key, &value);
+    }
     let executor = executor_with_small_responses(&store);
     let scan = |limit| block_on(executor.read(&store.ctx, scan("", "", limit)));
     assert_eq!(scan(10).expect("it fits").len(), 10);
@@ -382,7 +386,9 @@ fn slow_commands_are_counted() {
     let mut quick = pin!(executor.read(&store.ctx, scan("", "", 10)));
     assert!(poll(quick.as_mut()).is_none());
     pool.release();
-    slow.into_iter().for_each(|read| drop(block_on(read).expect("a read")));
+    for read in slow {
+        block_on(read).expect("a read");
+    }
     block_on(quick).expect("a read");
     assert_eq!(executor.stats().slow, 2);
 }

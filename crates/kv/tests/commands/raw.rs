@@ -95,7 +95,9 @@ fn a_deleted_value_is_gone_and_deleting_a_missing_key_succeeds() {
 #[test]
 fn a_scan_begins_at_its_start_and_stops_at_its_limit() {
     let store = Store::new();
-    ["b", "d", "f", "h"].iter().for_each(|key| store.put(key, "v"));
+    for key in ["b", "d", "f", "h"].iter() {
+        store.put(key, "v");
+    }
     assert_eq!(store.scan(scan("", "", 3)), "b=v d=v f=v");
     store.put("e", "v");
     assert_eq!(store.scan(scan("b", "", 10)), "b=v d=v e=v f=v h=v");
@@ -170,7 +172,11 @@ fn scans_see_whole_batches_while_others_write() {
     std::thread::scope(|threads| {
         for writer in 0..4 {
             let store = &store;
-            threads.spawn(move || (0..100).for_each(|i| put(store, writer * 100 + i)));
+            threads.spawn(move || {
+                for i in 0..100 {
+                    put(store, writer * 100 + i);
+                }
+            });
         }
         for _ in 0..4 {
             let store = &store;
@@ -205,7 +211,9 @@ fn a_batch_get_skips_missing_keys_and_keeps_the_order() {
 #[test]
 fn a_batch_scan_takes_omitted_ends_from_the_next_range() {
     let store = Store::new();
-    ["a", "b", "c", "d", "e"].iter().for_each(|key| store.put(key, "v"));
+    for key in ["a", "b", "c", "d", "e"].iter() {
+        store.put(key, "v");
+    }
     let batch_scan = |ranges: &[(&'static str, &'static str)], order| {
         let ranges = ranges.iter().map(|&(start, end)| (start.into(), end.into())).collect();
         let command = RawBatchScan { cf: String::new(), ranges, limit: 2, key_only: true, order };
@@ -363,7 +371,9 @@ fn values_above_a_limit_are_refused_with_the_limit() {
 fn scans_stop_at_the_region_and_points_outside_are_refused() {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
-    ["a", "b", "c", "d"].iter().for_each(|key| batch.put(Cf::Default, key.as_bytes(), b"v"));
+    for key in ["a", "b", "c", "d"].iter() {
+        batch.put(Cf::Default, key.as_bytes(), b"v");
+    }
     engine.write(&batch).unwrap();
     let store = Store::on(engine, ApiVersion::V1, KeyRange::new("b", "d").unwrap());
     assert_eq!(store.scan(scan("", "", 10)), "b=v c=v");
@@ -384,7 +394,9 @@ fn a_long_range_is_deleted_in_batches() {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
     let count = 2 * DELETE_RANGE_KEYS_MAX + 17;
-    (0..count).for_each(|i| batch.put(Cf::Default, format!("k{i:06}").as_bytes(), b"v"));
+    for i in 0..count {
+        batch.put(Cf::Default, format!("k{i:06}").as_bytes(), b"v");
+    }
     batch.put(Cf::Default, b"j", b"before");
     batch.put(Cf::Default, b"l", b"behind");
     batch.put(Cf::Write, b"k000001", b"another family");
@@ -404,7 +416,9 @@ fn a_range_deletion_that_stops_half_way_returns_unknown() {
     let engine = MemoryEngine::new();
     let mut batch = WriteBatch::new();
     let count = 2 * DELETE_RANGE_KEYS_MAX;
-    (0..count).for_each(|i| batch.put(Cf::Default, format!("k{i:06}").as_bytes(), b"v"));
+    for i in 0..count {
+        batch.put(Cf::Default, format!("k{i:06}").as_bytes(), b"v");
+    }
     engine.write(&batch).unwrap();
     let Store { engine, disk, threads, .. } = Store::on(engine, ApiVersion::V1, KeyRange::ALL);
     drop(threads);

@@ -49,7 +49,9 @@ fn deliver_timestamp(store: &Store, requested_at: Moment, ts: u64) {
     let router = store.executor.router();
     router.on_timestamp(requested_at, Timestamp(ts));
     // The result of a scan arrives as a separate message.
-    (0..3).for_each(|_| drop(block_on(router.inspect(REGION))));
+    for _ in 0..3 {
+        drop(block_on(router.inspect(REGION)));
+    }
 }
 
 fn stale_read(store: &Store, key: &'static str, version: u64) -> Result<Option<Bytes>, Error> {

@@ -191,7 +191,9 @@ fn a_latch_wait_ends_at_the_deadline() {
 #[test]
 fn a_nearly_full_store_accepts_only_commands_that_free_space() {
     let store = Store::new();
-    ["gone", "kept"].into_iter().for_each(|key| store.put(key, "value"));
+    for key in ["gone", "kept"] {
+        store.put(key, "value");
+    }
     // The preallocated log exceeds this capacity.
     store.disk.set_capacity(1024 * 1024);
     store.log.refresh_disk_space().expect("memory");

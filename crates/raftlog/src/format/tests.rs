@@ -80,7 +80,7 @@ fn a_directory_is_encoded_as_documented() {
 fn walk(directory: &[u8]) {
     for item in DirectoryItems::new(directory) {
         if let Ok(DirectoryItem::Region(_, runs)) = item {
-            runs.for_each(drop);
+            for _run in runs {}
         }
     }
 }

@@ -91,7 +91,9 @@ impl StoreLifecycle {
         cluster.segment_size = 4096;
         cluster.syncs_first = syncs_first;
         // Options take effect when a store starts.
-        (2..=3).for_each(|number| cluster.crash(number));
+        for number in 2..=3 {
+            cluster.crash(number);
+        }
         Self {
             cluster,
             written: BTreeMap::new(),
@@ -116,7 +118,9 @@ impl StoreLifecycle {
             let dropped = self.cluster.stores[&STORE].opened.log.status().segments_dropped;
             assert!(dropped > 1, "{dropped} files of the log were collected");
         }
-        (2..=3).for_each(|number| self.add(peer(number)));
+        for number in 2..=3 {
+            self.add(peer(number));
+        }
         self.write(6);
 
         self.transfer_leader();
@@ -288,7 +292,9 @@ impl StoreLifecycle {
     fn fall_behind(&mut self, writes: u32) {
         self.cluster.isolate(STORE);
         self.write(writes);
-        (2..=3).for_each(|number| self.cluster.flush(number));
+        for number in 2..=3 {
+            self.cluster.flush(number);
+        }
         self.cluster.heal();
     }
 
@@ -419,7 +425,9 @@ fn a_store_survives_a_crash_at_every_operation_of_its_engine() {
 fn a_store_that_crashes_in_every_snapshot_catches_up_and_keeps_no_files() {
     let mut lifecycle = StoreLifecycle::new(Survivors::Some(1), &[], true);
     lifecycle.begin();
-    (2..=3).for_each(|number| lifecycle.add(peer(number)));
+    for number in 2..=3 {
+        lifecycle.add(peer(number));
+    }
     lifecycle.transfer_leader();
     for round in 0..60 {
         lifecycle.fall_behind(12);

@@ -273,7 +273,9 @@ fn concurrent_elections_are_limited() {
 #[test]
 fn a_requested_region_elects_its_leader_first() {
     let (mut cluster, keys) = many_hibernating();
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.message_filter = Box::new(|_| false);
     cluster.tick(30);
     cluster.heal();

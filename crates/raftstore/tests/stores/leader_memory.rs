@@ -37,7 +37,9 @@ impl RegionObserver for InMemoryState {
 fn cluster() -> TestCluster {
     let mut cluster = TestCluster::new(3);
     cluster.observer = Some(Arc::new(InMemoryState::default()));
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     cluster
 }
@@ -73,7 +75,9 @@ fn a_merge_takes_over_the_in_memory_state() {
     let mut cluster = TestCluster::led(3);
     cluster.split(1, &full_region(3), &["b"]).expect("it can be cut");
     cluster.observer = Some(Arc::new(InMemoryState::default()));
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     let leader = loop {
         let leads = |number: &u64| cluster.peer_for_key(*number, "in mind").is_serving;

@@ -59,7 +59,9 @@ fn leader_transfers_are_reported_to_the_scheduler() {
 fn removed_peers_lose_their_data_and_added_peers_catch_up() {
     let mut cluster = TestCluster::led(5);
     let before = cluster.peer_info(1).region.epoch.conf_ver;
-    (2..=5).for_each(|store| change(&mut cluster, PeerChange::Remove(peer(store))));
+    for store in 2..=5 {
+        change(&mut cluster, PeerChange::Remove(peer(store)));
+    }
     assert_eq!(put(&mut cluster, "k1"), [1]);
     change(&mut cluster, PeerChange::Add(again(2, 2)));
     assert_eq!(put(&mut cluster, "k2"), [1, 2]);
@@ -148,7 +150,9 @@ fn a_leader_can_be_removed_added_back_and_removed_from_a_group_of_two() {
     assert!(cluster.stored_value(1, "k1").is_some());
     cluster.elect(1);
     assert_eq!(put(&mut cluster, "k2"), [1, 2, 3, 4, 5]);
-    (2..=4).for_each(|store| change(&mut cluster, PeerChange::Remove(peer(store))));
+    for store in 2..=4 {
+        change(&mut cluster, PeerChange::Remove(peer(store)));
+    }
     remove_leader(&mut cluster, again(1, 2));
     assert_eq!(put(&mut cluster, "k3"), [5]);
     change(&mut cluster, PeerChange::Add(again(1, 3)));

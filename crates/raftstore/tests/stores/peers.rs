@@ -116,11 +116,15 @@ fn a_truncation_survives_a_crash_before_the_entries_are_gone() {
         cluster.store(number).engine.flush().unwrap();
     }
     let before = cluster.status(2).state;
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     assert_eq!(cluster.status(2).state.truncated, before.truncated);
     assert_eq!(cluster.status(2).raft.first, before.truncated.index.next());
     cluster.elect(2);
-    (1..=3).for_each(|number| cluster.flush(number));
+    for number in 1..=3 {
+        cluster.flush(number);
+    }
     cluster.put(2, "late", "v").unwrap();
     assert_eq!(cluster.stored_value(2, "k00").as_deref(), Some("v"));
 }

@@ -15,7 +15,9 @@ fn three(options: Options, tables_know: bool) -> TestCluster {
     let mut cluster = TestCluster::with_regions(options, 3, &[full_region(3)]);
     if !tables_know {
         cluster.wrap_engine = Box::new(TestEngine::without_sizes);
-        (1..=3).for_each(|number| cluster.crash(number));
+        for number in 1..=3 {
+            cluster.crash(number);
+        }
     }
     cluster.elect(1);
     cluster
@@ -31,7 +33,9 @@ fn fill(cluster: &mut TestCluster) {
 
 /// Returns the reported number of pairs of each region, in key order.
 fn reported(cluster: &mut TestCluster) -> Vec<u64> {
-    cluster.stores.values_mut().for_each(|store| store.reports.clear());
+    for store in cluster.stores.values_mut() {
+        store.reports.clear();
+    }
     cluster.tick(2 * REPORT_TICKS);
     newest(cluster)
 }
@@ -54,7 +58,9 @@ fn the_number_of_pairs_is_known_after_a_split_a_restart_and_a_merge() {
     assert_eq!(reported(&mut cluster), [40]);
     let halves = cluster.split(1, &full_region(3), &["m"]).unwrap();
     assert_eq!(reported(&mut cluster), [20, 20]);
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.tick(60);
     assert_eq!(reported(&mut cluster), [20, 20]);
     let leader = cluster.peer_for_key(1, "x").leader.expect("it has one").store.get();
@@ -70,7 +76,9 @@ fn the_halves_of_a_region_begin_with_half_of_what_it_had() {
     let mut cluster = three(Options::new(7), false);
     fill(&mut cluster);
     assert_eq!(reported(&mut cluster), [40]);
-    cluster.stores.values_mut().for_each(|store| store.reports.clear());
+    for store in cluster.stores.values_mut() {
+        store.reports.clear();
+    }
     cluster.split(1, &full_region(3), &["m"]).unwrap();
     assert_eq!(newest(&cluster), [20, 20], "they are reported at once");
     assert_eq!(reported(&mut cluster), [20, 20]);

@@ -347,7 +347,9 @@ fn sharing_one_slot() -> TestCluster {
     let mut cluster = TestCluster::with_regions(options, 3, &regions);
     cluster.isolate(3);
     cluster.tick(40);
-    [(2, "a"), (3, "k"), (4, "s")].into_iter().for_each(|(id, key)| put(&mut cluster, id, key));
+    for (id, key) in [(2, "a"), (3, "k"), (4, "s")] {
+        put(&mut cluster, id, key);
+    }
     cluster.heal();
     cluster.tick(10);
     apply_together(&mut cluster, &[(2, "b"), (3, "l"), (4, "t")]);
@@ -357,7 +359,9 @@ fn sharing_one_slot() -> TestCluster {
 
 /// Writes one key in each region; store 3 learns of all commits in one iteration.
 fn apply_together(cluster: &mut TestCluster, writes: &[(u64, &str)]) {
-    writes.iter().for_each(|(region, key)| put(cluster, *region, key));
+    for (region, key) in writes.iter() {
+        put(cluster, *region, key);
+    }
     let held = cluster.stores.remove(&3).expect("it runs");
     cluster.sent.clear();
     cluster.tick(2);

@@ -325,7 +325,9 @@ fn fifty_regions_survive_a_restart() {
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     assert_eq!(cluster.split(1, &region, &keys).unwrap().len(), 50);
     let ranges = cluster.router(1).ranges();
-    (1..=3).for_each(|store| cluster.crash(store));
+    for store in 1..=3 {
+        cluster.crash(store);
+    }
     cluster.tick(60);
     for store in 1..=3 {
         assert_eq!(cluster.router(store).ranges(), ranges);

@@ -19,7 +19,9 @@ fn cluster() -> TestCluster {
     cluster.options.safe_ts_ticks = 1;
     cluster.observer = Some(Arc::new(Lockless));
     // Restarted, to set the observer.
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     cluster
 }
@@ -135,7 +137,9 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
     let (pair, mut messages) = (&mut cluster.store(3).opened.loops[0], VecDeque::new());
     pair.mailbox.take(&mut messages);
     pair.store.begin(now);
-    messages.into_iter().for_each(|message| pair.store.handle(message, now));
+    for message in messages {
+        pair.store.handle(message, now);
+    }
     assert_eq!(cluster.any_replica(3).region(), before.region(), "the split is not published yet");
     assert!(before.stale_read_view(ts).is_err());
     cluster.run_until_idle();
@@ -149,7 +153,9 @@ fn a_safe_ts_after_a_split_does_not_cover_the_old_range() {
 fn a_replica_serves_no_stale_reads_while_it_installs_a_snapshot() {
     let mut cluster = cluster();
     (cluster.options.log_entries_max, cluster.options.log_gc_ticks) = (10, 1);
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
     cluster.tick(4);
@@ -226,7 +232,9 @@ fn a_region_with_quorum_reads_has_safe_timestamps_and_hibernates() {
     let mut cluster = cluster();
     cluster.options.quorum_reads = true;
     cluster.options.safe_ts_ticks = 7;
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
     cluster.tick(10);
@@ -269,7 +277,9 @@ fn a_confirmed_read_fails_if_its_replica_is_removed_before_it_continues() {
 fn a_confirmed_read_fails_if_a_snapshot_replaces_its_data_before_it_continues() {
     let mut cluster = cluster();
     cluster.options.log_entries_max = 4;
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(1);
     cluster.put(1, "k", "v").unwrap();
     let mut read = confirmed_read(&mut cluster, 3);

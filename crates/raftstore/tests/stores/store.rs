@@ -305,7 +305,9 @@ fn a_crash_of_every_store_loses_nothing_that_was_acknowledged() {
     for number in 0..20 {
         cluster.put(1, &format!("k{number}"), "v").unwrap();
     }
-    (1..=3).for_each(|number| cluster.crash(number));
+    for number in 1..=3 {
+        cluster.crash(number);
+    }
     cluster.elect(2);
     for number in 0..20 {
         assert_eq!(

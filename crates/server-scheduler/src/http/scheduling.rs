@@ -111,7 +111,9 @@ async fn add_operator(
     let store = request.store_id.or(request.to_store_id).unwrap_or_default();
     let (_, instruction) =
         service.scheduler().add_operator(ManualOperator { kind, region, store })?;
-    instruction.into_iter().for_each(|instruction| service.send_instruction(instruction));
+    if let Some(instruction) = instruction {
+        service.send_instruction(instruction);
+    }
     Ok(Json("The operator is created.".into()))
 }
 

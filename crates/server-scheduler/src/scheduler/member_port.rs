@@ -85,7 +85,9 @@ impl MemberPort {
     pub(super) fn on_leader_change(&self, leader: KnownLeader) {
         let shared = &self.shared;
         // After a crash the records have only now caught up with the log.
-        shared.users.iter().for_each(MemberUsers::refresh);
+        if let Some(users) = &shared.users {
+            users.refresh();
+        }
         let mut term = self.term();
         let (leads, route) = match leader {
             KnownLeader::Local(answers) => {

@@ -38,7 +38,9 @@ pub(super) fn register(
         let Some(host) = host.upgrade() else { return };
         let etcd = host.group.get().map(|group| group.member.router());
         let mut syncs = router.timings().log_sync.snapshot();
-        etcd.into_iter().for_each(|etcd| syncs += etcd.timings().log_sync.snapshot());
+        if let Some(etcd) = etcd {
+            syncs += etcd.timings().log_sync.snapshot();
+        }
         out.histogram("etcd_disk_wal_fsync_duration_seconds", "Syncs of the member's Raft logs.")
             .seconds(&[], &syncs);
         if host.config.is_standalone() {

@@ -27,7 +27,11 @@ impl MemberUsers {
     /// Puts the policy of the records in force, if it has changed.
     pub(super) fn refresh(&self) {
         match load_auth_policy(&*self.engine.snapshot(), self.table.version()) {
-            Ok(policy) => policy.iter().for_each(|policy| self.table.update(policy)),
+            Ok(policy) => {
+                if let Some(policy) = &policy {
+                    self.table.update(policy);
+                }
+            }
             // The member stops for the same error when it leads.
             Err(error) => tracing::debug!(%error, "cannot read users and roles"),
         }

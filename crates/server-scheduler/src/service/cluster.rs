@@ -280,7 +280,9 @@ impl Cluster for SchedulerService {
             .and_then(|wanted| self.scheduler.add_operator(wanted));
         let (header, started) = self.respond(started)?;
         let operator = started.map(|(view, instruction)| {
-            instruction.into_iter().for_each(|instruction| self.send_instruction(instruction));
+            if let Some(instruction) = instruction {
+                self.send_instruction(instruction);
+            }
             self.operator(&view).encode()
         });
         Ok(Response::new(AddOperatorResponse { header, operator }))

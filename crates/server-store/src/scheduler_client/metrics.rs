@@ -62,7 +62,9 @@ impl SchedulerCallMetrics {
             (answer.merge.is_some(), "merge"),
             (answer.change_peer.is_some() || answer.change_peer_v2.is_some(), "change peer"),
         ];
-        kinds.iter().filter(|it| it.0).for_each(|(_, kind)| self.messages.count(kind));
+        for (_, kind) in kinds.iter().filter(|it| it.0) {
+            self.messages.count(kind);
+        }
     }
 
     pub(crate) fn write(&self, out: &mut MetricsText) {

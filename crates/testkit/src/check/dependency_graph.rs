@@ -257,7 +257,11 @@ mod tests {
             let numbers = || words.iter().skip(2).map(|word| word.parse().unwrap());
             match words[0] {
                 "r" => txn.reads.push((Key::from(words[1].to_owned()), numbers().collect())),
-                "a" => numbers().for_each(|it| txn.appends.push((words[1].to_owned().into(), it))),
+                "a" => {
+                    for it in numbers() {
+                        txn.appends.push((words[1].to_owned().into(), it));
+                    }
+                }
                 "i" => txn.inserts.push(words[1].to_owned().into()),
                 "?" => txn.is_committed = None,
                 "!" => txn.is_committed = Some(false),

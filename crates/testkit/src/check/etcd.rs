@@ -110,7 +110,9 @@ impl EtcdHistory {
         let mut states = vec![Versions::new(); 2];
         for (events, _) in &self.audited {
             let mut next = states[states.len() - 1].clone();
-            events.iter().for_each(|event| model::apply(&mut next, event));
+            for event in events.iter() {
+                model::apply(&mut next, event);
+            }
             states.push(next);
         }
         let (mut is_explained, mut unknown) = (vec![false; states.len()], Vec::new());

@@ -180,7 +180,9 @@ fn reads(scheduler: &Scheduler, stores: &BTreeMap<StoreId, u64>) -> BTreeMap<Sto
     let mut reads: BTreeMap<_, _> = stores.keys().map(|store| (*store, 0)).collect();
     for report in scheduler.regions(&KeyRange::ALL, usize::MAX).unwrap_or_default() {
         let leader = report.leader.and_then(|leader| reads.get_mut(&leader.store));
-        leader.into_iter().for_each(|sum| *sum += report.load.keys_read);
+        if let Some(sum) = leader {
+            *sum += report.load.keys_read;
+        }
     }
     reads
 }
@@ -442,10 +444,9 @@ impl PlacementModel {
             self.result.samples.push(sample);
         }
         complete(self.scheduler.maintain());
-        self.scheduler
-            .patrol()
-            .into_iter()
-            .for_each(|instruction| self.send_instruction(instruction));
+        for instruction in self.scheduler.patrol() {
+            self.send_instruction(instruction);
+        }
         Ok(())
     }
 
@@ -488,7 +489,9 @@ impl PlacementModel {
 
     fn report(&mut self, report: RegionHeartbeat) {
         let instruction = self.scheduler.on_region_heartbeat(report).expect("the report is valid");
-        instruction.into_iter().for_each(|instruction| self.send_instruction(instruction));
+        if let Some(instruction) = instruction {
+            self.send_instruction(instruction);
+        }
     }
 
     fn region_report(&self, region: RegionId) -> Option<Arc<RegionHeartbeat>> {

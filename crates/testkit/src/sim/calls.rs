@@ -123,7 +123,9 @@ impl<Q: Send, A: Send> RpcCalls<Q, A> {
                 _ => None,
             }
         };
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 

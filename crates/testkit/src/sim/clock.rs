@@ -114,7 +114,9 @@ impl SimTime {
             }
         }
         // Wakers run other code, so the lock must be released first.
-        due.into_iter().for_each(Waker::wake);
+        for waker in due {
+            waker.wake();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -206,7 +206,9 @@ impl SimCluster {
         } else {
             cluster.scheduler.adopt(regions);
         }
-        cluster.hosts().into_iter().for_each(|host| cluster.start_process(host, sim));
+        for host in cluster.hosts() {
+            cluster.start_process(host, sim);
+        }
         cluster.start_stream_checks();
         if cluster.config.loses_range_journal {
             let losses = journal_loss::run(ports.clone(), sim.rng.stream("journal losses"));
@@ -504,7 +506,9 @@ impl SimCluster {
         let has_ticked = local >= process.store.next_tick();
         let output =
             process.iterate(local, now, &mut self.last_stream, chunk_size, &mut self.invariants);
-        process.take_counted(has_ticked).into_iter().for_each(|event| self.count(event, 1));
+        for event in process.take_counted(has_ticked) {
+            self.count(event, 1);
+        }
         match output {
             Ok(output) => {
                 self.send(host, output);
@@ -685,7 +689,9 @@ impl SimCluster {
             machine.clear_faults();
             machine.recover(now);
         }
-        self.hosts().into_iter().for_each(|host| self.start_process(host, sim));
+        for host in self.hosts() {
+            self.start_process(host, sim);
+        }
     }
 
     fn set_links(&mut self, link: &LinkConditions) {

@@ -327,7 +327,9 @@ mod tests {
     fn a_good_link_delivers_each_message_once_and_in_order() {
         let (a, b, _) = hosts();
         let mut network = SimNetwork::new(SimRng::from_seed(1), LinkConditions::GOOD);
-        (0..1_000).for_each(|number| network.send(at(number / 100), a, b, number));
+        for number in 0..1_000 {
+            network.send(at(number / 100), a, b, number);
+        }
         assert_eq!(network.deliver(at(0)), None, "no message arrives before its latency");
         assert!(deliver_all(&mut network, at(20)).into_iter().eq(0..1_000));
         assert_eq!(network.count(), 0);
@@ -352,7 +354,9 @@ mod tests {
         let (a, b, _) = hosts();
         let run = |seed| {
             let mut network = SimNetwork::new(SimRng::from_seed(seed), LinkConditions::POOR);
-            (0..2_000).for_each(|number| network.send(at(number), a, b, number));
+            for number in 0..2_000 {
+                network.send(at(number), a, b, number);
+            }
             (deliver_all(&mut network, at(1_000_000)), network.counts())
         };
         let (messages, counts) = run(1);
@@ -389,7 +393,9 @@ mod tests {
     fn a_partition_drops_or_delays_in_flight_messages() {
         let (a, b, _) = hosts();
         let mut network = SimNetwork::new(SimRng::from_seed(1), LinkConditions::GOOD);
-        (0..100).for_each(|number| network.send(at(0), a, b, number));
+        for number in 0..100 {
+            network.send(at(0), a, b, number);
+        }
         network.block(a, b);
         assert!(deliver_all(&mut network, at(1)).is_empty());
         assert!((20..80).contains(&network.counts().lost), "{:?}", network.counts());

@@ -170,7 +170,9 @@ mod tests {
     fn every_number_of_a_range_is_drawn() {
         let mut rng = SimRng::from_seed(1);
         let mut seen = [0; 10];
-        (0..1_000).for_each(|_| seen[rng.number(10..20) as usize - 10] += 1);
+        for _ in 0..1_000 {
+            seen[rng.number(10..20) as usize - 10] += 1;
+        }
         assert!(seen.iter().all(|&count| count > 50), "{seen:?}");
     }
 

@@ -154,7 +154,9 @@ pub fn run_workload(
         steps_at_this_time: 0,
         faults,
     };
-    (0..workload.clients()).for_each(|number| run.start(number));
+    for number in 0..workload.clients() {
+        run.start(number);
+    }
     run.until(deadline, |run| run.schedule.next_at().is_none())?;
     workload.stop();
     let is_idle = |run: &RunState<'_>| run.sim.executor.count_of(Host::is_client) == 0;

@@ -166,7 +166,9 @@ mod tests {
     fn the_line_limit_does_not_change_the_hash() {
         let hash = |limit| {
             let trace = EventTrace::with_limit(limit);
-            (0..10).for_each(|i| trace.record(at(i), Host::Client(1), format_args!("{i}")));
+            for i in 0..10 {
+                trace.record(at(i), Host::Client(1), format_args!("{i}"));
+            }
             trace.hash()
         };
         assert_eq!(hash(0), hash(100));

@@ -102,7 +102,9 @@ impl EtcdWorkload {
             Operation::RequestPut(put) => !history.may_have_ended(put.lease, client.clock.now()),
             _ => false,
         };
-        result.iter().for_each(|(header, _)| history.seen.add(header));
+        if let Ok((header, _)) = &result {
+            history.seen.add(header);
+        }
         history.calls.push(KvCall { operation, before, result: result.clone(), has_live_lease });
         result.ok().map(|(_, result)| result)
     }

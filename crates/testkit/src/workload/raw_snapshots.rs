@@ -137,7 +137,9 @@ async fn read_sequences(
         let page = snapshot.scan_page("", &rest).await?;
         let Some(last) = page.last() else { return Ok(sequences) };
         rest = KeyRange::new(successor(last.key.as_bytes()), "").expect("unbounded");
-        page.iter().for_each(|pair| _ = add_key(&mut sequences, &pair.key));
+        for pair in page.iter() {
+            _ = add_key(&mut sequences, &pair.key);
+        }
     }
 }
 

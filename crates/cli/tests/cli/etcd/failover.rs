@@ -26,7 +26,9 @@ async fn the_revision_never_falls() {
     let etcd = members.client(follower).await;
     let found = eventually(async || etcd.try_range(key("k")).await.ok()).await;
     assert_eq!(found.header.unwrap().revision, last);
-    (1..3).for_each(|other| members.kill((leader + other) % 3));
+    for other in 1..3 {
+        members.kill((leader + other) % 3);
+    }
     members.restart();
     for at in 0..3 {
         let found =
@@ -202,7 +204,9 @@ async fn an_added_member_waits_for_a_leader_and_keeps_its_id() {
     let peer_ur_ls = vec![format!("http://{}", members.peer_address(3))];
     let mut cluster = members.client(0).await.cluster();
     let added = cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner: false }).await;
-    (0..3).for_each(|at| members.kill(at));
+    for at in 0..3 {
+        members.kill(at);
+    }
     members.join();
     let status = members.client(3).await.status().await;
     assert_eq!(status.header.unwrap().member_id, added.unwrap().into_inner().member.unwrap().id);

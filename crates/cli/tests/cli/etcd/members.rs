@@ -139,7 +139,9 @@ impl Members {
     }
 
     pub(super) fn send(&self, members: &[usize], signal: Signal) {
-        members.iter().for_each(|at| self.servers[*at].as_ref().unwrap().send(signal));
+        for at in members.iter() {
+            self.servers[*at].as_ref().unwrap().send(signal);
+        }
     }
 
     pub(super) async fn client(&self, at: usize) -> Etcd {

@@ -17,7 +17,9 @@ async fn the_last_member_continues_alone(mut members: Members) {
     members.kill(2);
     let outvoted = kiva(&recover);
     assert!(outvoted.stderr.contains("member m0 is running"), "{outvoted:?}");
-    (0..2).for_each(|at| members.kill(at));
+    for at in 0..2 {
+        members.kill(at);
+    }
 
     let shown = kiva(&recover).done();
     assert!(shown.contains("members to remove for good: m0, m1"), "{shown}");
@@ -67,14 +69,20 @@ async fn the_newest_data_of_any_member_starts_the_cluster_and_none_is_ignored() 
     place(2, &newer);
     assert!(refusal().contains("stop all members first"));
 
-    (0..2).for_each(|at| members.kill(at));
-    (0..2).for_each(wipe);
+    for at in 0..2 {
+        members.kill(at);
+    }
+    for at in 0..2 {
+        wipe(at);
+    }
     place(1, &older);
     members.restart();
     members.client(2).await.insist("newest").await;
     eventually(async || members.client(2).await.try_range(key("newest")).await.ok()).await;
 
-    (0..3).for_each(|at| members.kill(at));
+    for at in 0..3 {
+        members.kill(at);
+    }
     members.command(2).push_str(" --force-new-cluster");
     members.start_one(2);
     for name in ["older", "newer", "newest"] {

@@ -32,7 +32,9 @@ async fn the_check_of_kiva_etcd_passes_only_while_all_members_are_up() {
     let mistaken = upgrade(&members.address(0), &["check", "--timeout", "2"]);
     assert!(mistaken.stderr.contains("its peer addresses"), "{mistaken:?}");
     // A peer port that is slow to answer, as during an election, is still the right one.
-    (1..3).for_each(|at| members.kill(at));
+    for at in 1..3 {
+        members.kill(at);
+    }
     let attempt = async || Some(upgrade(&peer, &["check", "--timeout", "3"]));
     let leaderless = eventually(async || attempt().await.filter(|it| it.code == Some(3))).await;
     assert!(!leaderless.stderr.contains("not a scheduler"), "{leaderless:?}");

@@ -43,7 +43,9 @@ impl crate::Group for Group {
     fn heartbeats(&mut self, count: u64) {
         for _ in 0..count {
             for member in &mut self.members {
-                (0..HEARTBEAT_TICKS).for_each(|_| member.node.tick());
+                for _ in 0..HEARTBEAT_TICKS {
+                    member.node.tick();
+                }
             }
             self.settle();
         }

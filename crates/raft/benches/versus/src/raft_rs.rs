@@ -128,7 +128,9 @@ impl Member {
 impl crate::Group for Group {
     fn bursts(&mut self, count: u64, burst: u64, command: &Bytes) {
         for _ in 0..count {
-            (0..burst).for_each(|_| self.members[0].propose(command.clone()));
+            for _ in 0..burst {
+                self.members[0].propose(command.clone());
+            }
             self.settle();
         }
     }
@@ -150,9 +152,9 @@ impl crate::Group for Group {
     fn heartbeats(&mut self, count: u64) {
         for _ in 0..count {
             for member in &mut self.members {
-                (0..HEARTBEAT_TICKS).for_each(|_| {
+                for _ in 0..HEARTBEAT_TICKS {
                     member.node.tick();
-                });
+                }
             }
             self.settle();
         }

@@ -13,7 +13,9 @@ use super::{again, change, put};
 fn cluster_with_data(stores: u64) -> TestCluster {
     let mut cluster = TestCluster::led(stores);
     put(&mut cluster, "k");
-    (1..=stores).for_each(|store| cluster.flush(store));
+    for store in 1..=stores {
+        cluster.flush(store);
+    }
     cluster
 }
 
@@ -34,7 +36,9 @@ fn tell_removed(cluster: &mut TestCluster, store: u64, epoch: Epoch) {
 fn replicas_without_a_majority_keep_their_data_and_serve_when_their_log_is_back() {
     for (stores, lost) in [(1, 1), (3, 2), (3, 3)] {
         let mut cluster = cluster_with_data(stores);
-        (1..=lost).for_each(|store| lose_log(&mut cluster, store));
+        for store in 1..=lost {
+            lose_log(&mut cluster, store);
+        }
         cluster.sent.clear();
         cluster.tick(300);
         assert_eq!(cluster.leader(), None);
@@ -45,8 +49,12 @@ fn replicas_without_a_majority_keep_their_data_and_serve_when_their_log_is_back(
             let view = cluster.router(store).engine().snapshot();
             assert_eq!(load_regions(&*view).unwrap().len(), 1);
         }
-        cluster.lost_peers.values_mut().for_each(|lost| lost.intact.push(0..200));
-        (1..=lost).for_each(|store| cluster.crash(store));
+        for lost in cluster.lost_peers.values_mut() {
+            lost.intact.push(0..200);
+        }
+        for store in 1..=lost {
+            cluster.crash(store);
+        }
         cluster.elect(1);
         assert_eq!(cluster.get(1, "k").unwrap().as_deref(), Some("v"));
     }

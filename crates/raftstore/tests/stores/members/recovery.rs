@@ -355,7 +355,9 @@ proptest! {
         for step in first.steps.iter().take(steps_before_crash) {
             prop_assert!(run_step(&mut cluster, step), "{step:?}");
         }
-        survivors.iter().for_each(|number| cluster.crash(*number));
+        for number in survivors.iter() {
+cluster.crash(*number);
+}
         cluster.tick(2 * SETTLE_TICKS);
         recover(&mut cluster, &known);
 

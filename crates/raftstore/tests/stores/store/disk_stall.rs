@@ -62,7 +62,9 @@ fn a_leader_stays_if_the_quorum_needs_its_disk() {
         let mut cluster = TestCluster::new(voters);
         let term = cluster.elect(1);
         cluster.put(1, "k", "old").unwrap();
-        dead.into_iter().for_each(|store| cluster.isolate(store));
+        for store in dead {
+            cluster.isolate(store);
+        }
         cluster.store(1).is_disk_stalled = true;
         assert_eq!(cluster.try_put(1, "k", "new"), None);
         cluster.tick(10 * SECOND);
@@ -75,12 +77,16 @@ fn a_leader_stays_if_the_quorum_needs_its_disk() {
 fn a_leader_stays_if_all_disks_are_slow() {
     let mut cluster = TestCluster::new(3);
     let term = cluster.elect(1);
-    (1..=3).for_each(|store| cluster.store(store).is_disk_stalled = true);
+    for store in 1..=3 {
+        cluster.store(store).is_disk_stalled = true;
+    }
     for round in 0..5 {
         assert_eq!(cluster.try_put(1, "k", &round.to_string()), None);
         // The followers take two seconds, and the leader has just missed a sync.
         cluster.tick(2 * SECOND);
-        (2..=3).for_each(|store| cluster.sync_once(store));
+        for store in 2..=3 {
+            cluster.sync_once(store);
+        }
         cluster.tick(2 * SECOND);
         cluster.sync_once(1);
         assert_eq!(cluster.get(1, "k"), Ok(Some(round.to_string())));

@@ -220,7 +220,9 @@ impl ResourceManager for SchedulerService {
             groups.insert(place, default_group(keyspace_id));
         }
         if with_ru_stats {
-            groups.iter_mut().for_each(|group| self.add_stats(group));
+            for group in groups.iter_mut() {
+                self.add_stats(group);
+            }
         }
         Ok(Response::new(ListResourceGroupsResponse { error: None, groups }))
     }
@@ -233,7 +235,9 @@ impl ResourceManager for SchedulerService {
             request.into_inner();
         let mut group = self.find_group(keyspace_id, &name).await?;
         if with_ru_stats {
-            group.iter_mut().for_each(|group| self.add_stats(group));
+            if let Some(group) = &mut group {
+                self.add_stats(group);
+            }
         }
         let error = group.is_none().then(|| not_found(&name));
         Ok(Response::new(GetResourceGroupResponse { error, group }))

@@ -27,6 +27,8 @@ pub(super) async fn start(service: &SchedulerService, ids: &[u64], group: &str) 
     let started = service.scheduler.scatter(&regions, group);
     let percentage = (started.len() * 100).checked_div(ids.len()).unwrap_or(100);
     let instructions = started.into_iter().filter_map(|(_, instruction)| instruction);
-    instructions.for_each(|instruction| service.send_instruction(instruction));
+    for instruction in instructions {
+        service.send_instruction(instruction);
+    }
     percentage as u64
 }

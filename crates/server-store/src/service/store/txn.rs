@@ -90,7 +90,9 @@ impl Methods {
         let reply = command.dispatch(&self.executor, &target).await?;
         let mut response = BatchGetResponse::from_reply(reply);
         if !needs_commit_ts {
-            response.pairs.iter_mut().for_each(|pair| pair.commit_ts = 0);
+            for pair in &mut response.pairs {
+                pair.commit_ts = 0;
+            }
         }
         Ok(response)
     }

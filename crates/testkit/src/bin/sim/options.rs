@@ -66,7 +66,9 @@ pub(crate) fn plant(name: &str, config: &mut SimConfig) -> Option<()> {
     } else if let Some(flaw) = find(&kiva_scheduler::flaw::SchedulerFlaw::ALL, name) {
         config.scheduler_flaws = SeededFlaws::one(flaw);
     } else if let Some(flaw) = find(&kiva_etcd::flaw::EtcdFlaw::ALL, name) {
-        config.etcd.iter_mut().for_each(|options| options.flaws = SeededFlaws::one(flaw));
+        if let Some(options) = &mut config.etcd {
+            options.flaws = SeededFlaws::one(flaw);
+        }
     } else {
         kiva_txn::flaw::plant(Some(find(&kiva_txn::flaw::TxnFlaw::ALL, name)?));
     }

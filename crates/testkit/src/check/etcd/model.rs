@@ -60,7 +60,9 @@ pub(super) fn strip_headers(result: &mut OperationResult) {
         OperationResult::ResponseDeleteRange(it) => it.header = None,
         OperationResult::ResponseTxn(it) => {
             it.header = None;
-            it.responses.iter_mut().flat_map(|it| &mut it.response).for_each(strip_headers);
+            for response in it.responses.iter_mut().flat_map(|it| &mut it.response) {
+                strip_headers(response);
+            }
         }
     }
 }
@@ -90,7 +92,9 @@ impl ModelTxn<'_> {
             }
             Operation::RequestDeleteRange(delete) => {
                 let found = select(&self.versions, &delete.key, &delete.range_end);
-                found.iter().for_each(|previous| self.change(deletion(previous, revision)));
+                for previous in found.iter() {
+                    self.change(deletion(previous, revision));
+                }
                 OperationResult::ResponseDeleteRange(DeleteRangeResponse {
                     header: None,
                     deleted: found.len() as i64,
@@ -123,7 +127,9 @@ impl ModelTxn<'_> {
         kvs.retain(|it| !range.count_only && it.mod_revision >= range.min_mod_revision);
         let more = range.limit > 0 && kvs.len() as i64 > range.limit;
         kvs.truncate(if more { range.limit as usize } else { usize::MAX });
-        kvs.iter_mut().filter(|_| range.keys_only).for_each(|it| it.value.clear());
+        for it in kvs.iter_mut().filter(|_| range.keys_only) {
+            it.value.clear();
+        }
         RangeResponse { header: None, kvs, more, count }
     }
 

@@ -209,7 +209,9 @@ fn tighten_bounds(ops: &mut [SearchOp], states: usize) -> Result<(), (SearchOp, 
 fn drop_unobserved_writes(ops: &mut Vec<SearchOp>, states: usize) {
     loop {
         let mut is_seen = vec![false; states];
-        ops.iter().filter_map(|op| op.effect.sees()).for_each(|state| is_seen[state] = true);
+        for state in ops.iter().filter_map(|op| op.effect.sees()) {
+            is_seen[state] = true;
+        }
         let before = ops.len();
         ops.retain(|op| op.end.is_some() || op.effect.writes().is_some_and(|state| is_seen[state]));
         if ops.len() == before {
@@ -299,7 +301,9 @@ impl<'a> Search<'a> {
         let writers = writers(ops, states);
         let mut future_observers = vec![0; states];
         for op in ops.iter().filter(|op| op.end.is_some()) {
-            op.effect.sees().into_iter().for_each(|state| future_observers[state] += 1);
+            if let Some(state) = op.effect.sees() {
+                future_observers[state] += 1;
+            }
         }
         let mut open_kinds: Vec<_> =
             ops.iter().filter(|op| op.end.is_none()).map(|op| (op.effect, 0)).collect();

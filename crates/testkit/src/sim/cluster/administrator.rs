@@ -167,7 +167,9 @@ impl Administrator {
             cluster.check_healthy()?;
             cluster.check_survivors(hosts)?;
             // Nothing is committed between the check and the stop.
-            hosts.iter().for_each(|host| cluster.machine(*host).is_paused = true);
+            for host in hosts.iter() {
+                cluster.machine(*host).is_paused = true;
+            }
             Ok(())
         })
         .await;

@@ -14,7 +14,9 @@ impl SimCluster {
         let bit = self.machine(host).damage_log();
         self.inject(&Fault::StartProcess(host), sim);
         let Some(error) = self.machine(host).failure.clone() else {
-            bit.iter().for_each(|bit| self.machine(host).flip_bit(bit));
+            if let Some(bit) = &bit {
+                self.machine(host).flip_bit(bit);
+            }
             return;
         };
         self.trace(sim, host, format_args!("store is replaced: {error}"));

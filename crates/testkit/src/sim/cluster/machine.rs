@@ -152,7 +152,9 @@ impl Machine {
             kiva_etcd::backup::begin_to_follow(&*self.dir.engine, &mut batch)
                 .expect("a new engine does not fail");
         }
-        regions.iter().for_each(|region| meta::save_initial_region(region.clone(), &mut batch));
+        for region in regions.iter() {
+            meta::save_initial_region(region.clone(), &mut batch);
+        }
         self.dir.engine.write(&batch).expect("a new engine does not fail");
         self.dir.engine.flush().expect("a new engine does not fail");
     }
@@ -230,7 +232,9 @@ impl Machine {
     pub(super) fn clear_faults(&mut self) {
         (self.planned_crash, self.restart_at) = (None, None);
         self.dir.log_disk.crash_after(u64::from(u32::MAX));
-        self.process.iter_mut().for_each(|process| process.request_delays = Probability::NEVER);
+        if let Some(process) = &mut self.process {
+            process.request_delays = Probability::NEVER;
+        }
     }
 
     /// Returns true when the power failed between two disk operations.

@@ -72,7 +72,9 @@ impl MemberCluster {
                 ..config.clone()
             };
             let mut group = SimCluster::switched_off(sim, config);
-            group.machines.iter_mut().for_each(|machine| machine.is_held = true);
+            for machine in &mut group.machines {
+                machine.is_held = true;
+            }
             // No store reports to it, and no client asks it.
             group.scheduler.agent.end();
             group
@@ -138,11 +140,17 @@ impl SystemUnderTest for MemberCluster {
     }
 
     fn inject(&mut self, fault: &Fault, sim: &mut SimContext) {
-        self.groups.iter_mut().for_each(|group| group.inject(fault, sim));
+        for group in &mut self.groups {
+            group.inject(fault, sim);
+        }
         match fault {
             Fault::StopProcess(host, _) => drop(self.processes.remove(host)),
             Fault::StartProcess(host) => self.start(*host, sim),
-            Fault::RecoverAll => self.hosts().into_iter().for_each(|host| self.start(host, sim)),
+            Fault::RecoverAll => {
+                for host in self.hosts() {
+                    self.start(host, sim);
+                }
+            }
             _ => {}
         }
     }

@@ -18,7 +18,9 @@ impl SimCluster {
         if self.config.splits && rng.happens(Probability::percent(40)) {
             let keys = self.stored_keys(region);
             let key = rng.choose(&keys).map(kiva_kv::split::boundary);
-            key.into_iter().for_each(|key| self.placement.split(region, key));
+            if let Some(key) = key {
+                self.placement.split(region, key);
+            }
         } else if rng.happens(self.config.merge_probability) {
             self.placement.merge(region, rng.next_u64());
         } else {

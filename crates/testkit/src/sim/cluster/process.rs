@@ -234,7 +234,9 @@ impl StoreProcess {
 
     /// Changes the completion time of the write in progress.
     pub(super) fn set_sync_due(&mut self, due: Moment) {
-        self.unsynced.iter_mut().for_each(|write| write.due = due);
+        for write in &mut self.unsynced {
+            write.due = due;
+        }
     }
 
     pub(super) fn can_apply(&self) -> bool {
@@ -290,13 +292,18 @@ impl StoreProcess {
         let mut output = ProcessOutput::default();
         let Outbox { log, after_sync, envelopes, snapshots, apply, tasks, .. } = outbox;
         let queue = &mut self.queue;
-        outbox.reports.into_iter().for_each(|it| queue.report_region(it));
-        outbox
-            .stale_peer_checks
-            .into_iter()
-            .for_each(|(it, peer)| queue.check_stale_peer(it, peer));
-        outbox.split_id_requests.into_iter().for_each(|it| queue.request_split_ids(it));
-        outbox.request_timestamp.into_iter().for_each(|it| queue.request_timestamp(it));
+        for it in outbox.reports {
+            queue.report_region(it);
+        }
+        for (it, peer) in outbox.stale_peer_checks {
+            queue.check_stale_peer(it, peer);
+        }
+        for it in outbox.split_id_requests {
+            queue.request_split_ids(it);
+        }
+        if let Some(it) = outbox.request_timestamp {
+            queue.request_timestamp(it);
+        }
         if log.is_empty() && !after_sync.is_empty() {
             check.fail("the store loop waits for a log write that it did not request".into());
         }
@@ -627,6 +634,8 @@ impl StoreProcess {
         self.receiving.retain(|_, receiving| receiving.until > now);
         let expired: Vec<_> =
             self.sending.iter().filter(|(_, it)| it.until <= now).map(|(id, _)| *id).collect();
-        expired.into_iter().for_each(|stream| self.finish_sending(stream, false));
+        for stream in expired {
+            self.finish_sending(stream, false);
+        }
     }
 }

@@ -284,7 +284,11 @@ impl SimCluster {
             self.send_instruction(from, &instruction, sim);
         }
         match self.placement.on_report(report, self.time.now()) {
-            Ok(step) => step.into_iter().for_each(|step| self.send_step(from, step, sim)),
+            Ok(step) => {
+                if let Some(step) = step {
+                    self.send_step(from, step, sim);
+                }
+            }
             Err(violation) => self.invariants.fail(violation),
         }
     }
