@@ -1,10 +1,10 @@
 //! Access of a backup or a restore to its cluster: retries, rate limit, progress, GC barriers.
 
 use std::num::{NonZeroU64, NonZeroUsize};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use kiva_base::{Clock, Moment, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Moment, Timestamp};
 use kiva_client::limits::GC_BARRIER_TTL;
 use kiva_client::{ApiVersion, Client};
 
@@ -129,7 +129,7 @@ impl<'a> BackupJob<'a> {
     pub(crate) async fn throttle(&self, bytes: usize) {
         if let Some(limit) = &self.rate_limit {
             let now = self.clock().now().since(self.started);
-            let wait = limit.lock().unwrap_or_else(PoisonError::into_inner).take(bytes, now);
+            let wait = limit.lock().ignore_poison().take(bytes, now);
             self.clock().sleep(wait).await;
         }
         self.progress.advance(0, bytes as u64);

@@ -1,10 +1,11 @@
 //! Load generator: runs the clients in a closed loop, and collects their measurements every second.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use kiva_base::IgnorePoison;
 use kiva_console::exit::CliError;
 use kiva_console::output::Output;
 use kiva_console::signals::Signals;
@@ -117,7 +118,7 @@ impl Recorder {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Interval> {
         // The counters are consistent even after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::Mutex;
-use std::sync::PoisonError;
 
 use indicatif::ProgressBar;
+use kiva_base::IgnorePoison;
 use kiva_console::exit::CliError;
 use kiva_console::progress;
 
@@ -146,7 +146,7 @@ async fn compare_all(
 ) -> Result<Verification, CliError> {
     let mut verified = Verification::default();
     loop {
-        let chunk = chunks.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let chunk = chunks.lock().ignore_poison().next();
         let Some(chunk) = chunk else {
             return Ok(verified);
         };

@@ -3,9 +3,10 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use clap::{Args, ValueEnum};
+use kiva_base::IgnorePoison;
 use kiva_console::exit::CliError;
 use kiva_console::output::wants_colour;
 use kiva_server_rpc::monitor::log_level::{self, LogFilter};
@@ -79,7 +80,7 @@ fn writer(path: Option<&Path>) -> Result<BoxMakeWriter, CliError> {
             .with_hint("--log-file needs a directory that exists, and the right to write there")
     })?;
     let log = FILE.get_or_init(|| LogFile { path: path.to_owned(), file: RwLock::new(file) });
-    Ok(BoxMakeWriter::new(|| log.file.read().unwrap_or_else(PoisonError::into_inner).clone()))
+    Ok(BoxMakeWriter::new(|| log.file.read().ignore_poison().clone()))
 }
 
 fn open(path: &Path) -> io::Result<Arc<File>> {
@@ -97,7 +98,7 @@ pub(crate) fn reopen() {
     let Some(LogFile { path, file }) = FILE.get() else { return };
     match open(path) {
         Ok(new) => {
-            *file.write().unwrap_or_else(PoisonError::into_inner) = new;
+            *file.write().ignore_poison() = new;
             tracing::info!("reopened the log file");
         }
         Err(error) => tracing::error!(%error, path = %path.display(), "cannot reopen the log file"),

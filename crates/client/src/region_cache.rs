@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
-use kiva_base::{Moment, Peer, Region, RegionError, StoreId};
+use kiva_base::{IgnorePoison, Moment, Peer, Region, RegionError, StoreId};
 use smallvec::SmallVec;
 
 use crate::backoff::BackoffKind;
@@ -236,12 +236,12 @@ fn reaches(region: &Region, upper: &[u8]) -> bool {
 
 /// Ignores poisoning: after a panic the maps still hold whole routes.
 fn read<T>(lock: &RwLock<T>) -> std::sync::RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
+    lock.read().ignore_poison()
 }
 
 /// See [`read`].
 fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
+    lock.write().ignore_poison()
 }
 
 /// Reaction to a refusal.

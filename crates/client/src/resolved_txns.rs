@@ -1,9 +1,9 @@
 //! Outcomes of other transactions, as the [resolver](crate::resolver) has found them.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use kiva_base::Timestamp;
+use kiva_base::{IgnorePoison, Timestamp};
 
 use crate::limits::RESOLVED_TXNS_MAX;
 
@@ -21,7 +21,7 @@ pub(crate) type TxnOutcome = Option<Timestamp>;
 
 impl ResolvedTxns {
     fn outcomes(&self) -> MutexGuard<'_, BTreeMap<Timestamp, TxnOutcome>> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outcomes.lock().ignore_poison()
     }
 
     pub(crate) fn get(&self, start_ts: Timestamp) -> Option<TxnOutcome> {

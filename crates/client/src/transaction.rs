@@ -13,12 +13,12 @@
 //! For more writes than fit into memory there are [large transactions](crate::large_txn).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::MutationOp;
-use kiva_base::{Key, KeyRange, Moment, Order, Timestamp};
+use kiva_base::{IgnorePoison, Key, KeyRange, Moment, Order, Timestamp};
 use tracing::instrument;
 
 use crate::committer::{Committed, Committer};
@@ -267,13 +267,13 @@ impl Transaction {
 
     fn record(&self, add: impl FnOnce(&mut ReadSet)) {
         if let Some(reads) = &self.reads {
-            add(&mut reads.lock().unwrap_or_else(PoisonError::into_inner));
+            add(&mut reads.lock().ignore_poison());
         }
     }
 
     /// Returns the reads that the check for write conflicts does not cover.
     fn take_reads(&mut self) -> Option<ReadSet> {
-        let mut reads = self.reads.take()?.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = self.reads.take()?.into_inner().ignore_poison();
         // A pessimistic lock accepts writes that are newer than the snapshot.
         reads.retain_keys(|key| self.locks.is_some() || !self.writes.contains_key(key));
         let checks = self.writes.iter().filter(|(_, it)| **it == MutationOp::CheckNotExists);

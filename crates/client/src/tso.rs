@@ -4,11 +4,11 @@
 //! queued, and the next request fetches one timestamp for each. There is no timer, and a thousand
 //! concurrent transactions cost the scheduler as little as one.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_channel::oneshot;
-use kiva_base::Timestamp;
 use kiva_base::codec::DecodeError;
+use kiva_base::{IgnorePoison, Timestamp};
 
 use crate::error::SchedulerError;
 use crate::limits::TIMESTAMPS_PER_CALL;
@@ -50,7 +50,7 @@ impl TsoBatcher {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

@@ -8,14 +8,14 @@
 //! [`MemberFailover::superseded`] returns.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use futures_util::future::select;
 use futures_util::stream::FuturesUnordered;
 use kiva_base::clock::with_timeout;
-use kiva_base::{Clock, ClusterId};
+use kiva_base::{Clock, ClusterId, IgnorePoison};
 use kiva_scheduler::limits::SCHEDULER_TIMEOUT;
 
 use crate::error::{SchedulerCallResult, SchedulerClientError};
@@ -213,7 +213,7 @@ impl MemberFailover {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownMembers> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().ignore_poison()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Reports and requests of the store loops, on their way to the scheduler.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use kiva_base::{Moment, Peer, RegionId};
+use kiva_base::{IgnorePoison, Moment, Peer, RegionId};
 use kiva_raftstore::meta::RegionRecord;
 use kiva_raftstore::placement::{Placement, RegionReport, SplitIdRequest};
 
@@ -54,7 +54,7 @@ impl<T> Pending<T> {
     }
 
     fn items(&self) -> MutexGuard<'_, T> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+        self.items.lock().ignore_poison()
     }
 }
 

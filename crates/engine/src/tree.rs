@@ -37,9 +37,9 @@ mod write;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use kiva_base::KeyRange;
+use kiva_base::{IgnorePoison, KeyRange};
 
 use self::background::runtime;
 pub use self::background::stepped::TreeStep;
@@ -98,11 +98,6 @@ pub(crate) struct Shared {
     poison: OnceLock<String>,
 }
 
-/// Locks a mutex. A panic under it has poisoned the engine, which is checked before any change.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl TreeEngine {
     /// Opens the engine in `path`, or creates one in an empty directory. A new one writes the
     /// oldest format until [`Engine::upgrade_format`] is called.
@@ -136,7 +131,7 @@ impl TreeEngine {
             Some(TreeFormat::Current) => shared.upgrade_format()?,
             Some(TreeFormat::Legacy) => {}
         }
-        shared.announce(&lock(&shared.versions), 0);
+        shared.announce(&shared.versions.lock().ignore_poison(), 0);
         Ok(Self { shared, threads: Default::default() })
     }
 
@@ -205,7 +200,7 @@ impl Shared {
         let tables = self.store.directory.join(TABLES_DIR);
         self.store.io("make", &tables, || std::fs::create_dir_all(&tables))?;
         let empty = VersionBuilder::new(&TreeVersion::new(TreeFormat::Legacy));
-        self.commit(&mut lock(&self.versions), empty, 0)?;
+        self.commit(&mut self.versions.lock().ignore_poison(), empty, 0)?;
         integrity::write_marker(&self.path, TreeFormat::Legacy)
     }
 
@@ -214,8 +209,8 @@ impl Shared {
         if self.views.current().version.format == TreeFormat::Current {
             return Ok(());
         }
-        let _exclusive = (lock(&self.flush_lock), self.stop_compactions());
-        let mut versions = lock(&self.versions);
+        let _exclusive = (self.flush_lock.lock().ignore_poison(), self.stop_compactions());
+        let mut versions = self.versions.lock().ignore_poison();
         let mut next = VersionBuilder::new(&TreeVersion::new(TreeFormat::Current));
         let families = Cf::ALL.map(|cf| KeySpan::of(cf, &KeyRange::ALL));
         for (height, table) in versions.current.tables() {
@@ -241,7 +236,7 @@ impl Shared {
     ) -> Result<()> {
         self.check_poison()?;
         let _guard = runtime::PoisonOnPanic(self);
-        let mut manifest = lock(&self.manifest);
+        let mut manifest = self.manifest.lock().ignore_poison();
         let prepared = manifest.prepare(&next, &|id| versions.usage.get(id).is_some())?;
         // Before the commit: after its failure the manifest may list these files, and a restart
         // would miss them if they were deleted.

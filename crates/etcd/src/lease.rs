@@ -5,11 +5,11 @@
 //! when it arrives, and is answered as soon as the member knows that it still leads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use futures_util::future::Either;
-use kiva_base::{Moment, RaftTerm};
+use kiva_base::{IgnorePoison, Moment, RaftTerm};
 
 use crate::auth::Rights;
 use crate::error::{EtcdError, EtcdResult};
@@ -100,7 +100,7 @@ impl LeaseTable {
 
 impl EtcdMember {
     pub(crate) fn leases(&self) -> MutexGuard<'_, LeaseTable> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock().ignore_poison()
     }
 
     /// Executes a command on this member, which assumes that it is the leader.

@@ -4,12 +4,12 @@ mod deadlines;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_util::future::{join_all, join3};
-use kiva_base::{Clock, ClusterId, RegionId, StoreId};
+use kiva_base::{Clock, ClusterId, IgnorePoison, RegionId, StoreId};
 use kiva_engine::{EngineSnapshot, without_disk_reads};
 use kiva_raftstore::observer::RegionObserver;
 use kiva_raftstore::read_delegate::PeerInfo;
@@ -288,13 +288,12 @@ impl EtcdMember {
 
     /// Returns the users and roles of a view.
     pub fn auth(&self, view: &MvccView) -> EtcdResult<Arc<AuthState>> {
-        let (sequence, cached) = self.auth.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let (sequence, cached) = self.auth.read().ignore_poison().clone();
         if sequence == view.state.auth_sequence {
             return Ok(cached);
         }
         let auth = Arc::new(view.auth()?);
-        *self.auth.write().unwrap_or_else(PoisonError::into_inner) =
-            (view.state.auth_sequence, auth.clone());
+        *self.auth.write().ignore_poison() = (view.state.auth_sequence, auth.clone());
         Ok(auth)
     }
 

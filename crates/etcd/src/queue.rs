@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use futures_channel::oneshot;
 use futures_util::future::select;
-use kiva_base::Clock;
+use kiva_base::{Clock, IgnorePoison};
 use prost::Message;
 
 use crate::error::{EtcdError, EtcdResult};
@@ -176,7 +176,7 @@ impl CommandQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

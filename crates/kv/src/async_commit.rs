@@ -21,11 +21,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use kiva_base::{EncodedKey, KeyRange, Timestamp};
+use kiva_base::{EncodedKey, IgnorePoison, KeyRange, Timestamp};
 use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_txn::flaw::{self, TxnFlaw};
 
@@ -170,13 +170,13 @@ impl Drop for InFlightGuard {
 
 impl InFlightWrite {
     fn waiters(&self) -> MutexGuard<'_, Vec<oneshot::Sender<()>>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock().ignore_poison()
     }
 }
 
 impl Shared {
     fn writes(&self) -> SampledGuard<MutexGuard<'_, BTreeMap<Bytes, Arc<InFlightWrite>>>> {
-        StoreLock::AsyncCommits.sample(self.writes.lock().unwrap_or_else(PoisonError::into_inner))
+        StoreLock::AsyncCommits.sample(self.writes.lock().ignore_poison())
     }
 }
 

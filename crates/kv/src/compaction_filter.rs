@@ -5,11 +5,11 @@
 //! free. Under a steady load of updates most old versions are dropped that way before the GC worker
 //! reaches them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::Clock;
 use kiva_base::api_version::ApiVersion;
+use kiva_base::{Clock, IgnorePoison};
 use kiva_engine::{Cf, CompactionFilter, CompactionFilterFactory, FilterDecision};
 use kiva_raftstore::gc_watermark::GcWatermark;
 use kiva_txn::gc::CompactionGc;
@@ -45,7 +45,7 @@ impl GcCompactionFilter {
 
     fn limits(&self) -> MutexGuard<'_, Option<GarbageLimits>> {
         // No update can leave inconsistent data behind.
-        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limits.lock().ignore_poison()
     }
 }
 

@@ -11,11 +11,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use kiva_base::{EncodedKey, KeyRange, LockInfo, RaftTerm, Region, RegionId, Timestamp};
+use kiva_base::{
+    EncodedKey, IgnorePoison, KeyRange, LockInfo, RaftTerm, Region, RegionId, Timestamp,
+};
 use kiva_engine::{Cf, EngineError, Op, WriteBatch};
 use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, RegionScan, SafeTsEstimate};
@@ -331,8 +333,7 @@ impl ConcurrencyManager {
     }
 
     fn leader_regions(&self) -> SampledGuard<MutexGuard<'_, BTreeMap<RegionId, LeaderRegion>>> {
-        StoreLock::LeaderRegions
-            .sample(self.shared.leader_regions.lock().unwrap_or_else(PoisonError::into_inner))
+        StoreLock::LeaderRegions.sample(self.shared.leader_regions.lock().ignore_poison())
     }
 
     /// Scans the locks of a region in the background.

@@ -23,13 +23,13 @@
 //! No commit timestamp is calculated beyond the horizon: such a transaction takes two phases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::WeakShared;
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Moment, RegionError, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Moment, RegionError, Timestamp};
 use kiva_txn::StoredTs;
 use kiva_txn::flaw::{self, TxnFlaw};
 
@@ -228,7 +228,7 @@ impl FutureTsCheck {
     }
 
     fn contact(&self) -> MutexGuard<'_, SchedulerContact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contact.lock().ignore_poison()
     }
 }
 

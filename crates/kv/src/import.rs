@@ -14,9 +14,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use kiva_base::{Epoch, Moment, RegionError, RegionId};
+use kiva_base::{Epoch, IgnorePoison, Moment, RegionError, RegionId};
 
 use crate::command::CommandContext;
 use crate::error::{Error, Failure, Refusal};
@@ -141,14 +141,14 @@ impl Importer {
     }
 
     fn complete(&self) -> MutexGuard<'_, BTreeMap<UploadId, (Arc<UploadFile>, Moment)>> {
-        self.shared.complete.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.complete.lock().ignore_poison()
     }
 }
 
 impl Shared {
     /// Creates a file without a name. Its space is freed when it is closed, also by a crash.
     fn create_file(&self) -> io::Result<File> {
-        let path = self.path.lock().unwrap_or_else(PoisonError::into_inner);
+        let path = self.path.lock().ignore_poison();
         let file =
             File::options().read(true).write(true).create(true).truncate(true).open(&*path)?;
         fs::remove_file(&*path)?;

@@ -20,12 +20,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use kiva_base::error::{Deadlock, WaitFor};
-use kiva_base::{EncodedKey, Key, Moment, RegionId, Timestamp, deadlock};
+use kiva_base::{EncodedKey, IgnorePoison, Key, Moment, RegionId, Timestamp, deadlock};
 use kiva_engine::{Cf, Op, ops_of};
 use kiva_txn::lock::Lock;
 
@@ -256,7 +256,7 @@ impl LockWaitQueues {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().ignore_poison()
     }
 }
 

@@ -19,11 +19,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use kiva_base::{EncodedKey, LockInfo, Timestamp};
+use kiva_base::{EncodedKey, IgnorePoison, LockInfo, Timestamp};
 use kiva_engine::{Cf, EngineError};
 use kiva_txn::lock::Lock;
 
@@ -129,7 +129,7 @@ impl Orphans {
     }
 
     fn candidates(&self) -> MutexGuard<'_, OrphanCandidates> {
-        self.candidates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.candidates.lock().ignore_poison()
     }
 }
 

@@ -8,11 +8,11 @@
 use std::any::type_name;
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kiva_base::api_version::KeyMode;
-use kiva_base::{Clock, Moment, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Moment, Timestamp};
 
 use crate::command::{Command, CommandContext, KeyAccess, ReadStats};
 use crate::limits::{SLOW_QUERIES_KEPT, SLOW_QUERY_LINES_MAX};
@@ -76,11 +76,11 @@ impl SlowQueryLog {
 
     /// Returns the slowest commands since the last call, the slowest first.
     pub(crate) fn take_slowest(&self) -> Vec<SlowQuery> {
-        std::mem::take(&mut self.slowest.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.slowest.lock().ignore_poison())
     }
 
     fn remember(&self, query: SlowQuery) {
-        let mut slowest = self.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slowest = self.slowest.lock().ignore_poison();
         slowest.push(query);
         slowest.sort_by_key(|it| Reverse(it.took_us));
         slowest.truncate(SLOW_QUERIES_KEPT);

@@ -20,9 +20,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use kiva_base::Timestamp;
+use kiva_base::{IgnorePoison, Timestamp};
 use kiva_txn::{Isolation, ReadRules};
 
 use crate::limits::TXN_STATUS_CACHE_MAX;
@@ -69,7 +69,7 @@ impl TxnStatusCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Timestamp, Timestamp>> {
-        self.min_commit_ts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.min_commit_ts.lock().ignore_poison()
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kiva_base::{RegionId, is_out_of_space};
+use kiva_base::{IgnorePoison, RegionId, is_out_of_space};
 use kiva_raft::Index;
 
 use crate::batch::{LogBatch, RewrittenEntry, RewrittenState};
@@ -21,7 +21,7 @@ use crate::index::IndexSlot;
 use crate::limits::{LOG_REWRITE_BYTES, LOG_REWRITE_READ_PARTS, SEGMENTS_PREPARED_MAX};
 use crate::reader::{read_at, verified_kind};
 use crate::segment::{self, Segment};
-use crate::shared::{LogCounters, RegionHandle, Shared, lock};
+use crate::shared::{LogCounters, RegionHandle, Shared};
 use crate::writer::AppendOutcome;
 use crate::{LogWriteError, Position};
 
@@ -50,7 +50,7 @@ pub enum GcStep {
 
 impl Shared {
     pub(crate) fn gc(&self) -> Result<Option<GcStep>, LogWriteError> {
-        let _alone = lock(&self.gc_lock);
+        let _alone = self.gc_lock.lock().ignore_poison();
         self.check()?;
         if let Some(segment) = self.segment_to_free()
             && let Some(rewritten_bytes) = self.rewrite(&segment)?
@@ -96,7 +96,7 @@ impl Shared {
     fn try_rewrite(&self, segment: &Segment) -> Result<Option<u64>, LogWriteError> {
         // A full segment gets no new data, so regions without any are skipped for all parts.
         let mut regions = self.all_regions();
-        regions.retain(|(_, region)| lock(region).has_data_in(segment.number));
+        regions.retain(|(_, region)| region.lock().ignore_poison().has_data_in(segment.number));
         let mut bytes = 0;
         let mut batch = LogBatch::new();
         for part in SegmentPart::all_of(segment) {
@@ -138,7 +138,7 @@ impl Shared {
                 let moved = self.reread(region, chunk, part);
                 bytes += moved.iter().map(|moved| moved.body.len() as u64).sum::<u64>();
                 // Reading may have found new damage.
-                let damage = lock(region).damage();
+                let damage = region.lock().ignore_poison().damage();
                 batch.rewrite(*id, RewrittenState { damage, ..state }, &moved);
                 if batch.size() >= LOG_REWRITE_BYTES {
                     if let AppendOutcome::Stale = self.append(batch)? {
@@ -157,7 +157,7 @@ impl Shared {
 
     /// Rewrites the store items that this segment holds.
     fn rewrite_store_items(&self, segment: u32, batch: &mut LogBatch) {
-        let store_items = lock(&self.store_items);
+        let store_items = self.store_items.lock().ignore_poison();
         batch.store_items_version = Some(store_items.version);
         if let Some((ident, at)) = &store_items.ident
             && *at <= segment
@@ -197,12 +197,9 @@ impl Shared {
 
     /// Drops an obsolete segment. Concurrent readers notice that it is gone and retry.
     fn drop_segment(&self, segment: &Segment) -> Result<(), LogWriteError> {
-        self.segments
-            .write()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .remove(&segment.number);
+        self.segments.write().ignore_poison().remove(&segment.number);
         LogCounters::add(&self.counters.segments_dropped, 1);
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock().ignore_poison();
         let is_wanted =
             spares.ready.len() < SEGMENTS_PREPARED_MAX && segment.size == self.options.segment_size;
         let freed = if is_wanted {
@@ -221,7 +218,7 @@ impl Shared {
     /// Prepares a segment file, if there is none. A full disk is not an error yet: the current
     /// segment may last until GC frees another one.
     fn prepare_segment(&self) -> Result<Option<GcStep>, LogWriteError> {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock().ignore_poison();
         if !spares.ready.is_empty() {
             return Ok(None);
         }
@@ -283,7 +280,7 @@ fn region_state(
     region: &RegionHandle,
     part: &SegmentPart<'_>,
 ) -> (RewrittenState, Vec<(Index, IndexSlot)>, bool) {
-    let region = lock(region);
+    let region = region.lock().ignore_poison();
     let state = RewrittenState {
         start: region.start(),
         hard_state: region.has_hard_state().then_some(region.hard_state),

@@ -1,16 +1,16 @@
 //! Updates of the index: from batches being written, and from records replayed on open.
 
+use std::sync::RwLockReadGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{PoisonError, RwLockReadGuard};
 
 use bytes::Bytes;
-use kiva_base::RegionId;
 use kiva_base::map::SeededMap;
+use kiva_base::{IgnorePoison, RegionId};
 
 use crate::batch::LogBatch;
 use crate::format::{DirectoryItem, DirectoryItems};
 use crate::index::{LiveBytesDelta, PayloadCursor};
-use crate::shared::{RegionHandle, Shared, StoreItems, lock};
+use crate::shared::{RegionHandle, Shared, StoreItems};
 
 impl Shared {
     /// Indexes a batch that is about to be written, with its payloads at `cursor`, and fills in the
@@ -21,13 +21,14 @@ impl Shared {
         mut cursor: PayloadCursor,
         directory: &mut [u8],
     ) {
-        let (mut slots, mut delta) = (batch.slots.as_slice(), LiveBytesDelta::default());
+        let mut slots = batch.slots.as_slice();
+        let mut delta = LiveBytesDelta::default();
         let regions = self.regions_of(batch);
         for item in &batch.items {
             let (entries, rest) = slots.split_at(item.entries);
             slots = rest;
             let mut region_item = item.region_item;
-            let region = &mut *lock(&regions[&region_item.region]);
+            let region = &mut *regions[&region_item.region].lock().ignore_poison();
             region_item.sequence =
                 region.next_sequence(&region_item, entries.first().map(|(first, _)| *first));
             directory[item.sequence_at..item.sequence_at + size_of::<u32>()]
@@ -52,7 +53,7 @@ impl Shared {
         batch: &LogBatch,
     ) -> RwLockReadGuard<'_, SeededMap<RegionId, RegionHandle>> {
         loop {
-            let regions = self.regions.read().unwrap_or_else(PoisonError::into_inner);
+            let regions = self.regions.read().ignore_poison();
             let mut ids = batch.items.iter().map(|item| item.region_item.region);
             let Some(new) = ids.find(|id| !regions.contains_key(id)) else { return regions };
             // Creating one takes the lock for writing.
@@ -102,7 +103,7 @@ impl Shared {
     fn change_store_items(&self, change: impl FnOnce(&mut StoreItems, &mut LiveBytesDelta)) {
         let mut delta = LiveBytesDelta::default();
         {
-            let mut store_items = lock(&self.store_items);
+            let mut store_items = self.store_items.lock().ignore_poison();
             store_items.version += 1;
             change(&mut store_items, &mut delta);
         }

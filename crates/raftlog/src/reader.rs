@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kiva_base::RegionId;
+use kiva_base::{IgnorePoison, RegionId};
 use kiva_raft::{Entries, Entry, EntryId, HardState, Index, LogError, Term};
 
 use crate::Damage;
@@ -13,7 +13,7 @@ use crate::codec::{self, PayloadKind};
 use crate::format::EntryKind;
 use crate::index::{IndexSlot, RegionIndex};
 use crate::segment::Segment;
-use crate::shared::{RegionHandle, Shared, lock};
+use crate::shared::{RegionHandle, Shared};
 
 /// Largest gap between two payloads that are read at once, in bytes: costs about as much as another
 /// system call.
@@ -46,13 +46,13 @@ impl RegionLog {
 
     /// Returns the hard state as last written; all zeros if there is none.
     pub fn hard_state(&self) -> HardState {
-        lock(&self.region).hard_state
+        self.region.lock().ignore_poison().hard_state
     }
 
     /// Returns the entry before the first one: zero, the last reset or compaction, or the beginning
     /// of the oldest segment.
     pub fn start(&self) -> EntryId {
-        lock(&self.region).start()
+        self.region.lock().ignore_poison().start()
     }
 
     /// Returns the index of the first entry, existing or next.
@@ -62,12 +62,12 @@ impl RegionLog {
 
     /// Returns the last entry, or [`start`](Self::start) if there is none.
     pub fn last(&self) -> EntryId {
-        lock(&self.region).last()
+        self.region.lock().ignore_poison().last()
     }
 
     /// Returns true if the entries after `after`, up to `last`, have more than `bytes`.
     pub fn exceeds(&self, after: Index, last: Index, bytes: u64) -> bool {
-        let region = lock(&self.region);
+        let region = self.region.lock().ignore_poison();
         let indexes = after.max(region.start().index).0 + 1..=last.min(region.last().index).0;
         let mut slots = indexes.filter_map(|index| region.slot(Index(index)));
         slots.try_fold(bytes, |left, slot| left.checked_sub(slot.size().into())).is_none()
@@ -75,12 +75,12 @@ impl RegionLog {
 
     /// Returns the known damage.
     pub fn damage(&self) -> Option<Damage> {
-        lock(&self.region).damage()
+        self.region.lock().ignore_poison().damage()
     }
 
     /// Returns the term of the entry at `index`, from `first_index() - 1` to the last.
     pub fn term(&self, index: Index) -> Result<Term, LogError> {
-        let region = lock(&self.region);
+        let region = self.region.lock().ignore_poison();
         let start = region.start();
         let term = match region.slot(index) {
             Some(slot) => slot.term,
@@ -106,7 +106,7 @@ impl RegionLog {
     pub fn entries(&self, first: Index, end: Index, bytes_max: usize) -> Result<Entries, LogError> {
         assert!(first < end, "entries from {first} to {end}");
         loop {
-            let wanted = plan_read(&lock(&self.region), first, end, bytes_max)?;
+            let wanted = plan_read(&self.region.lock().ignore_poison(), first, end, bytes_max)?;
             match self.read(&wanted, true) {
                 Ok(entries) => return Ok(entries.into()),
                 Err(UnreadableEntry { index, slot, is_there }) => {
@@ -127,7 +127,7 @@ impl RegionLog {
         end: Index,
         bytes_max: usize,
     ) -> Result<Entries, LogError> {
-        let wanted = plan_read(&lock(&self.region), first, end, bytes_max)?;
+        let wanted = plan_read(&self.region.lock().ignore_poison(), first, end, bytes_max)?;
         match self.read(&wanted, false) {
             Ok(entries) => Ok(entries.into()),
             Err(UnreadableEntry { is_there: false, .. }) => Err(LogError::Pending),

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use bytes::Bytes;
+use kiva_base::IgnorePoison;
 use kiva_base::map::SeededMap;
 
 use crate::batch::{LogBatch, RewrittenState};
@@ -28,7 +29,7 @@ use crate::index::{PayloadCursor, RegionIndex};
 use crate::limits::{SEGMENT_SIZE_MIN, SEGMENTS_PREPARED_MAX};
 use crate::scan::{CorruptEntry, SegmentScan, corrupt_entries};
 use crate::segment::{self, PreparedSegment, Segment, SpareSegments};
-use crate::shared::{LogCounters, Shared, StoreItems, lock};
+use crate::shared::{LogCounters, Shared, StoreItems};
 use crate::slow_store::SlowStoreDetector;
 use crate::writer::SegmentWriter;
 use crate::{
@@ -368,7 +369,7 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
         });
     }
     for (id, region) in shared.all_regions() {
-        let mut region = lock(&region);
+        let mut region = region.lock().ignore_poison();
         region.finish_recovery(lost.len() as u32);
         if !region.is_known() {
             // The region was removed, and has no handles yet.
@@ -382,7 +383,7 @@ fn replay(shared: &Shared, found: &RecoveredLog) -> Vec<UnreadableRange> {
 fn write_first_record(shared: &Shared, found: &RecoveredLog) -> Result<(), LogWriteError> {
     let mut batch = LogBatch::new();
     for (id, region) in shared.all_regions() {
-        let region = lock(&region);
+        let region = region.lock().ignore_poison();
         if !region.is_known() {
             continue;
         }
@@ -424,14 +425,14 @@ fn opened_log(shared: Arc<Shared>, lost: Vec<UnreadableRange>) -> OpenedLog {
     let mut regions = BTreeMap::new();
     let mut damage = BTreeMap::new();
     for (id, region) in shared.all_regions() {
-        let region = lock(&region);
+        let region = region.lock().ignore_poison();
         if !region.is_known() {
             continue;
         }
         regions.insert(id, recovered_region(&region));
         damage.extend(region.damage().map(|damage| (id, damage)));
     }
-    let store_items = lock(&shared.store_items);
+    let store_items = shared.store_items.lock().ignore_poison();
     let ident = store_items.ident.as_ref().map(|(ident, _)| ident.clone());
     let tombstones = &store_items.tombstones;
     let tombstones = tombstones.iter().map(|(id, (tombstone, _))| (*id, *tombstone)).collect();

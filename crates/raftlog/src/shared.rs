@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use bytes::Bytes;
 use kiva_base::map::SeededMap;
-use kiva_base::{RegionId, is_out_of_space};
+use kiva_base::{IgnorePoison, RegionId, is_out_of_space};
 use kiva_raft::Index;
 
 use crate::disk::Disk;
@@ -81,16 +81,11 @@ impl LogCounters {
     }
 }
 
-/// Locks a mutex and ignores poisoning: every update leaves consistent state.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     /// Returns the region, created if it does not exist.
     pub(crate) fn region(&self, id: RegionId) -> RegionHandle {
         self.existing_region(id).unwrap_or_else(|| {
-            let mut regions = self.regions.write().unwrap_or_else(PoisonError::into_inner);
+            let mut regions = self.regions.write().ignore_poison();
             let new = || {
                 RegionHandle::new(RegionIndex::new(self.truncations.load(Ordering::Relaxed)).into())
             };
@@ -100,12 +95,12 @@ impl Shared {
 
     /// Returns the region, if it exists.
     pub(crate) fn existing_region(&self, id: RegionId) -> Option<RegionHandle> {
-        self.regions.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.regions.read().ignore_poison().get(&id).cloned()
     }
 
     /// Returns all regions, by id.
     pub(crate) fn all_regions(&self) -> Vec<(RegionId, RegionHandle)> {
-        let regions = self.regions.read().unwrap_or_else(PoisonError::into_inner);
+        let regions = self.regions.read().ignore_poison();
         let all = regions.iter().map(|(id, region)| (*id, RegionHandle::clone(region)));
         let mut all: Vec<_> = all.collect();
         all.sort_unstable_by_key(|(id, _)| *id);
@@ -114,12 +109,12 @@ impl Shared {
 
     /// Returns the segment, unless it was dropped.
     pub(crate) fn segment(&self, number: u32) -> Option<Arc<Segment>> {
-        self.segments.read().unwrap_or_else(PoisonError::into_inner).get(&number).cloned()
+        self.segments.read().ignore_poison().get(&number).cloned()
     }
 
     /// Returns all segments in use, oldest first.
     pub(crate) fn all_segments(&self) -> Vec<Arc<Segment>> {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read().ignore_poison();
         segments.values().cloned().collect()
     }
 
@@ -135,7 +130,7 @@ impl Shared {
         change: impl FnOnce(&mut RegionIndex, &mut LiveBytesDelta),
     ) {
         let mut delta = LiveBytesDelta::default();
-        change(&mut lock(region), &mut delta);
+        change(&mut region.lock().ignore_poison(), &mut delta);
         self.add_live_bytes(&delta);
     }
 
@@ -143,7 +138,7 @@ impl Shared {
     pub(crate) fn add_live_bytes(&self, delta: &LiveBytesDelta) {
         let mut live = delta.per_segment().peekable();
         if live.peek().is_some() {
-            let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+            let segments = self.segments.read().ignore_poison();
             for (number, bytes) in live {
                 if let Some(segment) = segments.get(&number) {
                     segment.add_live(bytes);
@@ -159,13 +154,15 @@ impl Shared {
 
     /// Removes a region without data.
     pub(crate) fn remove_unknown(&self, id: RegionId) {
-        self.regions.write().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        self.regions.write().ignore_poison().remove(&id);
     }
 
     pub(crate) fn forget(&self, id: RegionId) -> bool {
         // A write is indexed under this lock, and GC rewrites nothing of an unknown region.
-        let mut regions = self.regions.write().unwrap_or_else(PoisonError::into_inner);
-        let Some(region) = regions.get(&id).map(|region| lock(region)) else { return true };
+        let mut regions = self.regions.write().ignore_poison();
+        let Some(region) = regions.get(&id).map(|region| region.lock().ignore_poison()) else {
+            return true;
+        };
         if region.is_known() {
             return false;
         }
@@ -202,7 +199,7 @@ impl Shared {
             segments: segments.len() as u64,
             bytes: segments.iter().map(|segment| get(&segment.used)).sum(),
             live_bytes: segments.iter().map(|segment| segment.live()).sum(),
-            regions: self.regions.read().unwrap_or_else(PoisonError::into_inner).len() as u64,
+            regions: self.regions.read().ignore_poison().len() as u64,
             writes: get(&self.counters.writes),
             written_bytes: get(&self.counters.written_bytes),
             syncs: get(&self.counters.syncs),

@@ -10,10 +10,10 @@
 //! With shorter waits a store can still be an *outlier*: much slower than its followers. Only its
 //! leaders can tell, so it gets some again after a while, with exponential backoff.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use kiva_base::{DiskHealth, Moment};
+use kiva_base::{DiskHealth, IgnorePoison, Moment};
 
 use crate::limits::{
     OUTLIER_EVICTION_MAX, OUTLIER_SYNC_MIN, SLOW_STORE_AFTER, SLOW_STORE_RECOVERY, SLOW_SYNC,
@@ -133,7 +133,7 @@ impl SlowStoreDetector {
     }
 
     fn lock(&self) -> MutexGuard<'_, SlowStoreState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

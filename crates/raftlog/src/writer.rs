@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, TryLockError};
 
+use kiva_base::IgnorePoison;
 use kiva_metrics::{SampledGuard, StoreLock};
 use smallvec::SmallVec;
 
@@ -16,7 +17,7 @@ use crate::format::{
 use crate::index::PayloadCursor;
 use crate::limits::{LOG_BATCH_SIZE_MAX, WRITE_BUFFER_BYTES_MAX};
 use crate::segment::{self, PreparedSegment, Segment, SyncHandles};
-use crate::shared::{LogCounters, Shared, lock};
+use crate::shared::{LogCounters, Shared};
 use crate::{LogWriteError, Position, UnsyncedWrite};
 
 /// Unit in which an oversized segment is allocated.
@@ -147,9 +148,11 @@ impl Shared {
             item.region_item.rewritten_start.is_none()
                 || self
                     .existing_region(item.region_item.region)
-                    .is_some_and(|it| lock(&it).truncations == item.truncations)
+                    .is_some_and(|it| it.lock().ignore_poison().truncations == item.truncations)
         };
-        batch.store_items_version.is_none_or(|version| version == lock(&self.store_items).version)
+        batch
+            .store_items_version
+            .is_none_or(|version| version == self.store_items.lock().ignore_poison().version)
             && batch.items.iter().all(is_current)
     }
 
@@ -221,7 +224,7 @@ impl Shared {
                 Err(TryLockError::WouldBlock) => {}
             }
         }
-        (0, lock(&self.sync_slots[0]))
+        (0, self.sync_slots[0].lock().ignore_poison())
     }
 
     pub(crate) fn mark_durable(&self) -> Result<bool, LogWriteError> {
@@ -269,10 +272,7 @@ impl Shared {
         let header = SegmentHeader { number: prepared.number, base, dropped };
         let segment = Arc::new(Segment::new(prepared, base, SEGMENT_HEADER as u64));
         self.write_at(&segment, 0, &header.encode())?;
-        self.segments
-            .write()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .insert(segment.number, Arc::clone(&segment));
+        self.segments.write().ignore_poison().insert(segment.number, Arc::clone(&segment));
         writer.segment = segment;
         writer.handles = handles;
         writer.offset = SEGMENT_HEADER as u64;
@@ -306,7 +306,7 @@ impl Shared {
     /// Returns a file of at least `needed` bytes for the next segment: a prepared one, or a new
     /// one.
     fn next_segment(&self, number: u32, needed: u64) -> Result<PreparedSegment, LogWriteError> {
-        let mut spares = lock(&self.spares);
+        let mut spares = self.spares.lock().ignore_poison();
         let size = needed.next_multiple_of(PAGE_SIZE).max(self.options.segment_size);
         let made = match spares.ready.pop_front() {
             Some(prepared) if prepared.size >= needed => Ok(prepared),

@@ -18,9 +18,9 @@
 //! these versions again. So a step of GC and an installation exclude each other.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Mutex, MutexGuard, TryLockError};
 
-use kiva_base::Timestamp;
+use kiva_base::{IgnorePoison, Timestamp};
 use kiva_engine::{Engine, EngineError, WriteBatch};
 
 use crate::meta;
@@ -50,7 +50,7 @@ impl GcWatermark {
     /// Raises the watermark to `to`. Durable on return; a larger value than before costs a flush of
     /// the engine.
     pub fn raise(&self, to: Timestamp, engine: &dyn Engine) -> Result<(), EngineError> {
-        let _guard = self.save_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.save_lock.lock().ignore_poison();
         if to <= self.get() {
             return Ok(());
         }
@@ -71,6 +71,6 @@ impl GcWatermark {
 
     /// Pauses GC for the installation of a snapshot, until the guard is dropped.
     pub(crate) fn pause_gc(&self) -> MutexGuard<'_, ()> {
-        self.install_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.install_lock.lock().ignore_poison()
     }
 }

@@ -9,10 +9,11 @@
 //!
 //! So the split key has to halve the load not only in total, but in most of the seconds.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use kiva_base::IgnorePoison;
 
 use crate::limits::{LOAD_SAMPLE_EVERY, LOAD_SAMPLES_MAX};
 
@@ -43,7 +44,7 @@ impl AccessCounter {
         };
         let number = counter.fetch_add(1, Ordering::Relaxed);
         if number.is_multiple_of(LOAD_SAMPLE_EVERY) && self.is_sampled.load(Ordering::Relaxed) {
-            let mut sample = self.sample.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sample = self.sample.lock().ignore_poison();
             if sample.len() < LOAD_SAMPLES_MAX {
                 // Copied, because the key references a whole request.
                 sample.push(Bytes::copy_from_slice(stored));
@@ -59,7 +60,7 @@ impl AccessCounter {
     /// Returns the sampled keys, and enables or disables further sampling.
     pub(crate) fn take_sample(&self, go_on: bool) -> Vec<Bytes> {
         self.is_sampled.store(go_on, Ordering::Relaxed);
-        std::mem::take(&mut *self.sample.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.sample.lock().ignore_poison())
     }
 }
 

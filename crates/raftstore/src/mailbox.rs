@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
-use kiva_base::{RegionError, RegionId};
+use kiva_base::{IgnorePoison, RegionError, RegionId};
 use kiva_raft::{Body, Payload};
 
 use crate::limits::{ITERATION_MESSAGES_MAX, MAILBOX_BYTES_MAX};
@@ -172,7 +172,7 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().ignore_poison()
     }
 }
 

@@ -45,11 +45,11 @@ mod storage;
 mod voter_check;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use kiva_base::{Epoch, KeyRange, Moment, Peer, RegionError, RegionId, Timestamp};
+use kiva_base::{Epoch, IgnorePoison, KeyRange, Moment, Peer, RegionError, RegionId, Timestamp};
 use kiva_engine::Engine;
 use kiva_raft::{
     Config, EntryId, Index, LogWrite, Node, NodeId, OpenError, ReadMode, Receipt, RoleName,
@@ -703,8 +703,7 @@ impl PeerFsm {
     }
 
     fn truncate(&mut self) {
-        self.log_state.lock().unwrap_or_else(PoisonError::into_inner).truncated =
-            self.hot.state.truncated;
+        self.log_state.lock().ignore_poison().truncated = self.hot.state.truncated;
     }
 
     /// Destroys this peer: answers all waiters and writes a tombstone. The data is deleted once the

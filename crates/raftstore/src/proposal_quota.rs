@@ -11,10 +11,10 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::mem::size_of;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_channel::oneshot;
-use kiva_base::RegionError;
+use kiva_base::{IgnorePoison, RegionError};
 use kiva_engine::WriteBatch;
 use kiva_metrics::{SampledGuard, StoreLock};
 
@@ -110,7 +110,7 @@ impl Shared {
     }
 
     fn lock(&self) -> SampledGuard<MutexGuard<'_, State>> {
-        StoreLock::ProposalQuota.sample(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        StoreLock::ProposalQuota.sample(self.state.lock().ignore_poison())
     }
 
     fn release(self: &Arc<Self>, bytes: usize) {

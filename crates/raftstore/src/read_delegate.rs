@@ -19,10 +19,10 @@
 //! §6.4.1). A clock that stands still while its machine is paused breaks that assumption; such
 //! stores need [`quorum_reads`](crate::options::Options::quorum_reads).
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kiva_base::{Moment, Peer, RaftTerm, Region, RegionId, Timestamp};
+use kiva_base::{IgnorePoison, Moment, Peer, RaftTerm, Region, RegionId, Timestamp};
 
 use crate::load::AccessCounter;
 use crate::sync::RwLock;
@@ -91,7 +91,7 @@ impl ReadDelegate {
 
     /// Returns the current state.
     pub fn info(&self) -> Arc<PeerInfo> {
-        self.info.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.info.read().ignore_poison().clone()
     }
 
     /// Returns true if the local leader may serve a read at `now` without a message, under an
@@ -99,9 +99,7 @@ impl ReadDelegate {
     pub fn holds_lease(&self, info: &Arc<PeerInfo>, now: Moment) -> bool {
         let end = self.lease_end.load(Ordering::SeqCst);
         let is_running = now < Moment::after_start(Duration::from_nanos(end));
-        is_running
-            && info.is_serving
-            && Arc::ptr_eq(info, &self.info.read().unwrap_or_else(PoisonError::into_inner))
+        is_running && info.is_serving && Arc::ptr_eq(info, &self.info.read().ignore_poison())
     }
 
     /// Counts a view taken under the lease.
@@ -160,7 +158,7 @@ impl ReadDelegate {
         if !info.is_serving {
             self.end_lease();
         }
-        *self.info.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(info);
+        *self.info.write().ignore_poison() = Arc::new(info);
     }
 
     pub(crate) fn extend_lease(&self, end: Moment) {

@@ -17,10 +17,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, RegionId};
+use kiva_base::{IgnorePoison, KeyRange, RegionId};
 
 /// Ranges owned by the regions of a store. A clone is a handle to the same ranges.
 #[derive(Clone, Default)]
@@ -141,7 +141,7 @@ impl RegionRanges {
     }
 
     fn lock(&self) -> MutexGuard<'_, RangeTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().ignore_poison()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Regions of a store, as seen by all of its threads.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use kiva_base::map::SeededMap;
-use kiva_base::{KeyRange, Moment, Region, RegionId, Timestamp};
+use kiva_base::{IgnorePoison, KeyRange, Moment, Region, RegionId, Timestamp};
 use kiva_raftlog::slow_store::SlowStoreDetector;
 
 use crate::consistency_check::ConsistencyStats;
@@ -39,12 +39,12 @@ impl RegionRegistry {
 
     /// Returns the read delegate of a region; `None` without a local peer.
     pub fn get(&self, region: RegionId) -> Option<Arc<ReadDelegate>> {
-        self.delegates.read().unwrap_or_else(PoisonError::into_inner).get(&region).cloned()
+        self.delegates.read().ignore_poison().get(&region).cloned()
     }
 
     /// Returns all local peers, by region id.
     pub fn all(&self) -> Vec<Arc<PeerInfo>> {
-        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let delegates = self.delegates.read().ignore_poison();
         let mut all: Vec<_> = delegates.values().map(|delegate| delegate.info()).collect();
         all.sort_unstable_by_key(|info| info.region.id);
         all
@@ -52,7 +52,7 @@ impl RegionRegistry {
 
     /// Returns the regions whose leader is local and holds a lease at `now`, in no order.
     pub(crate) fn leased_regions(&self, now: Moment) -> Vec<Arc<Region>> {
-        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let delegates = self.delegates.read().ignore_poison();
         let leased_regions = delegates.values().filter_map(|delegate| {
             let info = delegate.info();
             delegate.holds_lease(&info, now).then(|| info.region.clone())
@@ -62,7 +62,7 @@ impl RegionRegistry {
 
     /// Returns the regions whose local peer has data, is awake and knows no leader, in no order.
     pub(crate) fn leaderless(&self) -> Vec<RegionId> {
-        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let delegates = self.delegates.read().ignore_poison();
         let awake = delegates.values().filter(|it| !it.is_hibernating()).map(|it| it.info());
         let leaderless = awake.filter(|it| it.leader.is_none() && !it.region.peers.is_empty());
         leaderless.map(|info| info.region.id).collect()
@@ -71,7 +71,7 @@ impl RegionRegistry {
     /// Returns the smallest safe timestamp of the regions that overlap `range`. Ignores hibernating
     /// regions, whose safe timestamp is updated on demand, and regions without one.
     pub(crate) fn safe_ts_in_range(&self, range: &KeyRange) -> Option<Timestamp> {
-        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let delegates = self.delegates.read().ignore_poison();
         let known = delegates
             .values()
             .filter(|delegate| !delegate.is_hibernating() && !delegate.safe_ts().is_zero());
@@ -82,7 +82,7 @@ impl RegionRegistry {
     /// Returns a timestamp up to which every replica has all writes; zero if one of them has not
     /// heard of any since the start.
     pub(crate) fn complete_ts(&self) -> Timestamp {
-        let delegates = self.delegates.read().unwrap_or_else(PoisonError::into_inner);
+        let delegates = self.delegates.read().ignore_poison();
         // A hibernating region has had no write since its safe timestamp.
         let limiting =
             delegates.values().filter(|it| !it.is_hibernating() || it.safe_ts().is_zero());
@@ -112,10 +112,10 @@ impl RegionRegistry {
     }
 
     pub(crate) fn insert(&self, region: RegionId, delegate: Arc<ReadDelegate>) {
-        self.delegates.write().unwrap_or_else(PoisonError::into_inner).insert(region, delegate);
+        self.delegates.write().ignore_poison().insert(region, delegate);
     }
 
     pub(crate) fn remove(&self, region: RegionId) {
-        self.delegates.write().unwrap_or_else(PoisonError::into_inner).remove(&region);
+        self.delegates.write().ignore_poison().remove(&region);
     }
 }

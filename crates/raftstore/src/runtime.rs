@@ -22,10 +22,10 @@ mod workers;
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 use kiva_engine::{Engine, EngineError, Health};
 use kiva_raftlog::limits::SYNCS_MAX;
 use kiva_raftlog::{Log, LogWriteError};
@@ -256,7 +256,7 @@ impl Drop for ThreadGuard {
             }
         }
         if self.how != ThreadEnd::Running {
-            drop(self.group.alive.lock().unwrap_or_else(PoisonError::into_inner).take());
+            drop(self.group.alive.lock().ignore_poison().take());
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use kiva_base::Clock;
+use kiva_base::{Clock, IgnorePoison};
 use kiva_metrics::MetricsText;
 use kiva_raftlog::Log;
 
@@ -31,14 +31,14 @@ impl MachineMonitor {
 
     /// Watches the writes of the log in the directory at `path`.
     pub fn add_log(&self, path: &Path, log: Log) {
-        let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logs = self.logs.lock().ignore_poison();
         logs.push((path.display().to_string(), log));
     }
 
     /// Returns the disk on which a write has been waiting for [`DISK_HUNG_AFTER`], if any.
     pub fn hung_disk(&self) -> Option<HungDisk> {
         let now = self.clock.now();
-        let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
+        let logs = self.logs.lock().ignore_poison();
         let waits = logs.iter().map(|(path, log)| (log.slow_store().longest_wait(now), path));
         let (waited, path) = waits.max().filter(|(waited, _)| *waited >= DISK_HUNG_AFTER)?;
         Some(HungDisk { path: path.clone(), waited })

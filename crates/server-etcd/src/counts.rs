@@ -4,9 +4,9 @@
 pub(crate) mod calls;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use kiva_base::StoreId;
+use kiva_base::{IgnorePoison, StoreId};
 use kiva_metrics::AtomicHistogram;
 
 /// Counts of a member.
@@ -31,6 +31,6 @@ pub(crate) struct SampledMetrics {
 
 impl EtcdMetrics {
     pub(crate) fn sampled(&self) -> MutexGuard<'_, SampledMetrics> {
-        self.sampled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sampled.lock().ignore_poison()
     }
 }

@@ -5,10 +5,11 @@ use std::fmt;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{StreamExt, TryFutureExt};
+use kiva_base::IgnorePoison;
 use kiva_base::clock::BoxFuture;
 use kiva_etcd::follow::FollowSource;
 use kiva_etcd::limits::{REQUEST_TIMEOUT, RESPONSE_SIZE_MAX};
@@ -140,7 +141,7 @@ impl SourceClient {
     }
 
     fn metadata(&self) -> MutexGuard<'_, MetadataMap> {
-        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
+        self.metadata.lock().ignore_poison()
     }
 
     /// Returns the channel, and a request with the token.

@@ -17,7 +17,7 @@ pub mod process;
 
 use std::future::ready;
 use std::io::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::Router;
 use axum::extract::State;
@@ -28,6 +28,7 @@ use axum::routing::get;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::FutureExt;
+use kiva_base::IgnorePoison;
 
 use crate::runtime::{RunningServer, Shutdown, Supervisor, blocking};
 use ports::MonitoredPorts;
@@ -160,7 +161,7 @@ impl Monitor {
     }
 
     fn parts(&self) -> MutexGuard<'_, MonitorParts> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts.lock().ignore_poison()
     }
 }
 

@@ -20,10 +20,11 @@
 use std::future::{Future, poll_fn};
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
+use kiva_base::IgnorePoison;
 
 /// Batch of wakeups of one runtime. Clones share it.
 #[derive(Clone, Default)]
@@ -69,7 +70,7 @@ impl WakeBatch {
             // Registered before the check, so that a task that becomes due after it wakes the
             // driver again.
             wakeups.driver.register(context.waker());
-            mem::swap(&mut tasks, &mut *wakeups.due.lock().unwrap_or_else(PoisonError::into_inner));
+            mem::swap(&mut tasks, &mut *wakeups.due.lock().ignore_poison());
             for task in tasks.drain(..) {
                 task.wake();
             }
@@ -84,7 +85,7 @@ impl Wake for BatchedWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut due = self.wakeups.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.wakeups.due.lock().ignore_poison();
         let is_first = due.is_empty();
         due.push(self.task.clone());
         drop(due);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
-use kiva_base::StoreId;
+use kiva_base::{IgnorePoison, StoreId};
 use kiva_control::status::LeaderView;
 use kiva_net::{Dialer, HttpVersion};
 use kiva_scheduler::Scheduler;
@@ -89,6 +89,6 @@ impl StatusSource {
     }
 
     fn histories(&self) -> MutexGuard<'_, (ActivityHistory, HeatHistory)> {
-        self.histories.lock().unwrap_or_else(PoisonError::into_inner)
+        self.histories.lock().ignore_poison()
     }
 }

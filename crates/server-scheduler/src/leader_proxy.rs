@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, to_bytes};
@@ -15,6 +15,7 @@ use axum::http::{Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use axum::{Json, Router};
 use futures_util::future::BoxFuture;
+use kiva_base::IgnorePoison;
 use kiva_net::{ConnectionDeadlines, Dialer};
 use kiva_scheduler::LeadershipLost;
 use kiva_server_rpc::access::{FORWARDED, mark_forwarded};
@@ -141,19 +142,19 @@ impl LeaderProxy {
 
     /// Connection to the leader, reused while its address stays the same.
     async fn connection_to(&self, address: &str) -> Option<Channel> {
-        let known = self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.connection.lock().ignore_poison().clone();
         if let Some((_, channel)) = known.filter(|(known, _)| known == address) {
             return Some(channel);
         }
         let endpoint = ConnectionDeadlines::PROXY.endpoint(http::url(address)).ok()?;
         let channel = self.dialer.connect(&endpoint).await.ok()?;
-        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.connection.lock().ignore_poison();
         *connection = Some((address.to_owned(), channel.clone()));
         Some(channel)
     }
 
     fn disconnect(&self, address: &str) {
-        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.connection.lock().ignore_poison();
         connection.take_if(|(known, _)| known == address);
     }
 }

@@ -41,11 +41,11 @@ mod snapshot;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io};
 
-use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_base::{Clock, ClusterId, IgnorePoison, StoreId};
 use kiva_metrics::LabelledCounters;
 use kiva_net::Dialer;
 use kiva_proto::kivapb::Greeting;
@@ -282,7 +282,7 @@ impl Shared {
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<StoreId, Arc<StoreLink>>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock().ignore_poison()
     }
 }
 

@@ -5,11 +5,12 @@ use std::future::Future;
 use std::mem;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{BoxFuture, Clock, Moment};
+use crate::IgnorePoison;
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
@@ -87,7 +88,7 @@ impl ManualClock {
     }
 
     fn timers(&self) -> MutexGuard<'_, Timers> {
-        self.shared.timers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.timers.lock().ignore_poison()
     }
 }
 

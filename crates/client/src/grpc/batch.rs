@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use futures_channel::oneshot;
 use futures_util::stream::Stream;
 use futures_util::{FutureExt, select_biased};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 use kiva_net::Http2Channel;
 use kiva_proto::tikvpb::batch_commands_request::Request as Frame;
 use kiva_proto::tikvpb::batch_commands_request::request::Cmd as Request;
@@ -155,7 +155,7 @@ impl BatchStream {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     /// Passes responses to their callers.

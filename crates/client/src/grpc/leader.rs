@@ -4,12 +4,13 @@
 //! created later at the same addresses has other data and other timestamps: following it would mix
 //! two histories in a feed, a backup or an application.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use futures_util::future::WeakShared;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use kiva_base::IgnorePoison;
 use kiva_net::{ChannelActivity, Dialer, Http2Channel};
 use kiva_proto::kivapb::cluster_client::ClusterClient;
 use kiva_proto::pdpb::pd_client::PdClient;
@@ -93,12 +94,12 @@ impl LeaderFinder {
 
     /// Returns the connection to the leader, after a search if there is none.
     pub(super) async fn leader(self: &Arc<Self>) -> Result<LeaderConnection, Error> {
-        let cached = self.leader.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.leader.read().ignore_poison().clone();
         if let Some(leader) = cached {
             return Ok(leader);
         }
         let search = {
-            let mut slot = lock(&self.search);
+            let mut slot = self.search.lock().ignore_poison();
             let running = slot.as_ref().and_then(WeakShared::upgrade);
             let search = running.filter(|search| search.peek().is_none()).unwrap_or_else(|| {
                 let finder = self.clone();
@@ -117,14 +118,14 @@ impl LeaderFinder {
     ) -> Result<T, Error> {
         let outcome = call.await;
         if matches!(outcome, Err(Error::Unreachable(_))) {
-            *self.leader.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.leader.write().ignore_poison() = None;
         }
         outcome
     }
 
     /// Asks the members concurrently, because each one without a majority takes seconds to refuse.
     async fn search(&self) -> Result<LeaderConnection, Error> {
-        let addresses = lock(&self.addresses).clone();
+        let addresses = self.addresses.lock().ignore_poison().clone();
         let ask = |(position, address): (u32, String)| async move {
             if position > 0 {
                 tokio::time::sleep(HEAD_START * position.min(5)).await;
@@ -136,8 +137,7 @@ impl LeaderFinder {
         while let Some((position, answer)) = answers.next().await {
             match answer {
                 Ok(leader) => {
-                    *self.leader.write().unwrap_or_else(PoisonError::into_inner) =
-                        Some(leader.clone());
+                    *self.leader.write().ignore_poison() = Some(leader.clone());
                     return Ok(leader);
                 }
                 Err(failure) => failures.push((position, failure)),
@@ -193,7 +193,7 @@ impl LeaderFinder {
                  {own}: restart the client if the cluster was replaced on purpose"
             )));
         }
-        let mut addresses = lock(&self.addresses);
+        let mut addresses = self.addresses.lock().ignore_poison();
         for url in answer.members.iter().flat_map(|member| &member.client_urls) {
             if !addresses.iter().any(|address| is_same_address(address, url)) {
                 addresses.push(url.clone());
@@ -242,10 +242,6 @@ fn no_answer() -> Error {
 /// True if two addresses differ only in notation.
 fn is_same_address(one: &str, other: &str) -> bool {
     kiva_net::without_scheme(one) == kiva_net::without_scheme(other)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

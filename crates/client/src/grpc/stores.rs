@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use kiva_api::store::{
@@ -10,7 +10,7 @@ use kiva_api::store::{
     RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, RegionId, StoreId, Timestamp};
 use kiva_net::{Dialer, Http2Channel};
 use kiva_proto::kivapb::DigestRequest;
 use kiva_proto::kivapb::changes_client::ChangesClient;
@@ -122,7 +122,7 @@ impl GrpcStores {
     }
 
     fn connections_to(&self, store: &StoreInfo) -> Result<Arc<StoreConnections>, CallError> {
-        let by_store = self.connections.read().unwrap_or_else(PoisonError::into_inner);
+        let by_store = self.connections.read().ignore_poison();
         match by_store.get(&store.id) {
             Some(connections) if connections.address == store.address => {
                 return Ok(connections.clone());
@@ -130,7 +130,7 @@ impl GrpcStores {
             _ => drop(by_store),
         }
         let connections = Arc::new(self.connect(store)?);
-        let mut by_store = self.connections.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_store = self.connections.write().ignore_poison();
         by_store.insert(store.id, connections.clone());
         Ok(connections)
     }

@@ -8,10 +8,10 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 use kiva_net::ChannelActivity;
 
 /// Interval of the samples, and of the timeout checks.
@@ -122,7 +122,7 @@ impl TransferMonitor {
     }
 
     fn sample_with(&self, now: Moment, received: u64) -> TransferSample {
-        let mut last = self.last_sample.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_sample.lock().ignore_poison();
         if now.since(last.taken) < SAMPLE_INTERVAL {
             return *last;
         }

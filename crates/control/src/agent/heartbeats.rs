@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::mem::{discriminant, replace};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use futures_channel::mpsc;
 use futures_util::TryStreamExt;
 use kiva_base::clock::with_timeout;
-use kiva_base::{DiskHealth, KeyRange, RegionId, Timestamp};
+use kiva_base::{DiskHealth, IgnorePoison, KeyRange, RegionId, Timestamp};
 use kiva_raftstore::flaw::StoreFlaw;
 use kiva_raftstore::placement::RegionReport;
 use kiva_scheduler::StoreStats;
@@ -208,7 +208,7 @@ impl StoreAgent {
 
 impl LatestReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RegionId, RegionReport>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

@@ -4,13 +4,13 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{FutureExt, select_biased};
 use kiva_api::placement::{ClusterNode, VersionReport};
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, ClusterId, ClusterVersion, StoreId};
+use kiva_base::{Clock, ClusterId, ClusterVersion, IgnorePoison, StoreId};
 use kiva_kv::BlockingPool;
 use kiva_raftstore::meta::StoreIdent;
 use kiva_raftstore::router::Router;
@@ -348,7 +348,7 @@ impl MemberAgent {
 
 impl LeaderWatch<'_> {
     fn leader(&self) -> KnownLeader {
-        self.leader.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.leader.lock().ignore_poison().clone()
     }
 
     /// Returns the scheduler while this member leads.
@@ -369,7 +369,7 @@ impl LeaderObserver for LeaderWatch<'_> {
         };
         (self.tell_services)(leader.clone());
         self.has_had_leader.fetch_or(!matches!(leader, KnownLeader::Unknown), Ordering::Relaxed);
-        *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
+        *self.leader.lock().ignore_poison() = leader;
         self.settings.notify();
         self.reports.notify();
         self.rounds.notify();

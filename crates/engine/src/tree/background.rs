@@ -11,11 +11,12 @@ pub(crate) mod runtime;
 pub(crate) mod stepped;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use kiva_base::IgnorePoison;
+
 use super::compaction::picker::CompactionBacklog;
-use super::lock;
 use crate::limits::{
     COMPACTION_RETRY_DELAY, L0_RUNS_MAX, L0_RUNS_SLOWDOWN, L0_RUNS_STOP, PACING_THREADS_MIN,
     PACING_WINDOW, PRESSURE_URGENT, SEALED_MEMTABLES_MAX,
@@ -114,7 +115,7 @@ impl Background {
     }
 
     pub(super) fn generation(&self) -> u64 {
-        lock(&self.state).generation
+        self.state.lock().ignore_poison().generation
     }
 
     pub(super) fn write_pressure(&self) -> f64 {
@@ -132,13 +133,13 @@ impl Background {
     /// See [`CompactionBacklog::urgency`].
     pub(super) fn urgency(&self) -> f64 {
         let is_awaited = self.unpaced.load(Ordering::Relaxed) > 0;
-        if is_awaited { 1.0 } else { lock(&self.state).backlog.urgency }
+        if is_awaited { 1.0 } else { self.state.lock().ignore_poison().backlog.urgency }
     }
 
     /// Returns the pause of a compaction relative to its work, so that all of them together keep
     /// as many of `threads` busy as the urgency calls for.
     pub(super) fn pause_factor(&self, threads: usize) -> f64 {
-        let (mut state, now) = (lock(&self.state), runtime::now());
+        let (mut state, now) = (self.state.lock().ignore_poison(), runtime::now());
         // Garbage is found and freed in steps, and can wait a while. Write pressure cannot.
         let CompactionBacklog { urgency, pressure, .. } = state.backlog;
         let (mean, updated) = state.mean_urgency.get_or_insert((urgency, now));
@@ -160,7 +161,7 @@ impl Background {
     }
 
     pub(super) fn stats(&self) -> EngineStats {
-        let state = lock(&self.state);
+        let state = self.state.lock().ignore_poison();
         let mut stats = state.stats.clone();
         if let Some((cause, since)) = state.stall {
             stats.stalls[cause as usize].1 += runtime::now() - since;
@@ -197,7 +198,7 @@ impl Background {
         if is_out_of_space {
             // Freed space sends no signal.
             self.sleep_while(COMPACTION_RETRY_DELAY, |state| state.generation == generation);
-            lock(&self.state).idle_generation = 0;
+            self.state.lock().ignore_poison().idle_generation = 0;
         }
     }
 
@@ -224,12 +225,12 @@ impl Background {
 
     fn sleep_while(&self, duration: Duration, waits: impl Fn(&State) -> bool) {
         let waits = |state: &mut State| waits(state) && !self.is_closed();
-        drop(self.changed.wait_timeout_while(lock(&self.state), duration, waits));
+        drop(self.changed.wait_timeout_while(self.state.lock().ignore_poison(), duration, waits));
     }
 
     fn wait_while(&self, waits: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let waits = |state: &mut State| waits(state) && !self.is_closed();
-        self.changed.wait_while(lock(&self.state), waits).unwrap_or_else(PoisonError::into_inner)
+        self.changed.wait_while(self.state.lock().ignore_poison(), waits).ignore_poison()
     }
 
     fn unflushed_bytes(&self) -> u64 {
@@ -242,7 +243,7 @@ impl Background {
 
     /// Changes the state, derives the rest from it, and wakes all waiters.
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().ignore_poison();
         change(&mut state);
         let l0_stall = state.has_l0_runs(L0_RUNS_SLOWDOWN).then_some(StallCause::L0Runs);
         let cause = l0_stall.or(self.are_memtables_full().then_some(StallCause::Memtables));

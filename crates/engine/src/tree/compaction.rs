@@ -7,15 +7,17 @@ mod reclaim;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+use std::sync::{Arc, RwLockWriteGuard};
+
+use kiva_base::IgnorePoison;
 
 use self::picker::CompactionPicker;
+use super::Shared;
 use super::error::{Result, is_out_of_space};
 use super::format::table::{Sstable, TableTotals};
 use super::span::KeySpan;
 use super::version::run::SortedRun;
 use super::version::{Height, TreeVersion};
-use super::{Shared, lock};
 use crate::limits::{BLOB_REFERENCES_KEPT, BLOB_REFERENCES_MAX, COMPACTION_SPACE_SHARE};
 
 /// Replacement of some tables by one run.
@@ -124,9 +126,9 @@ fn span_of(runs: &[(Height, Arc<SortedRun>)]) -> KeySpan {
 impl Shared {
     /// Runs the most urgent compaction.
     pub(crate) fn compact_once(&self) -> Result<CompactionOutcome> {
-        let concurrent = self.compaction_lock.read().unwrap_or_else(PoisonError::into_inner);
+        let concurrent = self.compaction_lock.read().ignore_poison();
         let space = self.free_bytes() / COMPACTION_SPACE_SHARE;
-        let mut versions = lock(&self.versions);
+        let mut versions = self.versions.lock().ignore_poison();
         let mut picker = CompactionPicker::new(&versions, &self.store.options, space);
         let picked = picker.pick();
         let lacks_space = picker.lacks_space;
@@ -163,7 +165,7 @@ impl Shared {
     pub(crate) fn compact_all(&self) -> Result<()> {
         let _exclusive = self.stop_compactions();
         for family in 0..crate::Cf::ALL.len() {
-            let mut versions = lock(&self.versions);
+            let mut versions = self.versions.lock().ignore_poison();
             let runs = versions.current.families[family].0.clone();
             if !runs.is_empty() {
                 let mut job = Compaction::merge(&versions.current, runs, 0);
@@ -181,13 +183,13 @@ impl Shared {
         self.finish_steps();
         // Before the wait, or it would include the pauses of the running compactions.
         let unpaced = self.background.suspend_pacing();
-        (self.compaction_lock.write().unwrap_or_else(PoisonError::into_inner), unpaced)
+        (self.compaction_lock.write().ignore_poison(), unpaced)
     }
 
     /// Runs and commits a compaction that has been registered.
     pub(crate) fn run_compaction(&self, job: Arc<Compaction>) -> Result<()> {
         let outputs = merge::write_outputs(self, &job);
-        let mut versions = lock(&self.versions);
+        let mut versions = self.versions.lock().ignore_poison();
         // Also after an error, or its tables could never be picked again. The lock is held until
         // the commit, so that no excision falls between the two.
         let excised = versions.end(&job);

@@ -16,10 +16,10 @@ pub(crate) mod skip_list;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Condvar, Mutex, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kiva_base::{KeyRange, RangeSet};
+use kiva_base::{IgnorePoison, KeyRange, RangeSet};
 
 use self::memtable::Memtable;
 use self::skip_list::MemtableEntry;
@@ -29,7 +29,7 @@ use super::read::snapshot::TreeSnapshot;
 use super::span::{KeySpan, stored_key};
 use super::version::TreeFormat;
 use super::version::approximate_size::approximate;
-use super::{SeqNo, Shared, lock};
+use super::{SeqNo, Shared};
 use crate::limits::RANGE_DELETE_KEY_WEIGHT;
 use crate::{Cf, EngineSnapshot, Op, Order, WriteBatch};
 
@@ -64,7 +64,7 @@ impl WritePipeline {
     pub(super) fn abort(&self) {
         // A writer that has checked the poison holds this lock until it waits, and would otherwise
         // miss the notification.
-        drop(lock(&self.waiting));
+        drop(self.waiting.lock().ignore_poison());
         self.published.notify_all();
     }
 
@@ -81,7 +81,7 @@ impl Shared {
         let active = &self.writers.active;
         let size = if batch.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
             // The keys in the ranges must not change.
-            let active = active.write().unwrap_or_else(PoisonError::into_inner);
+            let active = active.write().ignore_poison();
             let size = self.insert(&active, batch, Some(self.range_deletes(batch)?))?;
             // The flush thread decides whether they hide enough to be worth a flush of their own.
             if active.has_range_tombstones() {
@@ -89,7 +89,7 @@ impl Shared {
             }
             size
         } else {
-            self.insert(&active.read().unwrap_or_else(PoisonError::into_inner), batch, None)?
+            self.insert(&active.read().ignore_poison(), batch, None)?
         };
         self.background.set_active_bytes(size);
         if size >= self.store.options.memtable_bytes {
@@ -107,7 +107,7 @@ impl Shared {
     pub(super) fn seal(&self, bytes_min: u64, seqnos: usize) -> Result<(u64, SeqNo)> {
         // The exclusive lock waits for all batches in progress, so none is divided between two
         // memtables, or between two flushes.
-        let mut active = self.writers.active.write().unwrap_or_else(PoisonError::into_inner);
+        let mut active = self.writers.active.write().ignore_poison();
         self.check_poison()?;
         if active.size() >= bytes_min.max(1) {
             self.background.on_sealed(active.size());
@@ -175,13 +175,13 @@ impl Shared {
 
     /// Makes operations visible, after all earlier ones.
     fn publish(&self, seqnos: Range<SeqNo>) -> Result<()> {
-        let mut waiting = lock(&self.writers.waiting);
+        let mut waiting = self.writers.waiting.lock().ignore_poison();
         // Readers see everything below one number. Passing an earlier batch would show a part of
         // it.
         while self.views.visible.load(Ordering::Acquire) < seqnos.start {
             self.check_poison()?;
             *waiting += 1;
-            waiting = self.writers.published.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+            waiting = self.writers.published.wait(waiting).ignore_poison();
             *waiting -= 1;
         }
         // A later batch does not wait for an empty one.

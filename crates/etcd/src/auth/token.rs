@@ -5,9 +5,10 @@
 //! when it [expires](TokenExpiry).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use hmac::{Hmac, KeyInit, Mac};
+use kiva_base::IgnorePoison;
 use sha2::{Digest, Sha256};
 
 use crate::error::{EtcdError, EtcdResult};
@@ -31,7 +32,7 @@ pub(crate) struct TokenUse(Mutex<BTreeMap<[u8; 32], u64>>);
 impl TokenUse {
     /// Records a use. Returns false if the token has expired.
     fn touch(&self, signature: &[u8; 32], issued_ms: u64, now_ms: u64, ttl_ms: u64) -> bool {
-        let mut uses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut uses = self.0.lock().ignore_poison();
         let is_recent = |at: u64| now_ms.saturating_sub(at) <= ttl_ms;
         if !is_recent(uses.get(signature).copied().unwrap_or(issued_ms)) {
             return false;

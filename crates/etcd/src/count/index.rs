@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::{PoisonError, RwLock};
+use std::sync::RwLock;
 
 use bytes::Bytes;
-use kiva_base::KeyRange;
+use kiva_base::{IgnorePoison, KeyRange};
 
 use crate::keys::bounds;
 use crate::limits::{COUNTS_PER_BLOCK, ITEM_OVERHEAD};
@@ -87,7 +87,7 @@ impl CountIndex {
 
     /// Returns the blocks that are entirely within a range, in order.
     pub(super) fn within(&self, keys: &KeyRange) -> Vec<CountedBlock> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read().ignore_poison();
         let starting = state.by_start.range::<[u8], _>(bounds(keys));
         let mut blocks = Vec::from_iter(starting.map(|(_, block)| block.clone()));
         blocks.pop_if(|last| last.keys.intersect(keys) != last.keys);
@@ -98,7 +98,7 @@ impl CountIndex {
     pub(super) fn replace(&self, blocks: Vec<CountedBlock>) {
         let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return };
         let covered = first.keys.hull(&last.keys);
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write().ignore_poison();
         state.remove_overlapping(&covered);
         // Only blocks of keys that are long gone can fill the index. The others come back.
         if state.size + blocks.iter().map(CountedBlock::size).sum::<usize>() > self.size_max {

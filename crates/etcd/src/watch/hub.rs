@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 use bytes::Bytes;
-use kiva_base::{KeyRange, RaftTerm, Region, Timestamp};
+use kiva_base::{IgnorePoison, KeyRange, RaftTerm, Region, Timestamp};
 use kiva_engine::{Op, ops_of};
 use kiva_raftstore::observer::{RegionEvent, RegionObserver, SafeTsEstimate};
 use prost::Message;
@@ -232,7 +232,7 @@ impl WatchHub {
     }
 
     fn state(&self) -> MutexGuard<'_, HubState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

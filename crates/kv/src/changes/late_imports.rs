@@ -6,9 +6,9 @@
 //! It serves clients and clusters that are too old for the [range journal](crate::range_journal).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-use kiva_base::{KeyRange, Timestamp};
+use kiva_base::{IgnorePoison, KeyRange, Timestamp};
 
 use crate::limits::LATE_IMPORTS_MAX;
 
@@ -54,6 +54,6 @@ impl LateImports {
     }
 
     fn imports(&self) -> MutexGuard<'_, BTreeMap<Timestamp, LateImport>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }

@@ -17,10 +17,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::{RaftTerm, RegionId, Timestamp, codec};
+use kiva_base::{IgnorePoison, RaftTerm, RegionId, Timestamp, codec};
 use kiva_engine::{Cf, Op, WriteBatch};
 use kiva_metrics::{SampledGuard, StoreLock};
 use kiva_raftstore::observer::RegionEvent;
@@ -150,7 +150,7 @@ impl RecentCommits {
     }
 
     fn index(&self) -> SampledGuard<MutexGuard<'_, CommitIndex>> {
-        StoreLock::RecentCommits.sample(self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        StoreLock::RecentCommits.sample(self.0.lock().ignore_poison())
     }
 }
 

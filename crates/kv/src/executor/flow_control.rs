@@ -1,9 +1,9 @@
 //! Flow control of writes. They wait before they take latches, so that nothing waits behind them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use kiva_base::{Moment, RegionError};
+use kiva_base::{IgnorePoison, Moment, RegionError};
 use kiva_engine::flow_control::WriteThrottle;
 use kiva_metrics::{SampledGuard, StoreLock};
 
@@ -38,6 +38,6 @@ impl FlowControl {
     }
 
     fn lock(&self) -> SampledGuard<MutexGuard<'_, (WriteThrottle, Duration)>> {
-        StoreLock::FlowControl.sample(self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        StoreLock::FlowControl.sample(self.0.lock().ignore_poison())
     }
 }

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use futures_channel::oneshot;
@@ -26,7 +26,7 @@ use futures_util::{StreamExt, stream};
 use kiva_api::store::{ExpiringPair, RawSnapshotCall, RawSnapshotReply, RawSnapshotStep};
 use kiva_base::api_version::KeyMode;
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Key, KeyRange, Moment, RegionError, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Key, KeyRange, Moment, RegionError, Timestamp};
 use kiva_engine::EngineSnapshot;
 use kiva_raftstore::read_delegate::PeerInfo;
 use kiva_raftstore::router::{ReadView, RequestContext};
@@ -67,7 +67,7 @@ struct SnapshotData {
 
 impl RawSnapshots {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Timestamp, HeldSnapshot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 
     /// Drops a snapshot, and with it the pause, outside of the mutex.

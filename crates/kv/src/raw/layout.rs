@@ -23,11 +23,13 @@
 
 use std::cmp::Ordering;
 use std::mem;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use kiva_base::api_version::ApiVersion;
-use kiva_base::{ClusterVersion, EncodedKey, Feature, FeatureDisabled, KeyRange, codec};
+use kiva_base::{
+    ClusterVersion, EncodedKey, Feature, FeatureDisabled, IgnorePoison, KeyRange, codec,
+};
 use kiva_engine::{Cf, EngineError, EngineSnapshot, Iter, Order, WriteBatch};
 use kiva_txn::classify::{PairClassifier, is_txn_record, may_be_txn_key};
 
@@ -258,7 +260,7 @@ impl<'a> LegacyRawRelocation<'a> {
         batch: &mut WriteBatch,
         version: ClusterVersion,
     ) -> Result<(), FeatureDisabled> {
-        let mut found = self.found.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.into_inner().ignore_poison();
         if found.is_empty() || batch.is_empty() {
             return Ok(());
         }
@@ -282,7 +284,7 @@ impl EngineSnapshot for LegacyRawRelocation<'_> {
         if !matches!(cf, Cf::Lock | Cf::Write) || is_txn_record(cf, key, value) {
             return Ok(found);
         }
-        let mut legacy = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut legacy = self.found.lock().ignore_poison();
         // A newer value in the separate family hides this one.
         if self.below.get(raw_family(cf), key)?.is_none() {
             legacy.push((cf, Bytes::copy_from_slice(key), value.clone()));

@@ -24,6 +24,8 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kiva_base::IgnorePoison;
+
 use self::contents::FileContents;
 use super::{Disk, DiskCounters, DiskFile, FileName, OpenMode, Space};
 
@@ -234,7 +236,7 @@ impl MemoryDisk {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // Ignore poisoning: after a failed assertion the test still drops its handles.
-        self.shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.shared.lock().ignore_poison()
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Barrier, Condvar, Mutex};
 
 use bytes::Bytes;
-use kiva_base::Epoch;
+use kiva_base::{Epoch, IgnorePoison};
 use kiva_raft::{Change, Entries, Entry, EntryId, Index, MembershipChange, NodeId, Payload, Term};
 
 use super::{SMALL, all, append, collect_all, crash, entries, hard_state, id, open, open_with};
@@ -13,7 +13,6 @@ use super::{region, write};
 use crate::batch::RewrittenState;
 use crate::disk::{Disk, DiskFile, DiskOperation, FileName, MemoryDisk, OpenMode, Space};
 use crate::limits::{LOG_BATCH_SIZE_MAX, LOG_REWRITE_READ_PARTS, WRITE_BUFFER_BYTES_MAX};
-use crate::shared::lock;
 use crate::writer::AppendOutcome;
 use crate::{Log, LogBatch, LogWriteError, Options};
 
@@ -137,7 +136,7 @@ fn a_gap_between_entries_panics() {
 fn sequence_numbers_wrap_around() {
     let disk = MemoryDisk::new();
     let log = open(&disk).log;
-    lock(&log.shared.region(region(1))).sequence = u32::MAX - 1;
+    log.shared.region(region(1)).lock().ignore_poison().sequence = u32::MAX - 1;
     for index in 1..4 {
         append(&log, 1, &entries(1, index..index + 1, 10));
     }
@@ -151,7 +150,7 @@ fn sequence_numbers_wrap_around() {
 fn state_of_a_removed_region_is_not_rewritten_for_its_successor() {
     let log = open(&MemoryDisk::new()).log;
     append(&log, 1, &entries(1, 1..5, 10));
-    let truncations = lock(&log.shared.region(region(1))).truncations;
+    let truncations = log.shared.region(region(1)).lock().ignore_poison().truncations;
     let state = RewrittenState { start: id(1, 4), hard_state: None, damage: None, truncations };
     let mut again = LogBatch::new();
     again.rewrite(region(1), state, &[]);
@@ -293,7 +292,8 @@ fn no_sync_succeeds_beside_one_that_has_failed() {
         let mut batch = LogBatch::new();
         batch.append(region(1), &entries(1, end..end + 1, 100));
         let written = log.write(&batch).expect("writes");
-        let (beside, outcome) = (log.clone(), Arc::new(Mutex::new(None)));
+        let beside = log.clone();
+        let outcome = Arc::new(Mutex::new(None));
         let result = Arc::clone(&outcome);
         disk.fail_next(DiskOperation::Sync);
         disk.on_next_sync_failure(move || {
@@ -394,7 +394,11 @@ fn the_buffer_of_a_large_write_is_freed() {
 fn a_hung_disk_blocks_no_bookkeeping() {
     let log = open(&MemoryDisk::new()).log;
     append(&log, 1, &entries(1, 1..3, 10));
-    let _in_io = (lock(&log.shared.gc_lock), log.shared.writer(), lock(&log.shared.spares));
+    let _in_io = (
+        log.shared.gc_lock.lock().ignore_poison(),
+        log.shared.writer(),
+        log.shared.spares.lock().ignore_poison(),
+    );
     assert_eq!(log.region(region(2)).last(), EntryId::ZERO);
     assert!(log.forget(region(2)));
     assert_eq!(log.status().regions, 1);
@@ -419,7 +423,8 @@ struct SyncBarrierFile {
 impl Disk for SyncBarrierDisk {
     fn open(&self, name: &FileName, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(name, mode)?;
-        let (inside, wanted) = (Arc::clone(&self.inside), Arc::clone(&self.wanted));
+        let inside = Arc::clone(&self.inside);
+        let wanted = Arc::clone(&self.wanted);
         Ok(Arc::new(SyncBarrierFile { file, inside, wanted, most: Arc::clone(&self.most) }))
     }
 
@@ -491,7 +496,8 @@ fn at_most_two_syncs_are_in_flight() {
         wanted: Arc::default(),
         most: Arc::default(),
     };
-    let (wanted, most) = (Arc::clone(&barrier_disk.wanted), Arc::clone(&barrier_disk.most));
+    let wanted = Arc::clone(&barrier_disk.wanted);
+    let most = Arc::clone(&barrier_disk.most);
     let log = Log::open(Arc::new(barrier_disk), Options::default()).expect("opens").log;
     most.store(0, Ordering::SeqCst);
     // Both syncs must be in flight before one returns: with one at a time the test would hang.
@@ -499,7 +505,8 @@ fn at_most_two_syncs_are_in_flight() {
     let barrier = Barrier::new(4);
     std::thread::scope(|scope| {
         for of in 1..=4 {
-            let (log, barrier) = (&log, &barrier);
+            let log = &log;
+            let barrier = &barrier;
             scope.spawn(move || {
                 barrier.wait();
                 for index in 1..=50 {
@@ -543,7 +550,8 @@ fn readers_writers_and_gc_run_concurrently() {
         scope.spawn(|| {
             let found = log.region(region(2));
             while !is_done() {
-                let (first, end) = (found.first_index(), found.last().index.next());
+                let first = found.first_index();
+                let end = found.last().index.next();
                 if first >= end {
                     continue;
                 }

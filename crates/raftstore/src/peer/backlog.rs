@@ -9,8 +9,7 @@
 //!   waiting for followers that are far behind, which then get snapshots. Its followers take no new
 //!   entries while they are that far behind with applying.
 
-use std::sync::PoisonError;
-
+use kiva_base::IgnorePoison;
 use kiva_raft::{Body, EntryId, Index, Message};
 use kiva_raftlog::Log;
 
@@ -92,9 +91,7 @@ impl PeerFsm {
     /// Starts a requested fetch, or tells Raft of a finished one. Called with every tick.
     pub(crate) fn poll_log_fetch(&mut self, out: &mut Outbox) {
         let start = |fetch| out.tasks.push(BackgroundTask::FetchLog(fetch));
-        if !self.is_destroying()
-            && self.log_state.lock().unwrap_or_else(PoisonError::into_inner).fetch.poll(start)
-        {
+        if !self.is_destroying() && self.log_state.lock().ignore_poison().fetch.poll(start) {
             self.node.on_log_fetched();
         }
     }

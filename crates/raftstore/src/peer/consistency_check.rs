@@ -2,9 +2,8 @@
 //! [`crate::consistency_check`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
-use kiva_base::{Peer, PeerId};
+use kiva_base::{IgnorePoison, Peer, PeerId};
 use kiva_engine::Size;
 use kiva_raft::{Index, Proposed};
 
@@ -134,7 +133,7 @@ impl PeerFsm {
     /// a replica can apply no later entry, or cannot send the lost one to its followers. The other
     /// replicas have it.
     fn check_lost_entry(&mut self) {
-        let lost = self.log_state.lock().unwrap_or_else(PoisonError::into_inner).lost_entry.take();
+        let lost = self.log_state.lock().ignore_poison().lost_entry.take();
         if let Some(index) = lost
             && self.consistency_check.divergent.insert(self.peer.id)
         {

@@ -1,8 +1,6 @@
 //! Converts the output of Raft into the outbox of the iteration.
 
-use std::sync::PoisonError;
-
-use kiva_base::Peer;
+use kiva_base::{IgnorePoison, Peer};
 use kiva_raft::{
     Body, LogWrite, Message, ProgressStatus, ReadOutcome, Ready, SnapshotOutcome, Status,
 };
@@ -166,7 +164,7 @@ impl PeerFsm {
             return;
         };
         let view = {
-            let mut log_state = self.log_state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut log_state = self.log_state.lock().ignore_poison();
             log_state.view.take_if(|view| view.last == last)
         };
         match view {

@@ -1,8 +1,8 @@
 //! Log storage of a Raft node: the region's part of the shared log, and snapshots of `data`.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use kiva_base::RegionId;
+use kiva_base::{IgnorePoison, RegionId};
 use kiva_engine::Engine;
 use kiva_raft::{
     Entries, EntryId, Index, InitialState, LogError, LogStore, Membership, NodeId, Snapshot, Term,
@@ -45,7 +45,7 @@ pub(super) struct PeerStorage {
 
 impl PeerStorage {
     fn truncated(&self) -> EntryId {
-        self.log_state.lock().unwrap_or_else(PoisonError::into_inner).truncated
+        self.log_state.lock().ignore_poison().truncated
     }
 }
 
@@ -86,7 +86,7 @@ impl LogStore for PeerStorage {
         if first <= truncated.index {
             return Err(LogError::Compacted { first: truncated.index.next() });
         }
-        let mut state = self.log_state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.log_state.lock().ignore_poison();
         let found = state.fetch.read(&self.log, first, end, bytes_max);
         // An I/O error may be temporary, and proves no loss.
         if let (Err(LogError::Damaged { index }), Some(_)) = (&found, self.log.damage()) {
@@ -115,7 +115,7 @@ impl LogStore for PeerStorage {
         }
         let data = meta::encode_region(&record).into();
         let size = size_estimate(&*self.engine, &record.region.range).bytes;
-        let mut log_state = self.log_state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log_state = self.log_state.lock().ignore_poison();
         log_state.view = Some(SnapshotView { last: state.applied, data: view, size });
         Ok(Snapshot { last: state.applied, membership: record.membership, data })
     }

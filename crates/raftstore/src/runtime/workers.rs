@@ -20,10 +20,9 @@
 //! while all others wait for the disk. It never writes, so a slow disk delays no tick.
 
 use std::mem;
-use std::sync::PoisonError;
 use std::time::Duration;
 
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 use kiva_raftlog::LogBatch;
 
 use super::inline;
@@ -167,9 +166,9 @@ impl LoopWorkers {
                     state.idle += 1;
                     let mut state = if state.is_write_due() {
                         let waited = self.work_available.wait_timeout(state, left);
-                        waited.unwrap_or_else(PoisonError::into_inner).0
+                        waited.ignore_poison().0
                     } else {
-                        self.work_available.wait(state).unwrap_or_else(PoisonError::into_inner)
+                        self.work_available.wait(state).ignore_poison()
                     };
                     state.idle -= 1;
                     state
@@ -180,10 +179,8 @@ impl LoopWorkers {
                     }
                     let pause = state.next_tick.since(now).max(LATE_ITERATION_WAIT);
                     state.is_ticker_waiting = true;
-                    let (mut state, _) = self
-                        .ticker_wakeup
-                        .wait_timeout(state, pause)
-                        .unwrap_or_else(PoisonError::into_inner);
+                    let (mut state, _) =
+                        self.ticker_wakeup.wait_timeout(state, pause).ignore_poison();
                     state.is_ticker_waiting = false;
                     state
                 }
@@ -274,7 +271,7 @@ impl LoopWorkers {
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

@@ -15,9 +15,9 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use kiva_base::{Moment, RegionId};
+use kiva_base::{IgnorePoison, Moment, RegionId};
 use kiva_engine::{Engine, EngineError, Ingestion};
 use kiva_raft::{EntryId, Index, Term};
 use kiva_raftlog::disk::{Disk, DiskFile, FileName, OpenMode};
@@ -230,7 +230,7 @@ impl SnapshotDir {
         if staged.is_none() {
             self.lock().complete.insert(id, entry);
         }
-        *file.staged.lock().unwrap_or_else(PoisonError::into_inner) = staged;
+        *file.staged.lock().ignore_poison() = staged;
         ReceivedSnapshot { dir: self.clone(), file }
     }
 
@@ -240,7 +240,7 @@ impl SnapshotDir {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().ignore_poison()
     }
 }
 
@@ -298,7 +298,7 @@ impl ReceivedSnapshot {
 
     /// Takes the pairs of a staged snapshot, which can be installed once.
     pub(super) fn take_staged(&self) -> Option<Box<dyn Ingestion>> {
-        self.file.staged.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.file.staged.lock().ignore_poison().take()
     }
 
     fn verify_once(&self) -> bool {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use axum::http::{HeaderMap, Response};
 use bytes::Bytes;
 use http_body::{Body, Frame};
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 use kiva_metrics::{AtomicHistogram, HistogramSnapshot, MetricsText};
 use kiva_server_rpc::clock::SystemClock;
 use kiva_server_rpc::grpc::MethodInfo;
@@ -48,15 +48,11 @@ pub(crate) struct RunningCall {
 /// Body whose bytes are counted: of a response if it has its call.
 pub(crate) struct MeteredBody<B>(B, RuntimeCalls, Option<RunningCall>);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl RuntimeCalls {
     /// Counts the start of a call. Unknown methods share one entry, which is not shown.
     pub(crate) fn start(&self, path: &str) -> RunningCall {
         let path = MethodInfo::of(path).map_or("", |method| method.path);
-        lock(&self.0).methods.entry(path).or_default().started += 1;
+        self.0.lock().ignore_poison().methods.entry(path).or_default().started += 1;
         RunningCall {
             counts: self.clone(),
             path,
@@ -86,7 +82,7 @@ impl RunningCall {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
-        if let Some(method) = lock(&self.counts.0).methods.get_mut(self.path) {
+        if let Some(method) = self.counts.0.lock().ignore_poison().methods.get_mut(self.path) {
             method.handled[self.code as usize] += 1;
             method.durations.record_duration(SystemClock.now().since(self.started));
         }
@@ -105,8 +101,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredBody<B> {
         let next = ready!(Pin::new(body).poll_frame(context));
         if let Some(Ok(frame)) = &next {
             match (frame.data_ref(), frame.trailers_ref(), call) {
-                (Some(data), _, None) => lock(&counts.0).received_bytes += data.len(),
-                (Some(data), _, Some(_)) => lock(&counts.0).sent_bytes += data.len(),
+                (Some(data), _, None) => {
+                    counts.0.lock().ignore_poison().received_bytes += data.len()
+                }
+                (Some(data), _, Some(_)) => {
+                    counts.0.lock().ignore_poison().sent_bytes += data.len()
+                }
                 (_, Some(trailers), Some(call)) => call.read_status(trailers),
                 _ => {}
             }
@@ -122,14 +122,16 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredBody<B> {
 impl CallMetrics {
     pub(crate) fn add_runtime(&self) -> RuntimeCalls {
         let counts = RuntimeCalls::default();
-        lock(&self.0).push(counts.clone());
+        self.0.lock().ignore_poison().push(counts.clone());
         counts
     }
 
     pub(crate) fn write(&self, out: &mut MetricsText) {
         let mut methods = BTreeMap::<_, MethodCounts<HistogramSnapshot>>::new();
         let (mut received, mut sent) = (0, 0);
-        for counts in lock(&self.0).iter().map(|runtime| lock(&runtime.0)) {
+        for counts in
+            self.0.lock().ignore_poison().iter().map(|runtime| runtime.0.lock().ignore_poison())
+        {
             (received, sent) = (received + counts.received_bytes, sent + counts.sent_bytes);
             for (labels, own) in
                 counts.methods.iter().filter_map(|(path, it)| Some((labels(path)?, it)))

@@ -5,10 +5,11 @@
 //! current policy.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use axum::http::Request;
 use kiva_auth::{AuthPolicy, UserRights};
+use kiva_base::IgnorePoison;
 use kiva_net::{Identity, IdentityKind};
 use tracing::info;
 
@@ -45,7 +46,7 @@ impl UserTable {
         let rights = |user: &String| Some((user.clone(), policy.rights_of(user)?));
         let users = policy.is_enabled.then(|| policy.users.keys().filter_map(rights).collect());
         let enforced = EnforcedPolicy { version: policy.version, users };
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(enforced);
+        *self.0.write().ignore_poison() = Some(enforced);
         if policy.version > 0 {
             info!(version = policy.version, enabled = policy.is_enabled, "loaded users and roles");
         }
@@ -76,7 +77,7 @@ impl UserTable {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Option<EnforcedPolicy>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read().ignore_poison()
     }
 }
 

@@ -4,7 +4,7 @@
 //! counted without being listed anywhere. A small call costs one allocation, and its method is not
 //! even looked up.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use axum::Json;
@@ -15,8 +15,8 @@ use axum::http::{Method, Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use futures_util::future::BoxFuture;
 use kiva_api::commands::CallClass::{Node, Open};
-use kiva_base::RegionError;
 use kiva_base::clock::with_timeout;
+use kiva_base::{IgnorePoison, RegionError};
 use tonic::{Code, Status};
 
 use crate::access;
@@ -305,7 +305,7 @@ impl CallMemory {
     }
 
     fn state(&self) -> MutexGuard<'_, CallState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

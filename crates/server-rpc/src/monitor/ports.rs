@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use kiva_base::IgnorePoison;
 
 use super::MetricsText;
 use crate::memory::port::BackpressureCounts;
@@ -26,7 +28,7 @@ impl MonitoredPorts {
             security: server.security(),
             backpressure: server.backpressure(),
         };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(port);
+        self.0.lock().ignore_poison().push(port);
     }
 
     pub(super) fn reload_certificates(&self) {
@@ -72,6 +74,6 @@ impl MonitoredPorts {
     }
 
     fn all(&self) -> Vec<MonitoredPort> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().ignore_poison().clone()
     }
 }

@@ -14,8 +14,9 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
+use kiva_base::IgnorePoison;
 use tokio::sync::Notify;
 
 use crate::limits::{ANONYMOUS_CONNECTIONS_MAX, CONNECTIONS_MAX};
@@ -111,7 +112,7 @@ impl ConnectionTable {
     }
 
     fn places(&self) -> MutexGuard<'_, ConnectionPlaces> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock().ignore_poison()
     }
 }
 

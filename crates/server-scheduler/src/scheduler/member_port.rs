@@ -1,8 +1,8 @@
 //! Connects the client port of a member to the current leader of the scheduler.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use kiva_base::StoreId;
+use kiva_base::{IgnorePoison, StoreId};
 use kiva_control::member::KnownLeader;
 use kiva_engine::Engine;
 use kiva_net::Dialer;
@@ -151,7 +151,7 @@ impl MemberPort {
     }
 
     fn term(&self) -> std::sync::MutexGuard<'_, LeaderTerm> {
-        self.shared.term.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.term.lock().ignore_poison()
     }
 }
 

@@ -1,11 +1,11 @@
 //! gRPC channel to the scheduler that [fails over](kiva_control::failover) between its members.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, ClusterId};
+use kiva_base::{Clock, ClusterId, IgnorePoison};
 use kiva_control::error::{SchedulerCallResult, SchedulerClientError};
 use kiva_control::failover::{MemberFailover, MemberLookup, MemberUrls};
 use kiva_net::{ConnectionDeadlines, Dialer};
@@ -63,7 +63,7 @@ impl MemberChannel {
 impl MemberChannels {
     fn get(&self, url: &str, lane: Lane) -> Result<Channel, Error> {
         let key = (url.to_owned(), lane);
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock().ignore_poison();
         if !open.contains_key(&key) {
             open.insert(key.clone(), self.dialer.connect_lazy(&endpoint(url)?));
         }

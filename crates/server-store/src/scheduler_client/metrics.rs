@@ -1,8 +1,8 @@
 //! Metrics of a store's calls to the scheduler.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use kiva_base::Moment;
+use kiva_base::{IgnorePoison, Moment};
 use kiva_metrics::{AtomicHistogram, LabelledCounters, MetricsText};
 use kiva_proto::pdpb::RegionHeartbeatResponse;
 use kiva_raftstore::placement::RegionReport;
@@ -40,11 +40,11 @@ impl SchedulerConnection {
 impl SchedulerCallMetrics {
     /// Returns the time of the last answer of a leading scheduler.
     pub(crate) fn last_answer(&self) -> Moment {
-        *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_answer.lock().ignore_poison()
     }
 
     pub(super) fn on_answer(&self, path: &str, began: Moment, now: Moment) {
-        *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *self.last_answer.lock().ignore_poison() = now;
         if let Some(position) = TIMED_CALLS.iter().position(|(timed, _)| *timed == path) {
             self.durations[position].record_duration(now.since(began));
         }

@@ -2,9 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
+use kiva_base::IgnorePoison;
 use kiva_kv::BlockingPool;
 use kiva_server_rpc::runtime::Supervisor;
 
@@ -46,7 +47,7 @@ fn work(queue: &Mutex<Receiver<ReadJob>>) {
     loop {
         // The lock is held during `recv`: one thread waits for the next job, the others for the
         // lock.
-        let job = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let job = queue.lock().ignore_poison().recv();
         match job {
             // A job belongs to one request. If its panic failed the store, the retries of one
             // client could take down one store after the other.

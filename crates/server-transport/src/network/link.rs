@@ -10,11 +10,11 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
 use futures_util::StreamExt;
-use kiva_base::StoreId;
+use kiva_base::{IgnorePoison, StoreId};
 use kiva_net::{ConnectionDeadlines, Dialer, Http2Channel};
 use kiva_proto::kivapb::peers_client::PeersClient;
 use kiva_raftstore::transport::{Envelope, Feedback, Lane};
@@ -112,7 +112,7 @@ impl StoreLink {
     }
 
     fn announced(&self) -> MutexGuard<'_, Option<String>> {
-        self.announced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.announced.lock().ignore_poison()
     }
 }
 
@@ -142,7 +142,7 @@ impl LinkLane {
     }
 
     fn channel(&self) -> MutexGuard<'_, Option<Http2Channel>> {
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channel.lock().ignore_poison()
     }
 }
 

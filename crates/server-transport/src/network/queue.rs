@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures_util::Stream;
+use kiva_base::IgnorePoison;
 use kiva_proto::kivapb::{FramesRequest, Greeting};
 use kiva_raftstore::transport::Envelope;
 use kiva_raftstore::wire::encode_frames;
@@ -125,7 +126,7 @@ impl TransportQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

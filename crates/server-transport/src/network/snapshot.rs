@@ -1,12 +1,12 @@
 //! Outgoing snapshots, each on a connection of its own.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Peer, RegionId, StoreId};
+use kiva_base::{IgnorePoison, Peer, RegionId, StoreId};
 use kiva_engine::{EngineError, EngineSnapshot};
 use kiva_net::{ChannelActivity, ConnectionDeadlines, without_scheme};
 use kiva_proto::kivapb::SendSnapshotRequest;
@@ -245,7 +245,7 @@ async fn send_chunks(
         let Ok(chunk) = next.await else { return Ok(()) };
         let now = shared.clock.now();
         let granted = {
-            let mut throttle = shared.throttle.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut throttle = shared.throttle.lock().ignore_poison();
             throttle.grant(chunk.len() as u64, now)
         };
         if granted > now {

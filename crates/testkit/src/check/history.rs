@@ -1,10 +1,10 @@
 //! History of operations on keys, with their replies.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::{Key, Moment};
+use kiva_base::{IgnorePoison, Key, Moment};
 
 use crate::script::format_bytes;
 
@@ -137,7 +137,7 @@ impl OpHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().ignore_poison()
     }
 }
 

@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
+
+use kiva_base::IgnorePoison;
 
 use super::Host;
 
@@ -131,7 +133,7 @@ impl<Q: Send, A: Send> RpcCalls<Q, A> {
 
 impl<Q, A> RpcCalls<Q, A> {
     fn lock(&self) -> MutexGuard<'_, State<Q, A>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().ignore_poison()
     }
 }
 

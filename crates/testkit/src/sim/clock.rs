@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Moment};
+use kiva_base::{Clock, IgnorePoison, Moment};
 
 /// Unix time in milliseconds at which every simulation begins: 2023-11-14 22:13:20 UTC.
 pub const WALL_START_MS: u64 = 1_700_000_000_000;
@@ -125,7 +125,7 @@ impl SimTime {
 }
 
 fn lock(shared: &Mutex<State>) -> MutexGuard<'_, State> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock().ignore_poison()
 }
 
 impl ClockState {

@@ -49,11 +49,11 @@ mod startup;
 mod store_checks;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Clock, Moment, RegionId, StoreId};
+use kiva_base::{Clock, IgnorePoison, Moment, RegionId, StoreId};
 use kiva_kv::CommandContext;
 use kiva_raftstore::wire;
 
@@ -268,7 +268,7 @@ impl SimCluster {
     /// Calls `take` with each possible step until it returns true.
     fn for_each_step(&self, now: Moment, take: &mut impl FnMut(SimStep) -> bool) -> bool {
         let is_due = |at: Option<Moment>| at.is_some_and(|at| at <= now);
-        let has_replies = !self.replies.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        let has_replies = !self.replies.lock().ignore_poison().is_empty();
         (self.calls.has_requests() && take(SimStep::SendRequests))
             || (has_replies && take(SimStep::SendReplies))
             || (is_due(self.raft_net.next_at()) && take(SimStep::RaftFrame))
@@ -327,9 +327,7 @@ impl SimCluster {
                 }
             }
             SimStep::SendReplies => {
-                let replies = std::mem::take(
-                    &mut *self.replies.lock().unwrap_or_else(PoisonError::into_inner),
-                );
+                let replies = std::mem::take(&mut *self.replies.lock().ignore_poison());
                 for (from, to, call, reply) in replies {
                     self.running_commands.remove(&call);
                     self.reply(from, to, call, reply);
@@ -493,7 +491,7 @@ impl SimCluster {
         self.snapshot_net.drop_messages_to(host);
         self.rpc_net.drop_messages_to(host);
         sim.executor.drop_tasks_of(host);
-        let mut replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replies = self.replies.lock().ignore_poison();
         replies.retain(|(from, ..)| *from != host);
     }
 
@@ -632,7 +630,7 @@ impl SimCluster {
                 }
                 (request, _) => serve(services(), &scheduler, request).await,
             };
-            let mut replies = replies.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut replies = replies.lock().ignore_poison();
             replies.push_back((host, client, call, reply));
         };
         // By chance alone, a replica is hardly ever deleted while one of its reads stalls.

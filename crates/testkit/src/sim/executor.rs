@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use kiva_base::Clock;
 use kiva_base::clock::BoxFuture;
+use kiva_base::{Clock, IgnorePoison};
 
 use super::{Host, SimRng};
 
@@ -180,11 +180,11 @@ impl SimExecutor {
 
 impl Shared {
     fn ready(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ready.lock().ignore_poison()
     }
 
     fn spawned(&self) -> MutexGuard<'_, Vec<(Host, &'static str, BoxFuture<'static, ()>)>> {
-        self.spawned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spawned.lock().ignore_poison()
     }
 }
 

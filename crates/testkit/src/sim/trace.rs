@@ -11,10 +11,10 @@
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
 use std::hash::{BuildHasher, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use kiva_base::Moment;
 use kiva_base::map::{SeededHasher, SeededState};
+use kiva_base::{IgnorePoison, Moment};
 
 use super::Host;
 
@@ -109,7 +109,7 @@ impl EventTrace {
     }
 
     fn lock(&self) -> MutexGuard<'_, TraceLines> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().ignore_poison()
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use kiva_api::store::RangeChange;
 use kiva_base::clock::BoxFuture;
-use kiva_base::{Clock, Timestamp};
+use kiva_base::{Clock, IgnorePoison, Timestamp};
 use kiva_kv::future_ts::TimestampSource;
 use kiva_kv::range_journal::RangeJournalPort;
 use kiva_kv::{ExecutorPorts, InlinePool};
@@ -27,7 +27,7 @@ impl TestOracle {
 
     /// Takes all further timestamps from `source`.
     pub fn set_source(&self, source: Arc<dyn TimestampSource>) {
-        *self.source.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);
+        *self.source.lock().ignore_poison() = Some(source);
     }
 
     /// Returns the ports of an executor that asks this oracle, and reads on the caller's thread.
@@ -43,7 +43,7 @@ impl TestOracle {
 
 impl TimestampSource for TestOracle {
     fn fresh_timestamp(&self) -> BoxFuture<'static, Option<Timestamp>> {
-        if let Some(source) = &*self.source.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(source) = &*self.source.lock().ignore_poison() {
             return source.fresh_timestamp();
         }
         let fresh = Timestamp(self.last.fetch_add(1, Ordering::SeqCst) + 1);

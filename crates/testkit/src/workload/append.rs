@@ -11,10 +11,10 @@ use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kiva_base::Key;
+use kiva_base::{IgnorePoison, Key};
 
 use super::{ClientTask, OpError, Workload, WorkloadClient};
 use crate::check::Value;
@@ -97,7 +97,7 @@ fn key(client: u64, number: u64) -> Key {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     fn is_stopped(&self) -> bool {

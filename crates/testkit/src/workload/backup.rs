@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kiva_backup::{
@@ -18,7 +18,7 @@ use kiva_backup::{
     DataSet, LogBackup, PrefixRewrite, RestoreRequest, ScopeKinds, TransferLimits,
 };
 use kiva_base::clock::with_timeout;
-use kiva_base::{Key, KeyRange, RangeSet, Timestamp};
+use kiva_base::{IgnorePoison, Key, KeyRange, RangeSet, Timestamp};
 use kiva_client::{Client, FeedError, FeedEvent};
 
 use super::tenants::KEYSPACES;
@@ -133,7 +133,7 @@ async fn create_full(job: &BackupJob<'_>) -> Result<(), BackupError> {
 
 impl BackupWorkload {
     fn lock(&self) -> MutexGuard<'_, BackupModel> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     fn is_stopped(&self) -> bool {

@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
 use kiva_client::{ReadFrom, Transaction, TxnReadError};
 
 use super::{ClientTask, Workload, WorkloadClient};
@@ -125,7 +125,7 @@ impl Bank {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     fn is_stopped(&self) -> bool {

@@ -9,9 +9,10 @@ mod watcher;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kiva_base::IgnorePoison;
 use kiva_etcd::pb::watch_request::RequestUnion;
 use kiva_etcd::pb::*;
 use kiva_etcd::{EtcdError, EtcdResult};
@@ -74,11 +75,11 @@ struct SharedHistory {
 
 impl EtcdWorkload {
     fn history(&self) -> MutexGuard<'_, EtcdHistory> {
-        self.0.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.history.lock().ignore_poison()
     }
 
     fn violation(&self) -> MutexGuard<'_, Option<String>> {
-        self.0.violation.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.violation.lock().ignore_poison()
     }
 
     fn is_stopped(&self) -> bool {

@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::select;
 use kiva_base::clock::with_timeout;
-use kiva_base::{Clock, StoreId};
+use kiva_base::{Clock, IgnorePoison, StoreId};
 use kiva_etcd::follow::TakeoverOrder;
 use kiva_etcd::keys::prefix;
 use kiva_etcd::pb::*;
@@ -132,7 +132,7 @@ async fn insist(client: &mut WorkloadClient, call: EtcdCall) -> EtcdReply {
 
 impl FollowWorkload {
     fn model(&self) -> MutexGuard<'_, MigrationModel> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 
     /// Returns true once after this member has fenced the source: a good moment for a crash.

@@ -12,10 +12,10 @@
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kiva_base::{Key, KeyRange, Timestamp};
+use kiva_base::{IgnorePoison, Key, KeyRange, Timestamp};
 use kiva_client::{CommitError, IsolationLevel, Transaction};
 
 use super::{ClientTask, Workload, WorkloadClient};
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     fn event(&self) -> u64 {

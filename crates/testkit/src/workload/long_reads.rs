@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::select;
-use kiva_base::{Key, Timestamp};
+use kiva_base::{IgnorePoison, Key, Timestamp};
 use kiva_client::{Client, TxnReadError};
 
 use super::{ClientTask, RETRY_PAUSE, Workload, WorkloadClient};
@@ -50,7 +50,7 @@ struct LongReadHistory {
 
 impl LongReads {
     fn history(&self) -> MutexGuard<'_, LongReadHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock().ignore_poison()
     }
 
     fn is_stopped(&self) -> bool {

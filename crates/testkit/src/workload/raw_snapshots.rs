@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kiva_base::{Key, KeyRange, successor};
+use kiva_base::{IgnorePoison, Key, KeyRange, successor};
 use kiva_client::{FeedEvent, RawSnapshot, RawSnapshotError};
 
 use super::{ClientTask, Workload, WorkloadClient};
@@ -51,7 +51,7 @@ pub fn lane(number: u64) -> Bytes {
 
 impl RawSnapshotWorkload {
     fn lock(&self) -> MutexGuard<'_, SnapshotHistory> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     async fn write(&self, mut client: WorkloadClient) {

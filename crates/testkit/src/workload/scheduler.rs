@@ -16,8 +16,10 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+use kiva_base::IgnorePoison;
 
 use super::{ClientTask, Workload, WorkloadClient};
 
@@ -98,7 +100,7 @@ impl AllocatedRanges {
 
 impl SchedulerWorkload {
     fn observations(&self) -> MutexGuard<'_, SchedulerObservations> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observations.lock().ignore_poison()
     }
 }
 
@@ -108,7 +110,7 @@ async fn send(
     observations: &Mutex<SchedulerObservations>,
     request: SchedulerCall,
 ) -> Option<SchedulerReply> {
-    let lock = || observations.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || observations.lock().ignore_poison();
     let (timestamps, safe_point) = {
         let observations = lock();
         (observations.timestamps.last(), observations.safe_point)
@@ -153,16 +155,14 @@ impl Workload for SchedulerWorkload {
                     0..70 => SchedulerCall::Timestamps(1 + client.rng.number(0..100) as u32),
                     70..80 => SchedulerCall::Ids(1 + client.rng.number(0..400) as u32),
                     80..90 => {
-                        let before =
-                            observations.lock().unwrap_or_else(PoisonError::into_inner).safe_point;
+                        let before = observations.lock().ignore_poison().safe_point;
                         // Also earlier timestamps, which must have no effect.
                         SchedulerCall::AdvanceSafePoint(
                             (before + client.rng.number(0..20)).saturating_sub(5),
                         )
                     }
                     _ => {
-                        let mut observations =
-                            observations.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut observations = observations.lock().ignore_poison();
                         observations.version += 1;
                         SchedulerCall::ReportRegion(observations.version)
                     }
@@ -186,7 +186,7 @@ impl Workload for SchedulerWorkload {
     fn verify(&self, client: WorkloadClient) -> ClientTask {
         let observations = self.observations.clone();
         Box::pin(async move {
-            let newest = observations.lock().unwrap_or_else(PoisonError::into_inner).version + 1;
+            let newest = observations.lock().ignore_poison().version + 1;
             let retry = async |request: SchedulerCall| loop {
                 if let Some(reply) = send(&client, &observations, request).await {
                     return reply;
@@ -211,8 +211,7 @@ impl Workload for SchedulerWorkload {
                         let violation = format!(
                             "the scheduler returned {found:?} instead of region version {newest}"
                         );
-                        let mut observations =
-                            observations.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut observations = observations.lock().ignore_poison();
                         observations.violation = Some(violation);
                         return;
                     }

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use kiva_base::{Key, KeyRange};
+use kiva_base::{IgnorePoison, Key, KeyRange};
 use kiva_client::{ApiVersion, Client, KvPair};
 use kiva_engine::Order;
 use kiva_kv::KeyMode;
@@ -263,7 +263,7 @@ impl Tenant {
     }
 
     fn lock(&self) -> MutexGuard<'_, TenantState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Progress and errors of backup and restore.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use indicatif::{HumanBytes, ProgressBar};
 use kiva_backup::{BackupError, BackupProgress};
+use kiva_base::IgnorePoison;
 use kiva_console::output::note;
 use kiva_console::progress;
 
@@ -54,7 +55,7 @@ impl BackupProgress for StageBar {
     fn begin_transfer(&self, stage: &'static str, bytes: Option<u64>) {
         self.counts_bytes.store(true, Ordering::Relaxed);
         self.bytes.store(0, Ordering::Relaxed);
-        self.causes.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.causes.lock().ignore_poison().clear();
         self.bar.reset();
         progress::set_stage_length(&self.bar, bytes.filter(|&bytes| bytes > 0));
         self.bar.set_prefix(stage);
@@ -72,7 +73,7 @@ impl BackupProgress for StageBar {
     }
 
     fn retry(&self, cause: &BackupError) {
-        let mut causes = self.causes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut causes = self.causes.lock().ignore_poison();
         if causes.len() < RETRY_NOTES_MAX && causes.insert(cause.to_string()) {
             self.note(&format!("waiting for the cluster: {cause}"));
         }

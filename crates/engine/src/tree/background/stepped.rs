@@ -4,10 +4,12 @@
 
 use std::path::Path;
 
+use kiva_base::IgnorePoison;
+
 use super::runtime;
 use crate::tree::compaction::picker::CompactionPicker;
 use crate::tree::error::Result;
-use crate::tree::{Options, Shared, TreeEngine, lock};
+use crate::tree::{Options, Shared, TreeEngine};
 
 /// Piece of background work. Anything may happen between the start of a compaction and its end.
 #[derive(Clone, Copy, Debug)]
@@ -45,13 +47,13 @@ impl Shared {
         match step {
             TreeStep::Flush => self.flush_sealed(),
             TreeStep::StartCompaction => {
-                let mut versions = lock(&self.versions);
+                let mut versions = self.versions.lock().ignore_poison();
                 let picked = CompactionPicker::new(&versions, &self.store.options, u64::MAX).pick();
                 picked.map(|job| versions.start(job));
                 Ok(())
             }
             TreeStep::FinishCompaction(position) => {
-                let job = lock(&self.versions).running_at(position);
+                let job = self.versions.lock().ignore_poison().running_at(position);
                 job.map_or(Ok(()), |job| self.run_compaction(job).map_err(|it| self.fail(it)))
             }
         }
@@ -70,7 +72,10 @@ impl Shared {
     pub(crate) fn wait_for_l0(&self, runs: usize) -> Result<()> {
         while self.store.is_stepped && self.views.current().version.l0_runs() >= runs {
             self.step(TreeStep::StartCompaction)?;
-            assert!(lock(&self.versions).running().len() > 0, "nothing would end the write stall");
+            assert!(
+                self.versions.lock().ignore_poison().running().len() > 0,
+                "nothing would end the write stall"
+            );
             self.step(TreeStep::FinishCompaction(0))?;
         }
         self.background.wait_for_l0(runs);
@@ -79,7 +84,8 @@ impl Shared {
 
     /// Ends the started compactions of a stepped engine. An error poisons it.
     pub(crate) fn finish_steps(&self) {
-        let has_more = || self.store.is_stepped && lock(&self.versions).running().len() > 0;
+        let has_more =
+            || self.store.is_stepped && self.versions.lock().ignore_poison().running().len() > 0;
         while has_more() && self.step(TreeStep::FinishCompaction(0)).is_ok() {}
     }
 

@@ -7,26 +7,28 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kiva_base::IgnorePoison;
+
 use super::Compaction;
 use super::merge::open_inputs;
 use super::picker::{CompactionPicker, is_tombstone_heavy};
 use crate::limits::{
     GARBAGE_SHARE_RECLAIM, L0_RUNS_URGENT, RECLAIM_REWRITES_MAX, RECLAIM_SPACE_SHARE,
 };
+use crate::tree::Shared;
 use crate::tree::error::{Result, is_out_of_space};
 use crate::tree::read::merging_iter::MergingIter;
 use crate::tree::version::version_set::VersionSet;
-use crate::tree::{Shared, lock};
 
 impl Shared {
     /// See [`Engine::reclaim_space`](crate::Engine::reclaim_space).
     pub(crate) fn reclaim_space(&self) -> Result<u64> {
-        let before = lock(&self.versions).usage.bytes;
+        let before = self.versions.lock().ignore_poison().usage.bytes;
         // Without space for compactions each flush adds a run, so recent deletes may have to wait.
         if self.views.current().version.l0_runs() <= L0_RUNS_URGENT {
             self.flush()?;
         }
-        let flushed = lock(&self.versions).usage.bytes;
+        let flushed = self.versions.lock().ignore_poison().usage.bytes;
         match self.rewrite_sparse_tables(flushed).and_then(|()| self.collect_garbage(flushed)) {
             // Expected on such a disk, and harmless unless it has hit the commit of the manifest.
             Err(error) if is_out_of_space(&error) => self.check_poison()?,
@@ -44,7 +46,7 @@ impl Shared {
         {
             return Ok(false);
         }
-        let before = lock(&self.versions).usage.bytes;
+        let before = self.versions.lock().ignore_poison().usage.bytes;
         self.rewrite_sparse_tables(before)?;
         Ok(self.freed_since(before) > 0)
     }
@@ -105,13 +107,13 @@ impl Shared {
     }
 
     fn freed_since(&self, before: u64) -> u64 {
-        before.saturating_sub(lock(&self.versions).usage.bytes)
+        before.saturating_sub(self.versions.lock().ignore_poison().usage.bytes)
     }
 
     /// Picks and runs a compaction while no other one runs. Returns false if there is none.
     fn run_alone(&self, pick: impl FnOnce(&VersionSet) -> Option<Compaction>) -> Result<bool> {
         let _exclusive = self.stop_compactions();
-        let mut versions = lock(&self.versions);
+        let mut versions = self.versions.lock().ignore_poison();
         let Some(job) = pick(&versions).map(|job| versions.start(job)) else { return Ok(false) };
         drop(versions);
         self.run_compaction(job).map(|()| true)

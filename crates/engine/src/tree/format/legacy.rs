@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use kiva_base::IgnorePoison;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
 use lsm_tree::{
@@ -21,10 +22,10 @@ use lsm_tree::{
 pub(crate) use self::cursor::LegacyCursor;
 use super::table::{Lookup, ScanState, Sstable, TableTotals};
 use crate::stats::WriteJob;
+use crate::tree::SeqNo;
 use crate::tree::error::{Result, damaged, io_error, read_error};
 use crate::tree::files::{FileFormat, FileGuard, FileMeta, FileStore, TreeFile};
 use crate::tree::span::KeySpan;
-use crate::tree::{SeqNo, lock};
 use crate::{EngineError, Order};
 
 /// Entries by key and then newest first, or in the reverse of that order.
@@ -68,12 +69,12 @@ impl LegacyCache {
 
     /// Returns the memory to set aside while there are this many bytes of legacy tables.
     pub(crate) fn reserved(&self, table_bytes: u64) -> u64 {
-        let used = lock(&self.cache).upgrade().map_or(0, |cache| cache.size());
+        let used = self.cache.lock().ignore_poison().upgrade().map_or(0, |cache| cache.size());
         used.max(2 * table_bytes).min(self.capacity)
     }
 
     fn get(&self) -> Arc<Cache> {
-        let mut weak = lock(&self.cache);
+        let mut weak = self.cache.lock().ignore_poison();
         let create = || Arc::new(Cache::with_capacity_bytes(self.capacity));
         let cache = weak.upgrade().unwrap_or_else(create);
         *weak = Arc::downgrade(&cache);

@@ -13,11 +13,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use kiva_base::IgnorePoison;
+
+use crate::tree::SeqNo;
 use crate::tree::files::FileStore;
 use crate::tree::sharded::Sharded;
 use crate::tree::version::TreeVersion;
 use crate::tree::write::memtable::Memtable;
-use crate::tree::{SeqNo, lock};
 
 /// A consistent set of memtables and tables.
 pub(crate) struct SuperVersion {
@@ -48,7 +50,7 @@ impl CurrentView {
     pub(crate) fn get(&self) -> (LocalVersion, SeqNo) {
         // The number is read under the lock. After a seal it could otherwise include writes to a
         // memtable that this super version lacks.
-        let shard = lock(self.shards.local());
+        let shard = self.shards.local().lock().ignore_poison();
         (shard.clone(), self.visible.load(Ordering::Acquire))
     }
 
@@ -61,7 +63,7 @@ impl CurrentView {
     pub(crate) fn update(&self, change: impl FnOnce(&mut SuperVersion)) -> Arc<SuperVersion> {
         // All are locked together, or one thread could write to a new memtable that the readers of
         // another do not have yet.
-        let mut shards = Vec::from_iter(self.shards.iter().map(lock));
+        let mut shards = Vec::from_iter(self.shards.iter().map(|it| it.lock().ignore_poison()));
         let former = Arc::clone(&**shards[0]);
         let mut next = SuperVersion {
             memtables: former.memtables.clone(),

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use kiva_base::KeyRange;
+use kiva_base::{IgnorePoison, KeyRange};
 
 use super::gaps;
 use super::memtable::{Memtable, MemtableCursor};
@@ -23,21 +23,21 @@ use crate::tree::files::reader::BlockReader;
 use crate::tree::format::table::{ScanState, Sstable};
 use crate::tree::span::KeySpan;
 use crate::tree::version::{TreeFormat, TreeVersion, VersionBuilder};
-use crate::tree::{SeqNo, Shared, lock};
+use crate::tree::{SeqNo, Shared};
 use crate::{Cf, Order};
 
 impl Shared {
     /// Makes all earlier writes durable.
     pub(crate) fn flush(&self) -> Result<()> {
         // Sealing after the wait lets concurrent callers share a memtable.
-        let flushing = lock(&self.flush_lock);
+        let flushing = self.flush_lock.lock().ignore_poison();
         let (active, _) = self.seal(0, 0)?;
         self.flush_before(active, &flushing)
     }
 
     /// Flushes the memtables that are sealed now, and the active one if that frees much space.
     pub(crate) fn flush_sealed(&self) -> Result<()> {
-        let flushing = lock(&self.flush_lock);
+        let flushing = self.flush_lock.lock().ignore_poison();
         if self.views.current().memtables[0].hidden_bytes() >= self.store.options.memtable_bytes {
             self.seal(0, 0)?;
         }
@@ -71,7 +71,7 @@ impl Shared {
             excised.extend(gaps);
         }
         drop(version);
-        let mut versions = lock(&self.versions);
+        let mut versions = self.versions.lock().ignore_poison();
         let mut next = VersionBuilder::new(&versions.current);
         // First, or this would cut the new tables too. Their entries are newer than the range
         // tombstones, and lie in the gaps.

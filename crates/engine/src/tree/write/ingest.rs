@@ -8,12 +8,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use kiva_base::KeyRange;
+use kiva_base::{IgnorePoison, KeyRange};
 
 use super::gaps;
 use crate::ingestion::AscendingKeys;
 use crate::limits::{L0_RUNS_STOP, L0_RUNS_URGENT};
 use crate::stats::WriteJob;
+use crate::tree::Shared;
 use crate::tree::error::Result;
 use crate::tree::files::output::RunWriter;
 use crate::tree::format::table::Sstable;
@@ -21,7 +22,6 @@ use crate::tree::read::cursor::StoredValue;
 use crate::tree::read::snapshot::TreeSnapshot;
 use crate::tree::span::{KeySpan, stored_key};
 use crate::tree::version::{TreeFormat, VersionBuilder};
-use crate::tree::{Shared, lock};
 use crate::{Cf, EngineSnapshot, Ingestion, Order};
 
 pub(crate) struct TreeIngestion {
@@ -72,7 +72,7 @@ impl Ingestion for TreeIngestion {
         // An ingestion can wait, so that it slows no writer down. It does so before it takes the
         // lock that flushes need.
         shared.wait_for_l0(L0_RUNS_URGENT)?;
-        let flushing = lock(&shared.flush_lock);
+        let flushing = shared.flush_lock.lock().ignore_poison();
         // The runs get sequence numbers between the sealed memtable and the next one, which is
         // their place in the order of writes.
         let (active, first_seqno) = shared.seal(0, runs.len())?;
@@ -80,7 +80,7 @@ impl Ingestion for TreeIngestion {
         shared.wait_for_l0(L0_RUNS_STOP)?;
 
         let filled = if replaced.is_empty() { filled_gaps(shared, &runs[0]) } else { Vec::new() };
-        let mut versions = lock(&shared.versions);
+        let mut versions = shared.versions.lock().ignore_poison();
         let mut next = VersionBuilder::new(&versions.current);
         for (cf, range) in replaced {
             versions.excise(&mut next, &KeySpan::of(*cf, range));

@@ -2,13 +2,13 @@
 //! but never those with an unknown outcome.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kiva_api::store::{PutPair, RawBatchDelete, RawBatchPut, RawCompareAndSwap, RawGet, RawScan};
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, Key, Region, RegionError, codec};
+use kiva_base::{Clock, IgnorePoison, Key, Region, RegionError, codec};
 use kiva_client::Client;
 use kiva_client::rpc::{RegionInfo, SchedulerPort};
 use kiva_engine::Order;
@@ -85,7 +85,7 @@ pub(super) struct State {
 impl SimClient {
     /// Returns the region of a key from the cache, or else from the scheduler.
     pub(super) async fn region(&self, key: &[u8]) -> Option<RegionInfo> {
-        let cached = self.state.lock().unwrap_or_else(PoisonError::into_inner).regions.get(key);
+        let cached = self.state.lock().ignore_poison().regions.get(key);
         if cached.is_some() {
             return cached;
         }
@@ -95,13 +95,13 @@ impl SimClient {
     }
 
     fn next_request_number(&self) -> usize {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock().ignore_poison();
         state.requests += 1;
         state.requests
     }
 
     fn update_regions(&self, change: impl FnOnce(&mut ClientRegions)) {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner).regions);
+        change(&mut self.state.lock().ignore_poison().regions);
     }
 
     fn raw_key(&self, key: &Key) -> Key {

@@ -1,6 +1,6 @@
 //! Simulated connections of the real client to stores and scheduler.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use kiva_api::store::{
     RawSnapshotReply, ScanChanges, SerializablePrewrite,
 };
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, KeyRange, RegionId, StoreId, Timestamp};
+use kiva_base::{Clock, IgnorePoison, KeyRange, RegionId, StoreId, Timestamp};
 use kiva_client::rpc::{
     CallError, Context, MemberList, RegionInfo, SchedulerCallError, SchedulerFuture, SchedulerPort,
     Spawn, StoreInfo, StorePort, StoreStatus,
@@ -75,7 +75,7 @@ impl SimPorts {
     }
 
     fn next_seed(&self) -> u64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).next_u64()
+        self.rng.lock().ignore_poison().next_u64()
     }
 
     /// Runs a call on the scheduler's leader, without the delays of a network.

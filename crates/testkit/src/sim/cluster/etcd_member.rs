@@ -1,11 +1,11 @@
 //! Members of etcd's group on the simulated stores: the region holds its data.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kiva_base::clock::{BoxFuture, with_timeout};
-use kiva_base::{Clock, ClusterId, StoreId};
+use kiva_base::{Clock, ClusterId, IgnorePoison, StoreId};
 use kiva_etcd::pb::watch_request::RequestUnion;
 use kiva_etcd::pb::{
     Caller, Command, Operation, OperationResult, RangeResponse, Reply, WatchResponse,
@@ -162,6 +162,6 @@ impl SimEtcdMember {
     }
 
     fn streams(&self) -> MutexGuard<'_, BTreeMap<usize, WatchStream>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock().ignore_poison()
     }
 }

@@ -1,9 +1,10 @@
 //! Access of futures to the cluster, which the simulation owns.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_channel::oneshot;
+use kiva_base::IgnorePoison;
 
 use super::SimCluster;
 use crate::sim::SimContext;
@@ -44,6 +45,6 @@ impl<C> ClusterHandle<C> {
     }
 
     pub(super) fn queue(&self) -> MutexGuard<'_, VecDeque<ClusterAction<C>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, abortable};
-use kiva_base::{Clock, ClusterId};
+use kiva_base::{Clock, ClusterId, IgnorePoison};
 use kiva_control::answers::LeaderAnswers;
 use kiva_control::gc::GcPort;
 use kiva_control::limits::MEMBER_TICK;
@@ -155,11 +155,11 @@ impl InstantReplica {
     }
 
     fn has_messages(&self) -> bool {
-        !self.loops.lock().unwrap_or_else(PoisonError::into_inner).mailbox.is_empty()
+        !self.loops.lock().ignore_poison().mailbox.is_empty()
     }
 
     fn iterate(&self) {
-        let mut loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loops = self.loops.lock().ignore_poison();
         let LoopPair { store, apply, mailbox } = &mut *loops;
         let now = self.clock.now();
         let mut messages = VecDeque::new();

@@ -1,13 +1,13 @@
 //! Scheduler members on the simulated stores: the region holds the scheduler's records, and its
 //! leader runs the scheduler.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use kiva_api::placement::VersionReport;
 use kiva_base::{
-    Clock, ClusterId, Epoch, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region, RegionId, StoreId,
-    Timestamp,
+    Clock, ClusterId, Epoch, IgnorePoison, KeyRange, Peer, PeerId, PeerRole, RaftTerm, Region,
+    RegionId, StoreId, Timestamp,
 };
 use kiva_control::answers::LeaderAnswers;
 use kiva_control::member::{
@@ -158,7 +158,7 @@ impl MemberScheduler {
     /// Runs the agent of a member, and follows its leadership.
     pub(super) async fn run(&self, agent: MemberAgent) -> Result<(), MemberError> {
         let on_leader_change = |leader| {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = match leader {
+            *self.0.lock().ignore_poison() = match leader {
                 KnownLeader::Local(answers) => Some(answers),
                 KnownLeader::Remote(_) | KnownLeader::Unknown => None,
             };
@@ -173,7 +173,7 @@ impl MemberScheduler {
     }
 
     pub(super) fn if_leader(&self) -> Option<LeaderAnswers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().ignore_poison().clone()
     }
 
     /// Removes a member that lost its disk, as administrators are told to do. If only its peer were
